@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::clients::Unanswered;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
@@ -56,6 +57,9 @@ pub struct Host {
     role: Role,
     seeds: Option<Arc<Seeds>>,
     worker: Option<Arc<Worker>>,
+    /// The binding's own emits that wait for acknowledgements, and those of other servers.
+    pub(super) asked: Arc<Unanswered>,
+    pub(super) served: Arc<Unanswered>,
     pub queue: Arc<Queue>,
 }
 
@@ -150,8 +154,10 @@ impl Launch {
             return Err(error.into());
         }
         let weak = Box::new(node.downgrade());
+        let asked = Unanswered::new(node.config().requests.max_requests);
+        let served = Unanswered::new(node.config().requests.max_requests);
         let running = Mutex::new(Some(node));
-        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, worker, queue })
+        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, worker, asked, served, queue })
     }
 }
 

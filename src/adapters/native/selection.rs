@@ -48,6 +48,7 @@ impl From<FrameError> for EmitError {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::TooLarge { limit, .. } => Self::TooLarge { limit },
+            FrameError::Limit { field: "attachments", .. } => Self::Data(error.to_string()),
             FrameError::Limit { got, limit, .. } => Self::TooManyRooms { got, limit },
             other => Self::Data(other.to_string()),
         }

@@ -26,7 +26,7 @@ use crate::engine::{
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, decode_value, is_envelope};
 use crate::quic::wire::{
-    BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
+    BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SOCKET_ID, SocketRecord, parts,
 };
 
 impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
@@ -152,7 +152,11 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) -> Result<(), FrameError> {
-        let Some(opts) = selected(&request.header.to)? else { return Ok(()) };
+        let header = request.header;
+        let is_by_id =
+            header.to.flags & SOCKET_ID != 0 && matches!(header.op, Op::Join | Op::Leave | Op::Disconnect);
+        let opts = if is_by_id { only_socket(&header.to) } else { selected(&header.to)? };
+        let Some(opts) = opts else { return Ok(()) };
         self.with_ids(opts, |opts| {
             self.with_present_before(request.late_us, 0, opts, |opts| {
                 self.serve_selected(opts, request, reply)
@@ -350,6 +354,11 @@ pub(super) fn selected(to: &BroadcastHeader<'_>) -> Result<Option<BroadcastOptio
         opts.add_flag(BroadcastFlags::Broadcast);
     }
     Ok(Some(opts))
+}
+
+/// The socket that a command with the flag [`SOCKET_ID`] names. `None` if that is no id of this adapter.
+fn only_socket(to: &BroadcastHeader<'_>) -> Option<BroadcastOptions> {
+    Some(BroadcastOptions::new(to.rooms.first()?.parse().ok()?))
 }
 
 /// The sender's broadcast options, without flags that this version does not know.

@@ -14,6 +14,7 @@ use crate::bridge::messages::Message;
 use crate::engine::Reply;
 use crate::quic::wire::acks::{NoAck, NotSent, encode_ack};
 use crate::quic::wire::events::decode_value;
+use crate::quic::wire::{EndStatus, RequestHeader};
 
 /// The number of the answering client, and the payload with the lengths of its attachments. No payload means that there will be none.
 type Answer = (u64, Option<(Bytes, Vec<u32>)>);
@@ -59,18 +60,22 @@ impl Clients {
         &self,
         mut request: OpenRequest,
         clients: &[Client],
-        timeout: Option<Duration>,
+        header: &RequestHeader<'_>,
         reply: &Reply,
     ) {
         let mut waiting: HashMap<_, _> =
             clients.iter().map(|it| (it.id.0, short_id(it).parse().unwrap_or_default())).collect();
         let clock = Arc::clone(&self.table.router().clock.active);
         let kind = self.kind;
+        let timeout = header.timeout();
+        let mut unanswered = self.served.add(header.to.ns, &header.to.rooms);
         let responder = reply.clone();
         reply.spawn(async move {
-            let respond = async |ack| {
-                if let Ok(body) = encode_ack(ack) {
-                    responder.respond(body).await;
+            let respond = async |ack| match encode_ack(ack) {
+                Ok(body) => responder.respond(body).await,
+                Err(error) => {
+                    tracing::warn!(%error, "dropped a client's acknowledgement for another server");
+                    responder.end_as(EndStatus::Failed);
                 }
             };
             let mut deadline = std::pin::pin!(clock.sleep(timeout.unwrap_or(Duration::MAX)));
@@ -79,6 +84,7 @@ impl Clients {
                     biased;
                     Some(answer) = request.answers.recv() => answer,
                     () = &mut deadline => break,
+                    () = unanswered.evicted() => break,
                 };
                 let Some(socket) = waiting.remove(&client) else { continue };
                 let ack = payload.ok_or(NoAck::Socket(NotSent::Closed)).and_then(|(payload, attachments)| {

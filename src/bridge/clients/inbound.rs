@@ -8,7 +8,7 @@ use serde_json::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::answers::short_id;
-use super::rooms::{Room, SOCKET_ID, is_meant};
+use super::rooms::{Room, is_meant};
 use super::writer::Write;
 use super::{Client, Clients};
 use crate::bridge::messages::{Ack, Message};
@@ -19,7 +19,7 @@ use crate::engine::router::counters::Warning;
 use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, is_envelope};
-use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, SocketRecord, parts};
+use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, SOCKET_ID, SocketRecord, parts};
 use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The name with which Node.js asks for sockets in its own format, and the prefix of their data in the response.
@@ -146,7 +146,7 @@ impl Clients {
         let is_queued =
             self.write(clients, Write { payload: request.payload, attachments: &to.attachments, ack });
         if let Some(open) = open.filter(|_| is_queued) {
-            self.collect_acks(open, clients, request.header.timeout(), reply);
+            self.collect_acks(open, clients, request.header, reply);
         }
         is_queued
     }
@@ -188,7 +188,7 @@ impl Clients {
     }
 
     /// Whether the clients can read a message. Counts and logs an event that they cannot.
-    fn is_readable(&self, header: &BroadcastHeader<'_>, payload: &[u8]) -> bool {
+    pub(super) fn is_readable(&self, header: &BroadcastHeader<'_>, payload: &[u8]) -> bool {
         static UNREADABLE: std::sync::LazyLock<Warning> = std::sync::LazyLock::new(Warning::default);
         let checked = match header.kind {
             PayloadKind::Native => return false,

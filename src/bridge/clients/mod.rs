@@ -10,6 +10,7 @@ mod outbound;
 mod presence;
 mod replay;
 mod rooms;
+mod unanswered;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +24,7 @@ pub use self::outbound::{Command, Event};
 use self::presence::Lists;
 pub use self::rooms::Room;
 use self::rooms::RoomTypes;
+pub(super) use self::unanswered::Unanswered;
 use self::writer::{Recipient, Writer};
 use super::{Host, Result};
 use crate::base::ids::NamespaceId;
@@ -39,6 +41,8 @@ pub struct Clients {
     server: Arc<str>,
     writer: Arc<Writer>,
     requests: Arc<OpenRequests>,
+    asked: Arc<Unanswered>,
+    served: Arc<Unanswered>,
 }
 
 type Client = Arc<Entry<Socket>>;
@@ -82,6 +86,8 @@ impl Clients {
                 server: server.into(),
                 writer: Arc::new(writer),
                 requests: Arc::default(),
+                asked: Arc::clone(&host.asked),
+                served: Arc::clone(&host.served),
             }
         }))
     }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use socketioxide_core::adapter::BroadcastFlags;
 
-use super::rooms::SOCKET_ID;
 use super::writer::Write;
 use super::{Clients, Room};
 use crate::adapters::native::EmitError;
@@ -17,7 +16,7 @@ use crate::bridge::messages::Ack;
 use crate::bridge::responses::collect;
 use crate::engine::replay::Source;
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
-use crate::quic::wire::{BroadcastHeader, Op};
+use crate::quic::wire::{BroadcastHeader, Op, SOCKET_ID};
 
 /// An encoded event with its recipients.
 pub struct Event {
@@ -58,6 +57,10 @@ impl Clients {
     /// Emits an event that clients acknowledge. The acknowledgements from other servers are the responses to the request `id`.
     pub fn emit_with_ack(&self, event: &Event, id: u64, timeout: Duration) -> Result<()> {
         let to = self.event_header(event);
+        if !self.is_readable(&to, &event.payload) {
+            self.writer.queue.finish(id, Ok(Vec::new()));
+            return Ok(());
+        }
         let write = || {
             self.write(
                 &self.select(&to, None),
@@ -80,7 +83,16 @@ impl Clients {
         engine.rpc.check(&request, event.payload.len()).map_err(EmitError::from)?;
         let responses = engine.rpc.request(request, Some(timeout), &event.payload)?;
         write();
-        tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.writer.queue), id, Op::Deliver, responses));
+        let mut waiting = self.asked.add(to.ns, &to.rooms);
+        let queue = Arc::clone(&self.writer.queue);
+        let collecting = collect(Arc::clone(engine), Arc::clone(&queue), id, Op::Deliver, responses);
+        tasks::spawn(async move {
+            tokio::select! {
+                biased;
+                () = collecting => {}
+                () = waiting.evicted() => queue.finish(id, Ok(Vec::new())),
+            }
+        });
         Ok(())
     }
 

@@ -10,8 +10,6 @@ use crate::engine::replay::RoomName;
 /// The flag of a message whose numeric room names are all numbers. Without this flag and [`TEXTS`], they mean both rooms.
 const NUMBERS: u8 = 16;
 const TEXTS: u8 = 32;
-/// The flag of a command whose room is meant as a socket id. It selects no other members of a room with that name.
-pub(super) const SOCKET_ID: u8 = 0x40;
 
 /// A room as the application names it.
 pub struct Room {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 pub use self::presence::{Push, Subscription, Watch};
 pub use self::server_events::ServerEvents;
@@ -34,7 +34,7 @@ struct ListedClient<'a> {
     sid: &'a str,
     server: &'a str,
     rooms: &'a [String],
-    data: Value,
+    data: Box<RawValue>,
 }
 
 impl ClusterNamespace {
@@ -108,10 +108,8 @@ fn listed<'a>(clients: &'a [SocketInfo]) -> Vec<ListedClient<'a>> {
     clients.iter().map(list).collect()
 }
 
-/// The data of a client. A Rust server can set any bytes: those that are not JSON become text.
-fn data_of(client: &SocketInfo) -> Value {
-    if client.data.is_empty() {
-        return Value::Object(serde_json::Map::new());
-    }
-    serde_json::from_slice(&client.data).unwrap_or_else(|_| String::from_utf8_lossy(&client.data).into())
+/// The data of a client, as it was set. A Rust server can set any bytes: those that are not JSON become text.
+fn data_of(client: &SocketInfo) -> Box<RawValue> {
+    let data = if client.data.is_empty() { b"{}" } else { &client.data[..] };
+    serde_json::from_slice(data).or_else(|_| to_raw_value(&String::from_utf8_lossy(data))).unwrap_or_default()
 }

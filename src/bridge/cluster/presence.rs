@@ -1,13 +1,15 @@
 //! Watches and pushed lists. The bridge cannot call the application, so keys and values are fields of the clients' data.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::{ClusterNamespace, data_of, finish_without, listed};
+use super::{ClusterNamespace, finish_without, listed};
 use crate::adapters::native::{AskError, Presence, PresenceChange, Present, SocketInfo};
 use crate::base::hash::HashSet;
 use crate::base::ids::NodeId;
@@ -66,8 +68,10 @@ impl ClusterNamespace {
             // Servers learn of clients in different orders.
             let chosen = entry.clients.iter().min_by_key(|client| &client.id).filter(|_| key.lists(entry))?;
             let Some(fields) = &fields else { return Some(Value::from(entry.clients.len())) };
-            let data = data_of(chosen);
-            Some(fields.iter().filter_map(|name| Some((name.clone(), data.get(name)?.clone()))).collect())
+            let field = |name: &String| {
+                Some((name.clone(), serde_json::from_str(field_of(chosen, name)?.get()).ok()?))
+            };
+            Some(fields.iter().filter_map(field).collect::<serde_json::Map<_, _>>().into())
         };
         // The name was checked, so it cannot fail.
         let task = tasks::spawn(async { _ = inform.run(value).await });
@@ -84,19 +88,21 @@ impl ClusterNamespace {
             }
             let first = requests.recv().await?;
             let (mut list, mut first) = first.check(presence.watch().await)?;
-            let entry = |entry: &Present| json!([&*entry.key, listed(&entry.clients)]);
-            let entries: Value = list.list().filter(|it| key.lists(it)).map(|it| entry(&it)).collect();
-            first.respond(list.missing(), &entries);
+            let entries: Vec<_> = list.list().filter(|it| key.lists(it)).collect();
+            first.respond(
+                list.missing(),
+                &entries.iter().map(|it| (&*it.key, listed(&it.clients))).collect::<Vec<_>>(),
+            );
             loop {
                 let mut request = requests.recv().await?;
-                let changes = list.next().await?.into_iter().map(|change| match change {
-                    PresenceChange::Came(now) | PresenceChange::Changed(now) if key.lists(&now) => {
-                        entry(&now)
+                let changes = list.next().await?;
+                let changes = changes.iter().map(|change| match change {
+                    PresenceChange::Came(now) | PresenceChange::Changed(now) => {
+                        (&*now.key, if key.lists(now) { listed(&now.clients) } else { Vec::new() })
                     }
-                    PresenceChange::Came(now) | PresenceChange::Changed(now) => json!([&*now.key, []]),
-                    PresenceChange::Left(key) => json!([&*key, []]),
+                    PresenceChange::Left(key) => (&**key, Vec::new()),
                 });
-                request.respond(&[], &changes.collect());
+                request.respond(&[], &changes.collect::<Vec<_>>());
             }
         })
     }
@@ -106,10 +112,10 @@ impl ClusterNamespace {
         self.watch(room, async |presence, mut requests| {
             let first = requests.recv().await?;
             let (mut count, mut first) = first.check(presence.watch_count().await)?;
-            first.respond(count.missing(), &count.count().into());
+            first.respond(count.missing(), &count.count());
             loop {
                 let mut request = requests.recv().await?;
-                request.respond(&[], &count.next().await?.into());
+                request.respond(&[], &count.next().await?);
             }
         })
     }
@@ -146,12 +152,19 @@ impl KeyField {
     }
 }
 
+/// Other fields are only skipped, so their depth does not matter.
+fn field_of<'a>(client: &'a SocketInfo, name: &str) -> Option<&'a RawValue> {
+    serde_json::from_slice::<BTreeMap<String, &RawValue>>(&client.data).ok()?.remove(name)
+}
+
 fn key_of(client: &SocketInfo, field: &str) -> Option<String> {
-    match data_of(client).get(field)? {
-        Value::String(text) => Some(text.clone()),
+    let text = field_of(client, field)?.get();
+    match serde_json::from_str(text).ok()? {
+        Value::String(text) => Some(text),
+        // Too large for 64 bits, perhaps.
+        Value::Number(_) if text != "-0" && !text.contains(['.', 'e', 'E']) => Some(text.to_owned()),
         // As in JavaScript, 7.0 is "7".
-        Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),
-        Value::Number(number) => Some(number.to_string()),
+        Value::Number(number) => number.as_f64().map(|number| number.to_string()),
         _ => None,
     }
 }
@@ -168,9 +181,9 @@ impl Request {
         }
     }
 
-    fn respond(&mut self, missing: &[NodeId], value: &Value) {
+    fn respond(&mut self, missing: &[NodeId], value: &impl Serialize) {
         if let Some(id) = self.id.take() {
-            finish_without(&self.queue, id, missing, value.to_string().as_bytes());
+            finish_without(&self.queue, id, missing, &serde_json::to_vec(value).unwrap_or_default());
         }
     }
 }

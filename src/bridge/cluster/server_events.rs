@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -120,7 +119,7 @@ impl ClusterNamespace {
         let data = RawValue::from_string(data)?;
         let this = self.clone();
         tasks::start(async move {
-            let acks = this.ns.servers().emit_with_ack::<Value>(&name, &data, timeout).await;
+            let acks = this.ns.servers().emit_with_ack::<Box<RawValue>>(&name, &data, timeout).await;
             this.finish(id, acks, |acks| {
                 serde_json::to_vec(
                     &acks.iter().map(|(server, ack)| (server.as_str(), ack)).collect::<Vec<_>>(),

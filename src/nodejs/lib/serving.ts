@@ -22,6 +22,8 @@ export const BROADCAST = 2;
 export const VOLATILE = 4;
 /** The message is sent without compression. Servers that do not know it compress as they are set. */
 export const UNCOMPRESSED = 8;
+/** The only room of a command is meant as a socket id. */
+const SOCKET_ID = 0x40;
 /** The second name in a question for sockets, when their handshakes are wanted; what has some begins with it. */
 export const HANDSHAKE = "\0";
 /**
@@ -204,6 +206,12 @@ export abstract class ServingAdapter extends Adapter {
     // Questions are about those who are there now.
     if (["Deliver", "Join", "Leave", "Disconnect"].includes(op)) {
       this.exceptNewer(opts, asked.beforeUs);
+    }
+    if (op !== "Deliver" && to.flags & SOCKET_ID) {
+      this.rooms.get(to.rooms[0])?.forEach((id) => id === to.rooms[0] || opts.except!.add(id));
+      if (!this.sids.has(to.rooms[0])) {
+        return false;
+      }
     }
     const found = () => {
       const sockets: any[] = [];

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
@@ -10,16 +11,8 @@ import { CHAT, startChat } from "./chat.mjs";
 import { SECRET, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
-/** For the clients a, b and c of one server, of which a and b are in the room "pair": the rooms, the excepted rooms, and who is selected. */
-const SELECTIONS = [
-  [["a"], [], "a"],
-  [["a", "c"], [], "ac"],
-  [["a", "c", "pair"], [], "abc"],
-  [["pair"], ["a"], "b"],
-  [["a", "c"], ["pair"], "c"],
-  [["a"], ["a"], ""],
-  [[], ["a", "c"], "b"],
-];
+const VECTORS = JSON.parse(readFileSync(new URL("../../../cluster-tests/command-vectors.json", import.meta.url), "utf8"));
+const SELECTIONS = VECTORS.selections.map(({ rooms, except, selected }) => [rooms, except, selected]);
 const COMMANDS = ["emit", "join", "leave", "disconnect"];
 
 const through = (io) => async ({ op, rooms, except, name }) => {

@@ -10,10 +10,10 @@ from . import _messages, _native, _options, _replay
 from ._codec import codec_for
 from ._core import Core
 from ._emitters import Emitter
-from ._errors import Error, warn_once
+from ._errors import Error, warn_of_emit, warn_once
 from ._namespace import Client, Namespace
 from ._private import Function, Internals
-from ._rooms import name_of, names_of
+from ._rooms import name_of, names_of, rooms_in
 from ._running import Running, Server
 from ._runtime import call
 from ._test_clients import TestClients
@@ -68,6 +68,12 @@ class Adapter:
         server = self.server
         return server.namespaces.find(sid, path or "/") if server else None
 
+    def path_of(self, sid: str) -> str | None:
+        """The namespace of a local client. A client has another id in each one."""
+        server = self.server
+        namespaces = server.namespaces.by_path.copy().values() if server else ()
+        return next((it.path for it in namespaces if sid in it.by_sid), None)
+
     def locked(self) -> contextlib.AbstractContextManager[object]:
         server = self.server
         return server.node.lock if server else contextlib.nullcontext()
@@ -117,6 +123,7 @@ class Adapter:
                 # It comes back to `on_enter`, through the admin UI's wrapper if there is one.
                 self.core.internals.server.manager.basic_enter_room(sid, path or "/", room)
                 return
+        self._check_namespace("enter_room", sid, path)
         await self.send(path, lambda _, native: native.join_elsewhere(name_of(sid), name_of(room)))
 
     async def rejoin(
@@ -125,20 +132,26 @@ class Adapter:
         since_ms = _replay.unix_ms(since)
         if not self.core.options.keep_missed:
             warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
+        wanted = [room for room in rooms_in(rooms) if room is not None]
+        path = path or self.path_of(sid)
         running = self.server
+        request = None
         with self.locked():
-            found = self.find(sid, path)
-            if running is None or found is None:
-                return _replay.Verdict("pending")
-            namespace, client = found
-            names = [
-                namespace.list_in(client, room)
-                for room in (rooms if isinstance(rooms, list | set) else [rooms])
-                if room is not None
-            ]
-            request = running.node.request(
-                lambda id: namespace.native.rejoin(id, client.number, names, since_ms)
-            )
+            if running and (found := self.find(sid, path)):
+                namespace, client = found
+                names = [namespace.list_in(client, room) for room in wanted]
+                request = running.node.request(
+                    lambda id: namespace.native.rejoin(id, client.number, names, since_ms)
+                )
+        if request is None:
+            if not self._check_namespace("rejoin", sid, path):
+                warn_once(
+                    "`rejoin` replays nothing to a client that is connected to another worker, or "
+                    "has just left: it only joins"
+                )
+                for room in wanted:
+                    await self.enter_room(sid, path, room)
+            return _replay.Verdict("pending")
         with contextlib.suppress(Error):
             await request.result()
             return _replay.Verdict(*request.missing)
@@ -150,6 +163,7 @@ class Adapter:
             if self.core.internals and self.find(sid, path):
                 self.core.internals.server.manager.basic_leave_room(sid, path or "/", room)
                 return
+        self._check_namespace("leave_room", sid, path)
         await self.send(path, lambda _, native: native.leave_elsewhere(name_of(sid), name_of(room)))
 
     async def close_room(self, room: Hashable, path: str | None) -> None:
@@ -160,6 +174,14 @@ class Adapter:
 
     async def disconnect_elsewhere(self, sid: str, path: str | None) -> None:
         await self.send(path, lambda _, native: native.disconnect_elsewhere(name_of(sid)))
+
+    def _check_namespace(self, method: str, sid: str, path: str | None) -> bool:
+        """Warns, and returns true, if a client that is not in this namespace is in another one."""
+        own = self.path_of(sid)
+        if own is None or own == (path or "/"):
+            return False
+        warn_of_emit(f"`{method}` has no effect, because the client is in another namespace")
+        return True
 
     async def sender(self, needs_responses: bool) -> Running | None:
         self.test_clients.resume()

@@ -20,7 +20,7 @@ class Cluster:
         self._core = adapter.core
 
     def set_data(self, sid: str, data: object, path: str | None) -> None:
-        found = self._adapter.find(sid, path)
+        found = self._adapter.find(sid, path or self._adapter.path_of(sid))
         if found is None:
             raise KeyError(f"the client {sid!r} is not connected to this worker")
         found[0].native.set_data(found[1].number, to_json(data))

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import socket
 import sys
 import threading
 import time
@@ -42,6 +43,7 @@ class Core:
         self.lifecycle = Lifecycle(options.handle_shutdown)
         self.job = Job(options, is_async)
         self.handlers = Handlers()
+        self.host_id = _host_id()
         # The arguments of `inform_presence`, by namespace and event.
         self.pushes: dict[tuple[str, str], dict[str, object]] = {}
         self._server: Server | None = None
@@ -272,6 +274,9 @@ class Core:
         self._reset()
         self.job = Job(self.options, self.is_async)
         self.lifecycle.on_fork()
+        if self.internals:
+            self.internals.rename_in_admin_ui(self.host_id, _host_id())
+        self.host_id = _host_id()
 
     def _report(self, fact: Callable[[], object]) -> None:
         _process.check_fork()
@@ -441,3 +446,7 @@ class Core:
         self._locals = set()
         self._early_emits = 0
         self._is_booted &= self.lifecycle.is_server
+
+
+def _host_id() -> str:
+    return f"{socket.gethostname()}-{os.getpid()}"

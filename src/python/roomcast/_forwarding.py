@@ -163,11 +163,9 @@ class Forwarding:
             exchange.end()
 
     async def _read_body(self, environ: Environ) -> bytes:
+        length = int(environ.get("CONTENT_LENGTH") or 0)
         # One byte too many makes the owner end the session.
-        left = min(
-            int(environ.get("CONTENT_LENGTH") or 0),
-            int(self._internals.eio.max_http_buffer_size) + 1,
-        )
+        left = int(min(length, self._internals.eio.max_http_buffer_size + 1))
         parts = []
         while left > 0:
             part = await call(environ["wsgi.input"].read, left)
@@ -251,6 +249,8 @@ class Forwarding:
         environ[FORWARDED] = exchange
 
         async def serve() -> None:
+            for variable, value in session.context.items() if session else ():
+                variable.set(value)
             try:
                 if session and request["isBroken"]:
                     await session.close()

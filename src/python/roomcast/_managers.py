@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import socketio
 
-from . import _disconnects, _options
+from . import _disconnects, _options, _trial
 from ._adapter import Adapter
 from ._cluster import Cluster
 from ._codec import codec_for
@@ -97,6 +97,15 @@ class _Base:
         self._adapter = Adapter(self._core)
         self._cluster = Cluster(self._adapter)
 
+    @property
+    def host_id(self) -> str:
+        """The name of this worker in the Admin UI."""
+        return self._core.host_id
+
+    @host_id.setter
+    def host_id(self, name: str) -> None:
+        self._core.host_id = name
+
     def set_server(self, server: Any) -> None:
         socketio.Manager.set_server(self, server)
         if inspect.iscoroutinefunction(server.emit) != self._core.is_async:
@@ -105,6 +114,7 @@ class _Base:
                 "roomcast.Manager"
             )
         internals = Internals(server, self._core.is_async)
+        _trial.check(self._core.is_async, server.eio.async_mode)
         internals.install(ServerHooks(self._adapter, internals))
         self._adapter.attach(internals)
 
@@ -253,8 +263,9 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         *,
         since: datetime | float | None = None,
     ) -> Verdict:
-        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts
-        that it has missed there.
+        """Puts a client into a room or several, and replays the broadcasts that it has missed.
+
+        By default, the namespace is the client's. A client of another worker only joins.
 
         It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
         client joins whatever the verdict.
@@ -403,8 +414,9 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         *,
         since: datetime | float | None = None,
     ) -> Verdict:
-        """Puts a client of this worker into a room or a list of rooms, and replays the broadcasts
-        that it has missed there.
+        """Puts a client into a room or several, and replays the broadcasts that it has missed.
+
+        By default, the namespace is the client's. A client of another worker only joins.
 
         It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
         client joins whatever the verdict.

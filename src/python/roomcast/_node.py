@@ -145,6 +145,9 @@ class Node:
     def _done(self, header: _messages.Done, payload: bytes) -> None:
         if request := self.requests.pop(header["answerTo"], None):
             request.missing = header["missing"]
+            if request.callback and request.missing:
+                servers = ", ".join(request.missing)
+                self.log(logging.WARNING, f"an emit's callback lacks the responses of {servers}")
             request.error = header["error"]
             request.payload = payload
             request.changed.notify()

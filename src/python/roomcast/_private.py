@@ -1,6 +1,6 @@
 """Every use of a private interface of python-socketio and python-engineio.
 
-`Internals` checks them when a server is created.
+`Internals` checks their names when a server is created, and `_trial` their behaviour.
 """
 
 import contextlib
@@ -24,11 +24,12 @@ Headers = list[tuple[str, str]]
 _SERVER_NEEDS = (
     "_handle_connect _handle_disconnect _handle_eio_connect _handle_eio_disconnect "
     "_send_eio_packet _send_packet environ packet_class "
-    "eio._async eio.generate_id eio.handle_request eio.sockets manager._generate_ack_id "
-    "manager.basic_disconnect "
-    "manager.basic_enter_room manager.basic_leave_room manager.callbacks "
-    "manager.pending_disconnect manager.rooms"
+    "eio._async eio._cors_headers eio.generate_id eio.handle_request eio.sockets "
+    "manager._generate_ack_id manager.basic_disconnect manager.basic_enter_room "
+    "manager.basic_leave_room manager.callbacks manager.pending_disconnect manager.rooms"
 )
+# The oldest and the newest versions in the tests.
+TESTED = {"python-socketio": "5.10 to 5.20", "python-engineio": "4.8 to 4.16"}
 # In the environ of a request that another server has forwarded: its `Responder`.
 FORWARDED = "roomcast.forwarded"
 
@@ -56,6 +57,12 @@ class Hooks(Protocol):
     def on_disconnect(self, sid: str, namespace: str, **kwargs: Any) -> None: ...
 
 
+def unsupported(reason: object) -> StartError:
+    installed = " with ".join(f"{name} {importlib.metadata.version(name)}" for name in TESTED)
+    tested = " with ".join(f"{name} {versions}" for name, versions in TESTED.items())
+    return StartError(f"roomcast does not support {installed} ({reason}): install {tested}")
+
+
 class Internals:
     """A Socket.IO server with its manager and its Engine.IO server."""
 
@@ -67,14 +74,7 @@ class Internals:
                 "websocket", *(["translate_request", "make_response"] if is_async else [])
             )(self._driver)
         except (AttributeError, KeyError) as error:
-            versions = " with ".join(
-                f"{name} {importlib.metadata.version(name)}"
-                for name in ["python-socketio", "python-engineio"]
-            )
-            raise StartError(
-                f"roomcast does not support {versions} ({error}): install python-socketio 5.10 to "
-                "5.20"
-            ) from error
+            raise unsupported(error) from error
         self.server = server
         self.eio = server.eio
         self.is_async = is_async
@@ -151,6 +151,16 @@ class Internals:
         return await (
             websocket(environ) if self.is_async else call(websocket, environ, start_response)
         )
+
+    def cors_headers(self, environ: Environ) -> Headers:
+        return list(self.eio._cors_headers(environ))
+
+    def rename_in_admin_ui(self, old: str, new: str) -> None:
+        """The instrumentation reads the manager's `host_id` once, which may be before a fork."""
+        for handlers in self.server.handlers.values():
+            admin = getattr(handlers.get("connect"), "__self__", None)
+            if admin is not None and getattr(admin, "server_id", None) == old:
+                admin.server_id = new
 
     def handshake(self, eio_sid: str) -> Environ:
         return dict(self.server.environ.get(eio_sid, {}))

@@ -4,12 +4,14 @@ Any hashable value is a room in Python, while the cluster knows texts and whole 
 """
 
 import ast
+import contextlib
 import dataclasses
 import enum
+import numbers
 import os
 import secrets
 import uuid
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sized
 from typing import Any
 
 PREFIX = "python:"
@@ -21,19 +23,22 @@ def name_of(room: Hashable) -> str | int:
     if isinstance(room, str):
         if room.isascii() or not any("\ud800" <= character <= "\udfff" for character in room):
             return str.__str__(room)
-    elif isinstance(room, int | float) and abs(room) < 1 << 63 and room == int(room):
-        return int(room)
+    elif (whole := _whole(room)) is not None and abs(whole) < 1 << 63:
+        return whole
     hash(room)
     return PREFIX + _describe(room)
 
 
-def names_of(rooms: Any) -> list[str | int]:
-    """The names of one room or several. As in python-socketio, a tuple counts as several."""
-    return (
-        [name_of(room) for room in rooms]
-        if isinstance(rooms, list | tuple | set)
-        else [name_of(rooms)]
-    )
+def rooms_in(target: Any) -> list[Any]:
+    """One room or several. As in python-socketio, a tuple or any other sequence is several."""
+    if isinstance(target, str | bytes | frozenset | enum.Enum | Mapping):
+        return [target]
+    is_collection = isinstance(target, Sized) and isinstance(target, Iterable)
+    return list(target) if is_collection or isinstance(target, Iterator) else [target]
+
+
+def names_of(target: Any) -> list[str | int]:
+    return [name_of(room) for room in rooms_in(target)]
 
 
 def room_of(name: str | int) -> Hashable:
@@ -48,13 +53,26 @@ def room_of(name: str | int) -> Hashable:
         return name
 
 
+def _whole(value: Any) -> int | None:
+    """The integer that a number of any type equals, such as NumPy's or a `Decimal`."""
+    if isinstance(value, int):
+        return int(value)
+    with contextlib.suppress(TypeError, ValueError, ArithmeticError):
+        number: Any = value
+        if isinstance(value, numbers.Number) and number == int(number):
+            return int(number)
+    return None
+
+
 def _describe(value: Any) -> str:
     kind: Any = type(value)
     if isinstance(value, str):
         return ascii(str.__str__(value))
-    if isinstance(value, int) or (isinstance(value, float) and value.is_integer()):
-        return str(int(value))
-    if value is None or isinstance(value, bytes | float):
+    if (whole := _whole(value)) is not None:
+        return str(whole)
+    if isinstance(value, float):
+        return float.__repr__(value)
+    if value is None or isinstance(value, bytes):
         return repr(value)
     if isinstance(value, uuid.UUID):
         return f"uuid {value}"

@@ -214,6 +214,5 @@ class Serving:
 
 
 async def refuse(internals: Internals, status: str, environ: Environ, start_response: Any) -> Any:
-    return await internals.respond(
-        status, [("Content-Type", "text/plain")], b'"Connect again"', environ, start_response
-    )
+    headers = [("Content-Type", "text/plain"), *internals.cors_headers(environ)]
+    return await internals.respond(status, headers, b'"Connect again"', environ, start_response)

@@ -4,6 +4,7 @@ closes them.
 
 import asyncio
 import contextlib
+import contextvars
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -47,6 +48,8 @@ class Session:
         self.socket = EngineSocket(internals, eio_sid, self._poll)
         self.backlog: _native.Backlog | None = backlog
         self.connection: Connection | None = None
+        # What middleware has set for the handshake. Forwarded requests do not pass it here.
+        self.context = contextvars.copy_context()
         # Whether it takes no more messages.
         self.is_closed = False
         # The packets that a WebSocket is writing, and the size of the transport's last batch.

@@ -197,3 +197,16 @@ def test_a_count_names_the_server_that_does_not_respond():
     until(lambda: first.do("count_briefly", "room") == {"missing": ["s1"], "partial": 1})
     second.signal(signal.SIGCONT)
     until(lambda: first.do("count_briefly", "room") == 2)
+
+
+def test_large_integers_and_deep_data_arrive_unchanged(cluster):
+    one, other = cluster.servers[:2]
+    source = "{'user': 2**100 + 1, 'deep': __import__('json').loads('[' * 200 + ']' * 200)}"
+    value = eval(source)
+    client = cluster.client(other, auth={"join": ["exact"]})
+    client.call("do", "set_evaluated", "me", source)
+    assert one.do("show", f"manager.call_servers('evaluate', {source!r})").count(repr(value)) == len(cluster.servers) - 1
+    assert f"data={value!r}" in one.do("show", "manager.clients('exact')")
+    assert one.do("watch", "exact", "user") == [{str(value["user"]): [client.sid]}, 1]
+    assert f"data={value!r}" in one.do("show", "watches['list'].entries")
+    one.do("unwatch")

@@ -2,14 +2,18 @@
 
 import asyncio
 import logging
+import os
+import re
+import shutil
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import roomcast
 import socketio
-from harness import at_end, free_port, until
+from harness import at_end, free_port, python, until
 
 SECRET = "5f" * 32
 
@@ -96,6 +100,40 @@ def test_a_missing_private_interface_is_found_at_the_start(missing, monkeypatch)
         socketio.Server(async_mode="threading", client_manager=roomcast.Manager())
 
 
+UPSTREAM_CHANGES = [
+    ("engineio", r"(\.|def )poll\(", r"\1_poll("),
+    ("engineio", r"\.upgrading\b", ".is_upgrading"),
+    ("engineio", r"\.closing\b", ".is_closing"),
+    ("engineio", r"\babort\b", "silently"),
+    ("engineio", r"(self|s|socket)\.queue\b", r"\1._queue"),
+    ("engineio", r"self\.generate_id\(\)", "type(self).generate_id(self)"),
+    ("socketio", r"self\._handle_connect\(", "type(self)._handle_connect(self, "),
+    ("socketio", r"self\.basic_disconnect\(", "BaseManager.basic_disconnect(self, "),
+    ("socketio", r"self\._send_packet\(", "type(self)._send_packet(self, "),
+]
+
+
+@pytest.mark.parametrize("change", [UPSTREAM_CHANGES[0], *(pytest.param(it, marks=pytest.mark.slow) for it in UPSTREAM_CHANGES[1:])])
+def test_an_incompatible_update_of_a_library_fails_at_the_start(change, tmp_path):
+    library, pattern, replacement = change
+    copy = shutil.copytree(Path(sys.modules[library].__file__).parent, tmp_path / library, ignore=shutil.ignore_patterns("__pycache__"))
+    for file in copy.glob("*.py"):
+        file.write_text(re.sub(pattern, replacement, file.read_text()))
+    source = """
+import roomcast, socketio
+for kind, manager, mode in [(socketio.Server, roomcast.Manager, "threading"), (socketio.AsyncServer, roomcast.AsyncManager, "asgi")]:
+    try:
+        kind(async_mode=mode, client_manager=manager())
+    except roomcast.StartError as error:
+        print(error)
+"""
+    script = python("-c", source, env={"PYTHONPATH": f"{tmp_path}{os.pathsep}{os.environ.get('PYTHONPATH', '')}"})
+    assert script.wait() == 0
+    assert (
+        len(re.findall(r"does not support python-socketio \d.* python-engineio \d.*: install python-socketio 5.10 to", script.output)) == 2
+    )
+
+
 def test_a_failed_emit_sends_nothing_and_harms_nothing():
     sio, sid, sent = started()
     with pytest.raises(TypeError, match="not JSON serializable"):
@@ -106,6 +144,9 @@ def test_a_failed_emit_sends_nothing_and_harms_nothing():
         sio.enter_room(sid, ["a"])
     with pytest.raises(roomcast.Error, match="invalid namespace"):
         sio.emit("event", namespace="/" + "x" * 255)
+    with pytest.raises(roomcast.Error, match="attachments: 70000, and the limit is 65536"):
+        sio.emit("event", [b"x"] * 70_000)
+    sio.emit("disconnect", callback=print)
     with pytest.raises(ValueError, match="timeout"):
         sio.manager.flush(-1)
     sio.emit("fine")

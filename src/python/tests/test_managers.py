@@ -1,12 +1,17 @@
 """What the Redis managers do, from a server of each kind to clients on all of them."""
 
+import contextlib
+import json
 import os
+import re
+import socket
 
 import pytest
 import socketio
 from apps.puppet import ROOMS
-from harness import until
+from harness import PythonClient, serve, until
 from puppets import MODES, Puppet, install, step, unique
+from web_servers import Link
 
 VALUES = [
     [],
@@ -191,6 +196,45 @@ def test_unanswered_callbacks_do_not_block_others(cluster):
     assert source.call("echo", 1, to=target.connect().sid) == 1
 
 
+@pytest.mark.slow
+def test_a_client_that_never_acknowledges_does_not_use_up_the_requests():
+    """Together, the sources exceed the limit of the client's server, and the first one its own."""
+    first, second, target = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="unanswered") for _ in range(3)]]
+    silent = target.connect()
+    silent.sio._handle_event = lambda *event: silent.events.append(event)
+    good = target.connect()
+    for count, source in enumerate([first] * 17 + [second] * 4, 1):
+        assert source.emit_unanswered(1000, silent.sid) is None
+        until(lambda count=count: len(silent.events) == 1000 * count, silent)
+    for source in (first, second):
+        assert (source.call("echo", 1, to=good.sid), source.count()) == (1, 2)
+    for puppet in (first, target):
+        puppet.server.wait_for("too many emits wait for acknowledgements")
+
+
+@pytest.mark.slow
+def test_an_acknowledgement_that_is_too_large_is_reported_on_both_servers():
+    source, target = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="large", MAX_UPLOAD="inf") for _ in range(2)]]
+    client = PythonClient(target.server.url, transports=["polling"])
+    client.sio.on("large", lambda: "x" * (17 << 20))
+    source.emit("large", to=client.sid, callback="never")
+    target.server.wait_for("dropped a client's acknowledgement for another server")
+    source.server.wait_for("an emit's callback lacks the responses of")
+
+
+def test_a_forwarded_request_passes_without_a_limit_and_a_refusal_has_cors_headers():
+    owner, other = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="unlimited", MAX_UPLOAD="inf") for _ in range(2)]]
+    path = "/socket.io/?EIO=4&transport=polling"
+    path += "&sid=" + json.loads(owner.server.get(path)[1:])["sid"]
+    origin = {"Origin": other.server.url}
+    with contextlib.closing(Link("127.0.0.1", other.server.port)) as link:
+        responses = [link.fetch("POST", path, b"40", origin)]
+        owner.server.kill()
+        responses.append(link.fetch("POST", path, b"40", origin))
+    headers = [[it.getheader(f"Access-Control-Allow-{name}") for name in ("Origin", "Credentials")] for it in responses]
+    assert ([it.status for it in responses], headers) == ([200, 400], [[other.server.url, "true"]] * 2)
+
+
 def test_namespaces_are_separate(cluster):
     main = [puppet.connect("shared") for puppet in cluster]
     for source in cluster:
@@ -234,6 +278,13 @@ def test_the_admin_ui_sees_rooms_and_events(mode):
         return {name for name, args in admin.events.copy() if client.sid in args and {"first", "hello"} & set(map(str, flatten(args)))}
 
     until(lambda: reports() >= {"room_joined", "room_left", "event_sent"}, reports)
+
+
+@pytest.mark.slow
+def test_each_preloaded_worker_has_its_own_id_in_the_admin_ui():
+    server = serve(*MODES["threading"], "--preload", env={"MODE": "threading", "ADMIN": 1})
+    [host_id] = PythonClient(server.url, transports=["websocket"]).call("do", [["host_id", [], {}]])
+    assert host_id == socket.gethostname() + "-" + re.search(r"Booting worker with pid: (\d+)", server.output)[1]
 
 
 def flatten(values):

@@ -123,3 +123,24 @@ def test_a_redis_manager_of_a_job_reaches_the_workers(tmp_path):
     job = f"import socketio; socketio.RedisManager('redis://:TOKEN@127.0.0.1:{port}', write_only=True).emit('said', 'hello')"
     assert python("-c", job).wait() == 0
     until(lambda: [client.received("said") for client in clients] == [["hello"], ["hello"]], lambda: clients)
+
+
+def test_a_timer_reaches_each_client_once_and_names_are_shared(tmp_path):
+    recipes = [block for block in blocks("src/python/README.md") if "def clock" in block or "def set_name" in block]
+    source = "\n".join(["import os", AROUND, *recipes, "sio.on('start', lambda _: sio.start_background_task(clock) and os.getpid())"])
+    servers = [start(tmp_path, source) for _ in range(2)]
+    clients = [js_clients(server.url)[0] for server in servers]
+    for client, name in zip(clients, ["Ann", "Bob"], strict=True):
+        client.call("set_name", name)
+    assert sorted(clients[0].call("names")) == ["Ann", "Bob"]
+
+    pids = [clients[0].call("start")]
+    until(lambda: len(clients[0].received("tick")) >= 2)
+    assert clients[1].received("tick") == []
+    pids.append(clients[1].call("start"))
+    until(lambda: len(clients[1].received("tick")) >= 3 and all(client.received("report") for client in clients))
+    [chosen] = {pid for client in clients for pid in client.received("report")}
+
+    other = 1 - pids.index(chosen)
+    servers[pids.index(chosen)].kill()
+    until(lambda: pids[other] in clients[other].received("report"))

@@ -1,23 +1,16 @@
 """Python, Node.js and Rust servers share one cluster: each operation selects the same clients, from every source on every server."""
 
 import itertools
+import json
 import os
 import re
 
 import pytest
-from harness import APPS, Process, PythonClient, free_port, until
+from harness import APPS, REPOSITORY, Process, PythonClient, free_port, until
 from puppets import Puppet, step, unique
 
-# For the clients a, b and c of a server, of which a and b are in the room "pair": the rooms, the excepted ids, and who is selected.
-SELECTIONS = [
-    (["a"], [], "a"),
-    (["a", "c"], [], "ac"),
-    (["pair"], [], "ab"),
-    (["a", "c", "pair"], [], "abc"),
-    (["pair"], ["a"], "b"),
-    (["a"], ["a"], ""),
-    ([], ["a", "c"], "b"),
-]
+VECTORS = json.loads((REPOSITORY / "cluster-tests/command-vectors.json").read_text())
+SELECTIONS = [(case["rooms"], case["except"], case["selected"]) for case in VECTORS["selections"]]
 SERVERS = ["asyncio", "threads", "Node.js", "Rust"]
 PAIRS = [pair for pair in itertools.product(SERVERS, repeat=2) if len({"Node.js", "Rust"}.intersection(pair)) == 1 and pair[0] != pair[1]]
 
@@ -137,6 +130,27 @@ def test_operations_select_the_same_clients(cluster, source, target):
     until(lambda: not clients["c"].connected)
     settle(source, clients.values())
     assert (who(lambda client: client.connected), who(lambda client: client.received("closed"))) == ("ab", "")
+
+
+@pytest.mark.parametrize("target", SERVERS[1:])
+@pytest.mark.parametrize("case", VECTORS["commands by id"], ids=lambda case: case["id"])
+def test_a_command_by_id_selects_no_room(cluster, target, case):
+    source = cluster["asyncio"]
+    pair, joined, left = (unique(name) for name in ["pair", "joined", "left"])
+    clients = {name: cluster[target].connect(left, *rooms) for name, rooms in {"a": [pair], "b": [pair], "c": []}.items()}
+    sid = {"pair": pair, **{name: client.sid for name, client in clients.items()}}.get(case["id"], case["id"])
+
+    def who(holds):
+        return "".join(name for name, client in clients.items() if holds(client))
+
+    for op, name, rooms in [("join", joined, [sid]), ("leave", left, [sid]), ("emit", joined, [joined]), ("emit", left, [left])]:
+        source.order(op, name, rooms)
+    settle(source, clients.values())
+    source.order("disconnect", "", [sid])
+    until(lambda: not any(clients[name].connected for name in case["selected"]), lambda: clients)
+    settle(source, clients.values())
+    found = [who(lambda it: it.received(joined)), who(lambda it: not it.received(left)), who(lambda it: not it.connected)]
+    assert found == [case["selected"]] * 3
 
 
 def test_binary_data_and_numeric_rooms_cross_languages(cluster):

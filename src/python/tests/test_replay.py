@@ -56,6 +56,28 @@ def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, transpo
     assert verdicts(client, room) == [None] * 4
 
 
+def test_rejoin_takes_a_tuple_as_several_rooms(cluster):
+    client = cluster.client(cluster.servers[0], replay=True)
+    assert client.call("do", "rejoin_tuple", "me", ["one", "other"]) == {"reason": None}
+    until(lambda: [verdicts(client, room) for room in ("one", "other")] == [[None]] * 2)
+
+
+def test_rejoin_finds_the_namespace_of_its_client_and_warns_of_a_wrong_one(cluster):
+    server = cluster.servers[0]
+    [client] = js_clients(server.url + "/plain", replay=True, **cluster.options)
+    assert [client.call("rejoin", "found"), client.call("rejoin", "missed", "/")] == [True, False]
+    server.wait_for("`rejoin` has no effect, because the client is in another namespace")
+
+
+def test_rejoin_only_joins_a_client_of_another_worker_and_says_so(cluster):
+    own, other = cluster.servers[:2]
+    client = cluster.client(own, replay=True)
+    assert other.do("rejoin", client.sid, "from afar") == {"reason": "pending"}
+    other.do("say", "from afar", ["joined"])
+    until(lambda: client.received("said") == ["joined"])
+    other.wait_for("`rejoin` replays nothing to a client that is connected to another worker")
+
+
 def test_a_connect_handler_can_rejoin_and_emit(cluster):
     first, second, third = cluster.servers
     client = cluster.client(first, replay=True, auth={"rejoin": ["a", 5]})

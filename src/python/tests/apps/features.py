@@ -116,6 +116,28 @@ async def rejoin_since(sid, room, since):
     return await done(manager.rejoin(sid, room, since=since))
 
 
+async def rejoin_tuple(sid, rooms):
+    return await done(manager.rejoin(sid, tuple(rooms)))
+
+
+@on("rejoin", "/plain")
+async def rejoin_in_namespace(sid, room, namespace=None):
+    await done(manager.rejoin(sid, room, namespace))
+    return room in sio.rooms(sid, "/plain")
+
+
+def set_evaluated(sid, expression):
+    manager.set_data(sid, eval(expression))
+
+
+async def show(expression):
+    """JavaScript would change the values."""
+    return repr(await done(eval(expression)))
+
+
+manager.on_server_event("evaluate")(lambda _, expression: eval(expression))
+
+
 async def kick(sid, room):
     await done(sio.leave_room(sid, room))
     await done(sio.disconnect(sid))

@@ -120,6 +120,16 @@ class Puppet:
         for number in range(count):
             await done(self.sio.emit(event, [event.encode(), bytes([number])], to=room))
 
+    async def do_emit_unanswered(self, count, sid):
+        for _ in range(count):
+            await done(self.sio.emit("echo", to=sid, callback=print))
+
+    def do_count(self):
+        return self.sio.manager.count()
+
+    def do_host_id(self):
+        return self.sio.handlers["/admin"]["connect"].__self__.server_id
+
     def do_answers(self, label):
         return [list(answer[1:]) for answer in self.answers if answer[0] == label]
 
@@ -143,6 +153,7 @@ if mode := os.environ.get("MODE"):
     thread_errors.install()
     logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
     options = {"async_mode": mode, "serializer": serializer(os.environ.get("SERIALIZER", "default")), "ping_timeout": 120}
+    options["max_http_buffer_size"] = float(os.environ.get("MAX_UPLOAD", 1e6))
     if mode == "asgi":
         sio = socketio.AsyncServer(client_manager=roomcast.AsyncManager(), **options)
         app = socketio.ASGIApp(sio)
