@@ -185,7 +185,7 @@ class Adapter:
 
     async def sender(self, needs_responses: bool) -> Running | None:
         self.test_clients.resume()
-        return await self.core.sender(needs_responses)
+        return self.core.ready_server() or await self.core.sender(needs_responses)
 
     async def send(
         self,

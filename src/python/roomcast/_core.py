@@ -21,6 +21,10 @@ from ._private import Environ, Internals
 from ._running import Running, Server, create_node
 from ._runtime import Asyncio, Gevent, Runtime, Threads, run
 
+NO_AUDIENCE = (
+    "an emit reaches nobody, because this process has had no Socket.IO client and knows no other "
+    "worker. If clients connect to another port, give both managers the same `cluster` name"
+)
 # How long a server without clients looks for further addresses of its web server.
 BIND_SECONDS = 60
 # The pause between the attempts of a worker that cannot start yet.
@@ -52,12 +56,15 @@ class Core:
         # Those of the running server.
         self._keys: list[str] = []
         self._listeners: list[Listener] = []
+        # Those on which the last new request has arrived. They outlast a move.
+        self._requested: list[Listener] = []
         self._locals: set[int | str | None] = set()
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
         self._retry_until = 0.0
         self._is_booted = False
+        self._has_checked_audience = False
         self._lock = threading.RLock()
         _process.owners.add(self)
 
@@ -70,9 +77,9 @@ class Core:
         self.internals = internals
         self.codec = codec
         if not self.options.write_only:
-            is_late = _web.is_late(self, _applications.is_first())
-            self._application = _applications.register(self, self._source, is_late)
-            self.lifecycle.on_attach(is_late)
+            is_late = _web.is_late(self)
+            self._application, is_new = _applications.register(self, self._source, is_late)
+            self.lifecycle.on_attach(is_repeated=is_late and not is_new)
             _web.add_worker(self)
 
     async def start(self) -> None:
@@ -111,15 +118,11 @@ class Core:
 
     def ready_server(self) -> Server | None:
         """The server, if it can take a message at once."""
-        server = self.server
-        if server and server.is_ready and not server.is_draining:
-            return None if self.lifecycle.lacks_address else server
-        return None
+        server = self._active_server()
+        return None if self.lifecycle.lacks_address or self._may_lack_audience() else server
 
     async def sender(self, needs_responses: bool = False) -> Running | None:
         """The node through which this process emits. `None` if there is nobody to emit to."""
-        if server := self.ready_server():
-            return server
         if _process.is_exiting:
             raise Error(LEFT)
         if (server := self.server) and server.is_draining:
@@ -135,6 +138,10 @@ class Core:
         if self.lifecycle.is_server:
             server = await self.joined()
             self._early_emits += self.lifecycle.lacks_address
+            if self._may_lack_audience() and self._listeners and _web.is_in_request():
+                self._has_checked_audience = True
+                if server.is_alone():
+                    warn_once(NO_AUDIENCE)
             return server
         return await self._emitter(needs_responses)
 
@@ -165,15 +172,18 @@ class Core:
             for pause in server.pauses_for_successor():
                 await server.node.runtime.sleep(pause)
         await self.job.close()
-        if server:
-            # It may never have started, or another caller may have stopped it.
-            with contextlib.suppress(Error):
-                await server.drain()
-        with self._lock:
-            if self._server in (server, None) and self.lifecycle.is_server:
-                self.lifecycle.on_stop(refused)
-        if server:
-            self._forget(server)
+        try:
+            if server:
+                # It may never have started, or another caller may have stopped it.
+                with contextlib.suppress(Error):
+                    await server.drain()
+        finally:
+            # After a cancellation, the engine drains on. Emits must not wait for it.
+            with self._lock:
+                if self._server in (server, None) and self.lifecycle.is_server:
+                    self.lifecycle.on_stop(refused)
+            if server:
+                self._forget(server)
 
     async def serve(self, internals: Internals, environ: Environ) -> Server | None:
         """The server for a Socket.IO request. `None` if the application has stopped it."""
@@ -186,11 +196,11 @@ class Core:
             if server and is_current and server.is_ready and lifecycle.has_requests:
                 return server
         await self.switch_to(internals)
-        if self._server and lifecycle.may_move:
-            # It can move only before its first client.
-            await self.joined()
         while True:
             arrived_on = self._arrived_on(_web.local_address(environ))
+            if self._server and lifecycle.may_move:
+                # It can move only before its first client.
+                await self.joined()
             with self._lock:
                 step = lifecycle.on_request(arrived_on)
             if step is not Step.RESTART:
@@ -217,9 +227,6 @@ class Core:
     def on_hook(self, patience: float) -> None:
         self._report(self.lifecycle.on_start)
         self._retry_until = time.monotonic() + patience
-        if self._application and self._server is None:
-            # This web server's own addresses name it.
-            self._application.private_name = None
 
     async def boot(self, is_wanted: Callable[[], bool]) -> bool:
         try:
@@ -235,7 +242,7 @@ class Core:
         return True
 
     def may_be_recycled(self, has_siblings: bool) -> bool:
-        server = self.ready_server()
+        server = self._active_server()
         if server is None or (server.is_alone() and not has_siblings):
             return True
         return server.has_turn_to_recycle()
@@ -244,7 +251,7 @@ class Core:
         return self.lifecycle.on_web_server_end(remaining, is_last) is Step.LEAVE
 
     async def thin_out_clients(self) -> None:
-        if server := self.ready_server():
+        if server := self._active_server():
             await server.serving.thin_out_clients()
 
     async def release_clients(self) -> None:
@@ -271,12 +278,19 @@ class Core:
         if self._server:
             self._server.abandon()
         self._lock = threading.RLock()
+        self.lifecycle.on_fork()
         self._reset()
         self.job = Job(self.options, self.is_async)
-        self.lifecycle.on_fork()
         if self.internals:
             self.internals.rename_in_admin_ui(self.host_id, _host_id())
         self.host_id = _host_id()
+
+    def _active_server(self) -> Server | None:
+        server = self.server
+        return server if server and server.is_ready and not server.is_draining else None
+
+    def _may_lack_audience(self) -> bool:
+        return not self._has_checked_audience and self.lifecycle.may_move
 
     def _report(self, fact: Callable[[], object]) -> None:
         _process.check_fork()
@@ -347,7 +361,9 @@ class Core:
         return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
 
     def _web_listeners(self) -> list[Listener]:
-        return _web.find(self).listeners(only_polled=self.is_async)
+        """The sockets of requests count even if their web server is not the one that was found."""
+        found = _web.find(self).listeners(only_polled=self.is_async)
+        return list({*found, *_listeners.refresh(self._requested)})
 
     def _arrived_on(self, local: int | str | None) -> Addresses:
         """Looks each port or path up only once while the server is serving."""
@@ -359,6 +375,7 @@ class Core:
             found = self._web_listeners()
         else:
             found = [listener for listener in _listeners.scan() if listener.is_at(local)]
+            self._requested = found or self._requested
         with self._lock:
             self._listeners = list({*self._listeners, *found})
         return _listeners.listening(found)
@@ -445,7 +462,9 @@ class Core:
         self._listeners = []
         self._locals = set()
         self._early_emits = 0
-        self._is_booted &= self.lifecycle.is_server
+        if not self.lifecycle.is_server:
+            self._is_booted = False
+            self._requested = []
 
 
 def _host_id() -> str:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from . import _process
 from ._codec import Codec
 from ._errors import Error, LostError, StartError, logger, warn_of_emit
+from ._events import members_of
 from ._node import Node
 from ._options import Options
 from ._running import Losses, Running, create_node, overflow_warning
@@ -40,6 +41,8 @@ class Emitter(Running):
         self.is_linked = False
         # Whether the last automatic flush has timed out.
         self._is_overdue = False
+        # Whether it has messages for which no emit has waited.
+        self._is_batched = False
         self._unreported = Losses(self)
 
     async def link(self) -> None:
@@ -51,10 +54,21 @@ class Emitter(Running):
             self.is_linked = True
 
     def knows_no_server(self) -> bool:
+        others = members_of(self.node)[1:]
+        return all(it.state == "dead" for it in others) or self.node.native.has_no_servers()
+
+    def _seems_alone(self) -> bool:
+        """Cheap enough for each emit of a batch."""
         return self.node.native.has_no_servers() or (not self.is_linked and self.is_alone())
+
+    def drain_now(self) -> None:
+        """Does not wait a second time for a server."""
+        if self._is_batched or not self.is_ready or not self.node.native.has_no_servers():
+            super().drain_now()
 
     async def confirm(self, auto_flush: bool) -> None:
         """Follows each message. A job's process can end with `os._exit` at any moment."""
+        self._is_batched |= not auto_flush
         # While no server runs, only the first message waits for one.
         if auto_flush and not (self._is_overdue and self.knows_no_server()):
             try:
@@ -63,15 +77,18 @@ class Emitter(Running):
                 self._is_overdue = True
                 if not self.knows_no_server():
                     return logger.warning("%s", error)
+            except Error:
+                return logger.warning("an emit is not confirmed, because this process ends")
             else:
                 self._is_overdue = False
                 if lost := self._unreported.take():
                     logger.warning("%s messages for servers were lost", lost)
                 return
-        if self.knows_no_server():
+        if self.knows_no_server() if auto_flush else self._seems_alone():
             warn_of_emit(
-                "an emit reaches nobody so far, because no server of this cluster runs, as far as "
-                "this process can see: it is retained for 15 s, or until this process ends"
+                "an emit reaches nobody so far, because no server of this cluster runs, or none "
+                "has had a client or called `start()`: it is retained for 15 s, or until this "
+                "process ends"
             )
 
 
@@ -167,16 +184,18 @@ class Job:
             is_last = not emitter.users and not (is_waiting and self._unflushed)
             if is_last:
                 _pool.remove(emitter)
-        # It may never have started, or another caller may have stopped it.
-        with contextlib.suppress(Error):
-            if is_last:
-                await emitter.drain()
-            elif emitter.is_ready and not is_waiting:
-                await emitter.flush(STOP_FLUSH_SECONDS)
-        if self.emitter is emitter:
-            self.emitter = self._losses = None
-        if is_last and not emitter.is_closed:
-            emitter.close()
+        try:
+            # It may never have started, or another caller may have stopped it.
+            with contextlib.suppress(Error):
+                if is_last:
+                    await emitter.drain()
+                elif emitter.is_ready and not is_waiting:
+                    await emitter.flush(STOP_FLUSH_SECONDS)
+        finally:
+            if self.emitter is emitter:
+                self.emitter = self._losses = None
+            if is_last and not emitter.is_closed:
+                emitter.close()
 
     def _share(self, codec: Codec, keys: list[str]) -> Emitter | None:
         variables = sorted(it for it in os.environ.items() if it[0].startswith("ROOMCAST_"))

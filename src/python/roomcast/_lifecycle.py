@@ -138,9 +138,9 @@ class Lifecycle:
         self._stopped_on = refused
         self._forget_server()
 
-    def on_attach(self, is_late: bool) -> None:
-        """The manager has a new Socket.IO server, which is late if it is created while serving."""
-        self.may_infer &= not is_late
+    def on_attach(self, is_repeated: bool) -> None:
+        """The manager has a new Socket.IO server, perhaps because a factory has run again."""
+        self.may_infer &= not is_repeated
         if self.phase is Phase.STOPPED:
             self.phase = Phase.JOB
 

@@ -15,6 +15,10 @@ NAMESPACES = ["/", "/other"]
 # For each client: which of two servers has its session, and which one has its connection.
 ROUTES = [(0, 0), (1, 1), (0, 1), (1, 0)]
 STEPS = 16
+# The first steps only join.
+JOINS = 6
+# Twice the time by which a broadcast of another server may precede the join of a client that gets it.
+JOIN_PAUSE_SECONDS = 0.1
 # Each list has equal values.
 NUMBERS = [["1", "1.0", "True", "decimal.Decimal(1)"], ["2", "fractions.Fraction(4, 2)"], ["3"]]
 OTHER_ROOMS = [["'red'"], ["'zimmer ü'"], ["UUID(int=7)"], ["2.5"], [str(2**70)]]
@@ -46,7 +50,7 @@ class Case:
     def _expression(self, number, author, present):
         choose = self._random.choice
         client = choose(present)
-        kinds = ["enter"] * 4 if number < 6 else ["enter", "leave", "close", "disconnect", "error", "call", *["emit", "callback"] * 3]
+        kinds = ["enter"] if number < JOINS else ["enter", "leave", "close", "disconnect", "error", "call", *["emit", "callback"] * 3]
         kind = choose(kinds)
         if kind in ("enter", "leave"):
             return f"sio.{kind}_room('<{client}>', {self._room(NUMBERS * 2 + OTHER_ROOMS + NUMERIC_TEXTS)}, namespace)"
@@ -141,6 +145,8 @@ class Client:
 
 def play(case, servers):
     """Returns each step's expression and result, and what each client has received."""
+    pause = JOIN_PAUSE_SECONDS if servers[0] is not servers[1] else 0
+    time.sleep(pause)
     clients = [Client(f"client {number}", servers[owner], servers[via]) for number, (owner, via) in enumerate(ROUTES)]
 
     def pump(is_over):
@@ -164,6 +170,8 @@ def play(case, servers):
         client.received.clear()
     try:
         for number, (author, namespace, expression) in enumerate(case.steps):
+            if expression.startswith("sio.enter_room") and number >= JOINS:
+                time.sleep(pause)
             before = sum(client.acknowledged for client in clients)
             transcript.append([author, namespace, expression])
             transcript[-1].append(evaluate(clients[author], namespace, expression))

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 from harness import DEADLINE_SECONDS, free_port, js_clients, serve, until
-from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow
+from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow, start
 
 
 def start_factory(**env):
@@ -51,6 +51,43 @@ def test_tenants_that_are_created_later_stay_apart_and_say_so():
     ask(server, server.pids[1], "say", "last")
     assert client.said() == "last"
     server.wait_for("give it a `cluster` name, or create it during the startup", 2)
+
+
+@pytest.mark.parametrize("build", ["call", *slow("pool", "import", "named")])
+def test_tenants_of_a_dispatcher_never_mix(build):
+    server = serve("gunicorn", "layouts.tenants:app", *GUNICORN, "--threads=10", workers=2, env={"BUILD": build})
+    one, other = find_workers(server, 2)
+    members = [ask(server, pid, "open", name)["members"] for pid, name in [(one, "shop"), (other, "blog"), (one, "blog"), (other, "shop")]]
+    if build in ("import", "named"):
+        assert (members, "`cluster` name" in server.output) == ([1, 1, 2, 2], False)
+    else:
+        assert members == [1] * 4
+        server.wait_for("give it a `cluster` name", 2)
+
+
+@pytest.mark.parametrize("name", slow("threads", "aiohttp", "hypercorn", "uvicorn"))
+def test_uvicorn_on_a_thread_for_metrics_neither_splits_the_workers_nor_keeps_them_from_leaving(name):
+    witness = start("uvicorn", workers=1, cluster=name)
+    server = start(name, workers=2, env={"SIDE_UVICORN": 1})
+    clients = [PinnedClient(server, pid, pid, "websocket") for pid in server.pids]
+    clients[0].send('42["say","across"]')
+    assert clients[1].said() == "across"
+
+    unused = start(name, workers=1, cluster=name, env={"SIDE_UVICORN": 1})
+    assert len(ask(unused, unused.pids[0], "start")["members"]) == 2
+    unused.signal()
+    unused.wait()
+    until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1)
+    assert complaints(witness) == []
+
+
+@pytest.mark.slow
+def test_a_view_whose_emit_can_have_no_audience_warns_once():
+    server = start("werkzeug", workers=1)
+    for _ in range(2):
+        server.get("/app/say/anybody")
+    server.wait_for("give both managers the same `cluster` name")
+    assert len(complaints(server)) == 1
 
 
 @pytest.mark.slow

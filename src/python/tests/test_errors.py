@@ -146,7 +146,6 @@ def test_a_failed_emit_sends_nothing_and_harms_nothing():
         sio.emit("event", namespace="/" + "x" * 255)
     with pytest.raises(roomcast.Error, match="attachments: 70000, and the limit is 65536"):
         sio.emit("event", [b"x"] * 70_000)
-    sio.emit("disconnect", callback=print)
     with pytest.raises(ValueError, match="timeout"):
         sio.manager.flush(-1)
     sio.emit("fine")
@@ -163,6 +162,7 @@ def test_the_logger_reports_a_dropped_event_and_may_emit(caplog):
     [record] = until(lambda: [record for record in caplog.records if "dropped an event" in record.message])
     assert (record.name, record.levelname) == ("roomcast", "WARNING")
     assert "connect" in record.message
+    sio.emit("disconnect", callback=print)
     assert set(sent) == {'2["log","WARNING"]'}
 
 

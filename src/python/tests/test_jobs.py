@@ -67,7 +67,7 @@ def test_a_script_loses_nothing(script, clients, room):
     assert_delivered(clients, COUNT)
 
 
-@pytest.mark.parametrize("port", ["socket", *slow("werkzeug", "asyncio", "aiohttp")])
+@pytest.mark.parametrize("port", ["socket", *slow("werkzeug", "uvicorn", "asyncio", "aiohttp")])
 def test_a_job_that_serves_metrics_is_no_server(port, clients, room):
     job = python("job.py", "serve_metrics", env={**CLUSTER, "ROOM": room, "METRICS": port})
     assert job.wait() == 0

@@ -46,9 +46,9 @@ def test_a_worker_that_a_master_has_forked_joins_at_its_first_emit():
     assert lifecycle.is_server
 
 
-def test_a_late_manager_needs_a_request():
+def test_the_manager_of_a_factory_that_runs_again_needs_a_request():
     lifecycle = Lifecycle()
-    lifecycle.on_attach(is_late=True)
+    lifecycle.on_attach(is_repeated=True)
     lifecycle.on_emit(True)
     assert not lifecycle.is_server
     lifecycle.on_request(WEB)
@@ -122,7 +122,7 @@ def test_an_application_can_choose_the_end_itself():
     assert (steps, lifecycle.phase) == ([Step.NONE] * 3, Phase.SERVING)
 
 
-@pytest.mark.parametrize("fact", [Lifecycle.on_start, lambda it: it.on_request(TLS), lambda it: it.on_attach(is_late=False)])
+@pytest.mark.parametrize("fact", [Lifecycle.on_start, lambda it: it.on_request(TLS), lambda it: it.on_attach(is_repeated=False)])
 def test_a_stopped_server_refuses_the_requests_of_its_web_server_until_a_new_start(fact):
     lifecycle = serving()
     lifecycle.on_stop(WEB)

@@ -2,13 +2,16 @@
 
 import contextlib
 import signal
+import threading
 from typing import Any
 
+from .._listeners import listening
 from .._private import Environ
 from .aiohttp import Aiohttp
 from .base import Found, Scene, WebServer, Worker, workers
 from .daphne import Daphne
-from .generic import Generic, callers_in_request
+from .generic import Generic
+from .generic import is_in_request as is_in_request
 from .granian import Granian
 from .greenlets import Greenlets
 from .gunicorn import gunicorn
@@ -19,9 +22,8 @@ from .uvicorn import Uvicorn
 from .uwsgi import Uwsgi
 from .werkzeug import Werkzeug
 
-# The first one that is found counts, so a web server precedes those that it can run inside.
+# The first one that is found counts. uvicorn comes late, because it often serves only metrics.
 _ALL: list[WebServer] = [
-    Uvicorn(),
     gunicorn,
     Uwsgi(),
     Hypercorn(),
@@ -32,6 +34,7 @@ _ALL: list[WebServer] = [
     Tornado(),
     Werkzeug(),
     Greenlets(),
+    Uvicorn(),
     Generic(),
 ]
 # For the request or the WebSocket of another web server.
@@ -60,12 +63,15 @@ def has_worker() -> bool:
     return any(it.is_worker and it.listeners() for it in found)
 
 
-def is_late(worker: Worker, is_first: bool) -> bool:
+def is_late(worker: Worker) -> bool:
     """Whether a manager is created after the startup, so that other workers may not do the same."""
-    if (callers := callers_in_request()) is not None:
-        # A framework may import the application at its first request.
-        return not (is_first and "<module>" in callers)
-    return any(other.is_accepting() for other in list(workers.all) if other is not worker)
+    if is_in_request() or any(it.is_accepting() for it in list(workers.all) if it is not worker):
+        return True
+    if threading.current_thread() is threading.main_thread():
+        return False
+    # A pool of threads runs some requests.
+    found = find(worker)
+    return found.is_worker and bool(listening(found.listeners()))
 
 
 def on_fork() -> None:

@@ -1,15 +1,18 @@
 """The interface of a web server's module, and what those modules can see of the process."""
 
+import collections
 import contextlib
 import dataclasses
 import functools
+import gc
 import inspect
+import logging
 import signal
 import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from types import FrameType
+from types import FrameType, FunctionType, ModuleType
 from typing import Any, Protocol
 
 from .. import _listeners
@@ -21,6 +24,8 @@ from .._private import Environ, Internals
 BOOT_FAILURE = 3
 # How long a new worker waits for a port, beyond the time that old workers get to end.
 BOOT_PATIENCE_SECONDS = 15
+# How many objects of an application are searched for its Socket.IO server.
+MAX_OBJECTS = 100_000
 
 
 class Worker(Protocol):
@@ -59,17 +64,26 @@ class Workers:
     """The managers of this process that have a Socket.IO server."""
 
     def __init__(self) -> None:
-        self.all: weakref.WeakSet[Worker] = weakref.WeakSet()
+        # In the order of their creation.
+        self.all: weakref.WeakKeyDictionary[Worker, None] = weakref.WeakKeyDictionary()
         self._newest: Callable[[], Worker | None] = lambda: None
 
     def add(self, worker: Worker) -> None:
-        self.all.add(worker)
+        self.all[worker] = None
         self._newest = weakref.ref(worker)
 
     def newest(self, is_async: bool) -> Worker | None:
         """A script that starts its own web server is imported twice, and serves the second time."""
         worker = self._newest()
         return worker if worker and worker.is_async == is_async else None
+
+    def have_state(self) -> bool:
+        return any(worker.has_state() for worker in list(self.all))
+
+    def may_be_recycled(self, has_siblings: bool) -> bool:
+        """They ask one at a time, or else two processes could each hold one of the turns."""
+        with_state = [worker for worker in list(self.all) if worker.has_state()]
+        return all(worker.may_be_recycled(has_siblings) for worker in with_state)
 
     def served(self, is_async: bool) -> list[Worker]:
         return [it for it in list(self.all) if it.is_async == is_async and it.serves_here()]
@@ -177,6 +191,28 @@ def descriptors_of(sockets: Callable[[], Iterable[Any]]) -> list[int] | None:
     with contextlib.suppress(AttributeError, KeyError, OSError, TypeError):
         return [socket.fileno() for socket in sockets()]
     return None
+
+
+def leads_to(app: object, internals: Internals | None) -> bool:
+    """Whether an application holds this Socket.IO server, behind any middleware and routers."""
+    seen = {id(app)}
+    waiting = collections.deque([app])
+    while waiting and internals and len(seen) < MAX_OBJECTS:
+        current = waiting.popleft()
+        if current is internals.server:
+            return True
+        if type(current) is FunctionType:
+            # Not all globals of its module.
+            named = [current.__globals__.get(name) for name in current.__code__.co_names]
+            held = [*named, current.__closure__, current.__defaults__]
+        else:
+            is_shared = issubclass(type(current), (type, ModuleType, FrameType, logging.Logger))
+            held = [] if is_shared else gc.get_referents(current)
+        for item in held:
+            if id(item) not in seen:
+                seen.add(id(item))
+                waiting.append(item)
+    return False
 
 
 def loaded(module: str, name: str) -> Any:

@@ -3,6 +3,7 @@
 import contextlib
 import inspect
 import socket
+from types import FrameType
 from typing import Any
 
 from .._private import Environ
@@ -11,7 +12,7 @@ from .base import Found, Scene, WebServer, stack
 
 class Generic(WebServer):
     def find(self, scene: Scene) -> Found | None:
-        return None if callers_in_request() is None else Found()
+        return Found() if is_in_request() else None
 
     def client_address(self, environ: Environ) -> str | None:
         if scope := environ.get("asgi.scope"):
@@ -29,17 +30,14 @@ class Generic(WebServer):
         websocket.abort()
 
 
-def callers_in_request() -> list[str] | None:
-    """The functions between the caller and a WSGI or ASGI application. `None` outside of one."""
-    callers: list[str] = []
-    for frame in stack(inspect.currentframe()):
-        code = frame.f_code
-        parameters = code.co_varnames[: code.co_argcount]
-        if "environ" in parameters and "start_response" in parameters:
-            return callers
-        if "scope" in parameters and "receive" in parameters:
-            scope = frame.f_locals.get("scope")
-            if isinstance(scope, dict) and scope.get("type") in ("http", "websocket"):
-                return callers
-        callers.append(code.co_name)
-    return None
+def is_in_request() -> bool:
+    return any(map(is_request, stack(inspect.currentframe())))
+
+
+def is_request(frame: FrameType) -> bool:
+    """Whether this is the call of a WSGI or ASGI application."""
+    parameters = frame.f_code.co_varnames[: frame.f_code.co_argcount]
+    if "scope" in parameters and "receive" in parameters:
+        scope = frame.f_locals.get("scope")
+        return isinstance(scope, dict) and scope.get("type") in ("http", "websocket")
+    return "environ" in parameters and "start_response" in parameters

@@ -12,7 +12,6 @@ from .base import (
     Found,
     Scene,
     WebServer,
-    Worker,
     descriptors_of,
     loaded,
     sigterm_owner,
@@ -26,8 +25,7 @@ DEFAULT_GRACEFUL_TIMEOUT_SECONDS = 30
 class Gunicorn(WebServer):
     def __init__(self) -> None:
         self._own: Any = None
-        # The manager that decides when the worker is recycled, and the limit of requests.
-        self._recycled: Worker | None = None
+        # The limit of requests, if the managers decide when the worker is recycled.
         self._max_requests = sys.maxsize
 
     def hook(self, async_mode: str | None) -> None:
@@ -42,8 +40,8 @@ class Gunicorn(WebServer):
             if self._own is None and own.pid == os.getpid():
                 self._own = own
                 self._start(own)
-            elif self._recycled:
-                self._check_limit(own, self._recycled)
+            elif own is self._own:
+                self._check_limit(own)
 
         kind._has_roomcast = True
         kind.notify = on_round
@@ -57,7 +55,8 @@ class Gunicorn(WebServer):
         return None
 
     def on_fork(self) -> None:
-        self._own = self._recycled = None
+        self._own = None
+        self._max_requests = sys.maxsize
 
     def signals_to_hold(self) -> list[int] | None:
         return [] if sigterm_owner(BASE, "Worker") else None
@@ -110,14 +109,13 @@ class Gunicorn(WebServer):
         worker.on_hook(self.graceful_timeout() + BOOT_PATIENCE_SECONDS)
         if not run(worker.boot(self.keep_alive)):
             sys.exit(BOOT_FAILURE)
-        if worker.has_state() and own.max_requests < sys.maxsize:
-            self._recycled = worker
+        if workers.have_state():
             self._max_requests = own.max_requests
             own.max_requests = sys.maxsize
 
-    def _check_limit(self, own: Any, worker: Worker) -> None:
+    def _check_limit(self, own: Any) -> None:
         is_due = own.alive and own.nr >= self._max_requests
-        if is_due and worker.may_be_recycled(self.has_siblings()):
+        if is_due and workers.may_be_recycled(self.has_siblings()):
             own.log.info("Autorestarting worker after %s requests.", own.nr)
             own.alive = False
 

@@ -12,6 +12,7 @@ import os
 import re
 import signal
 import sys
+import threading
 from typing import Any
 
 from .. import _listeners
@@ -23,10 +24,12 @@ from .base import (
     Scene,
     WebServer,
     Worker,
+    leads_to,
     loaded,
     sigterm_owner,
     workers,
 )
+from .generic import is_in_request
 from .gunicorn import gunicorn
 
 # From this version on, a reload starts each new worker before it ends an old one.
@@ -40,6 +43,10 @@ class _Instance:
     server: Any
     sockets: Any
     worker: Worker | None
+    is_on_main_thread: bool = True
+
+    def may_serve(self, worker: Worker | None) -> bool:
+        return self.is_on_main_thread or (worker is not None and worker is self.worker)
 
     def descriptors(self) -> list[int]:
         listeners = getattr(self.server, "servers", ())
@@ -75,12 +82,17 @@ class Uvicorn(WebServer):
         kind.shutdown = stop
 
     def find(self, scene: Scene) -> Found | None:
-        running = list(self._running.values())
+        is_asgi = _is_asgi(scene.worker)
+        running = [it for it in list(self._running.values()) if it.may_serve(scene.worker)]
+        # These have started before there was a manager, or are loading the application.
+        if main := scene.frame("uvicorn.server", "run"):
+            running.append(_Instance(main.f_locals["self"], main.f_locals.get("sockets"), None))
+        if owner := sigterm_owner("uvicorn.server", "Server"):
+            running.append(_Instance(owner, None, None))
         if not running:
-            # It has started before there was a manager, or is loading the application.
-            return Found() if sigterm_owner("uvicorn.server", "Server") else None
-        own = [it for it in running if it.worker is scene.worker] or running
-        return Found([descriptor for it in own for descriptor in it.descriptors()])
+            return None
+        descriptors = {descriptor for it in running for descriptor in it.descriptors()}
+        return Found(list(descriptors), is_asgi or scene.worker is None or is_in_request())
 
     def on_fork(self) -> None:
         self._running = {}
@@ -98,7 +110,14 @@ class Uvicorn(WebServer):
 
     async def _start(self, server: Any, sockets: Any, startup: Function) -> None:
         worker = workers.newest(is_async=True)
-        self._running[server] = _Instance(server, sockets, worker)
+        is_on_main_thread = threading.current_thread() is threading.main_thread()
+        # A job or another web server may run this one on a thread, for metrics.
+        if worker and not (
+            _is_asgi(worker)
+            and (is_on_main_thread or leads_to(server.config.loaded_app, worker.internals))
+        ):
+            worker = None
+        self._running[server] = _Instance(server, sockets, worker, is_on_main_thread)
         is_supervised = server.config.workers > 1 and bool(multiprocessing.parent_process())
         self._has_supervisor |= is_supervised
         if worker:
@@ -119,14 +138,21 @@ class Uvicorn(WebServer):
                 # This version would start the worker again, whatever its exit code.
                 os.kill(os.getppid(), signal.SIGTERM)
             sys.exit(BOOT_FAILURE)
-        if worker.has_state():
-            _take_over_recycling(server, worker, is_supervised or gunicorn.has_siblings())
+        if workers.have_state():
+            _take_over_recycling(server, is_supervised or gunicorn.has_siblings())
 
     async def _stop(self, server: Any, sockets: Any, shutdown: Function) -> None:
         own = _listeners.scan(_Instance(server, sockets, None).descriptors())
         remaining = _listeners.listening(_listeners.scan()) - _listeners.bound(own)
-        is_last = not self._running.keys() - {server}
-        served = [it for it in workers.served(is_async=True) if it.ends_with(remaining, is_last)]
+        others = [it for it in list(self._running.values()) if it.server is not server]
+        # It raises that signal again, which ends the process on the spot.
+        has_signal = bool(getattr(server, "_captured_signals", ()))
+
+        def ends(worker: Worker) -> bool:
+            is_last = has_signal or not any(it.may_serve(worker) for it in others)
+            return (_is_asgi(worker) or has_signal) and worker.ends_with(remaining, is_last)
+
+        served = list(filter(ends, workers.served(is_async=True)))
         try:
             if served and await _play_lame_duck(server, served, shutdown):
                 return
@@ -139,6 +165,10 @@ class Uvicorn(WebServer):
             self._running.pop(server, None)
             for worker in served:
                 await worker.stop()
+
+
+def _is_asgi(worker: Worker | None) -> bool:
+    return bool(worker and worker.internals and worker.internals.eio.async_mode == "asgi")
 
 
 async def _play_lame_duck(server: Any, served: list[Worker], shutdown: Function) -> bool:
@@ -161,7 +191,7 @@ async def _play_lame_duck(server: Any, served: list[Worker], shutdown: Function)
     return not waiting.cancelled()
 
 
-def _take_over_recycling(server: Any, worker: Worker, has_siblings: bool) -> None:
+def _take_over_recycling(server: Any, has_siblings: bool) -> None:
     limit = getattr(server, "limit_max_requests", server.config.limit_max_requests)
     if limit is None or limit >= sys.maxsize:
         return
@@ -171,7 +201,7 @@ def _take_over_recycling(server: Any, worker: Worker, has_siblings: bool) -> Non
     async def tick(*args: Any) -> bool:
         if await on_tick(*args):
             return True
-        if server.server_state.total_requests < limit or not worker.may_be_recycled(has_siblings):
+        if server.server_state.total_requests < limit or not workers.may_be_recycled(has_siblings):
             return False
         log = loaded("uvicorn.server", "logger")
         log.info("Maximum request limit of %d exceeded. Terminating process.", limit)

@@ -6,18 +6,22 @@ process inherits them.
 
 import os
 import sys
+import weakref
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer, descriptors_of, is_call, stack
+from .base import Found, Scene, WebServer, descriptors_of, is_call, leads_to, stack
 
 SERVING = "werkzeug.serving"
-# The attributes in which middleware keeps the application that it wraps.
-INNER = ("engineio_app", "wsgi_app", "app")
-MAX_DEPTH = 16
 
 
 class Werkzeug(WebServer):
+    def __init__(self) -> None:
+        # By server and manager, because a job would search at each emit.
+        self._serves: weakref.WeakKeyDictionary[object, dict[int, bool]] = (
+            weakref.WeakKeyDictionary()
+        )
+
     def find(self, scene: Scene) -> Found | None:
         if SERVING not in sys.modules:
             return None
@@ -28,22 +32,22 @@ class Werkzeug(WebServer):
         if reloads and os.environ.get("WERKZEUG_RUN_MAIN") != "true":
             return Found([], is_worker=False, is_reloader=True)
         own = scene.frame(SERVING, "serve_forever")
-        if server := own.f_locals["self"] if own else _on_another_thread(scene):
+        if server := own.f_locals["self"] if own else self._on_another_thread(scene):
             return Found(descriptors_of(lambda: [server.socket]))
         return Found() if reloads or starting else None
 
     def local_address(self, environ: Environ) -> Any:
         return environ["werkzeug.socket"].getsockname()
 
-
-def _on_another_thread(scene: Scene) -> Any:
-    """Only a server with the manager's application counts: a job may serve metrics like this."""
-    for top in sys._current_frames().values():
-        for frame in stack(top):
-            if is_call(frame, SERVING, "serve_forever") and scene.internals:
-                app = server = frame.f_locals["self"]
-                for _ in range(MAX_DEPTH):
-                    app = next(filter(None, (getattr(app, name, None) for name in INNER)), None)
-                    if app is scene.internals.server:
-                        return server
-    return None
+    def _on_another_thread(self, scene: Scene) -> Any:
+        """Only a server with the manager's application counts: a job may serve metrics so."""
+        frames = (frame for top in sys._current_frames().values() for frame in stack(top))
+        for server in [
+            it.f_locals["self"] for it in frames if is_call(it, SERVING, "serve_forever")
+        ]:
+            known = self._serves.setdefault(server, {})
+            if id(scene.internals) not in known:
+                known[id(scene.internals)] = leads_to(server.app, scene.internals)
+            if known[id(scene.internals)]:
+                return server
+        return None

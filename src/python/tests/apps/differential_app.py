@@ -55,7 +55,7 @@ async def describe(sid, namespace):
 
 def normal(room):
     """Of equal rooms, a manager shows the one that has come first."""
-    return int(room) if isinstance(room, float | decimal.Decimal | fractions.Fraction) and room == int(room) else room
+    return int(room) if isinstance(room, int | float | decimal.Decimal | fractions.Fraction) and room == int(room) else room
 
 
 async def connect(namespace, sid, environ, auth):

@@ -8,6 +8,7 @@ import resource
 import socket
 import sys
 import threading
+import time
 
 import roomcast
 import socketio
@@ -154,6 +155,13 @@ def serve_metrics():
     metrics = make_server("127.0.0.1", 0, lambda *_: [])
     if kind == "werkzeug":
         threading.Thread(target=metrics.serve_forever).start()
+    elif kind == "uvicorn":
+        import uvicorn
+
+        side = uvicorn.Server(uvicorn.Config(socketio.ASGIApp(None), port=0, lifespan="off"))
+        threading.Thread(target=side.run).start()
+        while not side.started:
+            time.sleep(0.01)
     for number in range(COUNT):
         emit(number, sio)
     end(sio)

@@ -51,4 +51,6 @@ def create(async_mode):
             await sio.emit("said", text)
         return probes.state(sio.manager)
 
+    if "SIDE_UVICORN" in os.environ:
+        probes.serve_metrics()
     return sio, route

@@ -57,6 +57,17 @@ def _open_files():
     return [target for target in targets if target in udp or f"/roomcast-{os.geteuid()}/" in target]
 
 
+def serve_metrics():
+    """Runs uvicorn on a thread, with a port of this worker's own."""
+    import uvicorn
+
+    async def metrics(scope, receive, send):
+        pass
+
+    side = uvicorn.Server(uvicorn.Config(metrics, port=0, lifespan="off", log_level="error"))
+    threading.Thread(target=side.run, daemon=True).start()
+
+
 def describe(environ):
     readers = {
         "asgi.scope": lambda scope: scope["client"][0],

@@ -58,6 +58,8 @@ def main():
     sio.run(app, port=port, **options)
 
 
+if "SIDE_UVICORN" in os.environ:
+    probes.serve_metrics()
 if "EMIT_AT_IMPORT" in os.environ:
     sio.emit("said", "at import")
 if __name__ == "__main__":

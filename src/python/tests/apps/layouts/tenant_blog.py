@@ -1,0 +1,3 @@
+from .tenants import create
+
+sio = create()
