@@ -305,6 +305,9 @@ class EngineSocket:
     def is_busy(self) -> bool:
         return bool(self._socket.upgrading or not self._queue.empty())
 
+    def is_upgrading(self) -> bool:
+        return bool(self._socket.upgrading)
+
     def end_upgrade(self) -> None:
         """After a broken upgrade, Engine.IO would answer every poll with nothing."""
         self._socket.upgrading = False

@@ -128,6 +128,11 @@ class Serving:
             session.connection = connection
             try:
                 return await call(proceed, websocket)
+            except OSError:
+                # A client that is sent away during its upgrade closes the probe at once. Engine.IO
+                # does not expect that, and the web server would log a traceback.
+                if not session.socket.is_upgrading():
+                    raise
             finally:
                 session.connection = None
                 session.socket.end_upgrade()

@@ -101,6 +101,25 @@ def test_a_disconnect_handler_that_hangs_is_reported_and_does_not_keep_the_worke
     assert "before the disconnect handlers of 2 clients have finished" in server.output
 
 
+def test_a_client_that_abandons_its_upgrade_causes_no_traceback():
+    server = start("gevent", workers=1)
+    client = PinnedClient(server, server.pids[0], server.pids[0], "polling")
+    probe = websocket.create_connection(f"ws://127.0.0.1:{server.port}{client.path.replace('polling', 'websocket')}", DEADLINE_SECONDS)
+    frames = [
+        websocket.ABNF.create_frame("2probe", websocket.ABNF.OPCODE_TEXT),
+        websocket.ABNF.create_frame(b"", websocket.ABNF.OPCODE_CLOSE),
+    ]
+    # In one write, so that the connection has closed when Engine.IO responds.
+    probe.sock.sendall(b"".join(frame.format() for frame in frames))
+    until(lambda: not probe.sock.recv(4096))
+    probe.shutdown()
+    assert client.call("describe")["pid"] == server.pids[0]
+    client.close()
+    server.signal()
+    server.wait()
+    assert complaints(server) == []
+
+
 def test_the_poll_of_a_client_that_has_left_ends(witness):
     """A web server would wait for it when it shuts down."""
     pid = witness.pids[0]
