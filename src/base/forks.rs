@@ -2,16 +2,16 @@
 //!
 //! A child that outlives a crashed server would keep its successor from binding a port, and make the crash look like a stall.
 
-#[cfg(unix)]
+#[cfg(all(unix, feature = "bridge"))]
 pub use self::unix::release_in_child;
-#[cfg(unix)]
+#[cfg(all(unix, feature = "bridge"))]
 pub(crate) use self::unix::withhold;
 
-/// Other systems cannot fork.
-#[cfg(not(unix))]
+/// Only the processes of bindings fork.
+#[cfg(not(all(unix, feature = "bridge")))]
 pub(crate) fn withhold<T>(_: &T) {}
 
-#[cfg(unix)]
+#[cfg(all(unix, feature = "bridge"))]
 #[expect(unsafe_code, reason = "a descriptor is only queried, and replaced if it still is the listed file")]
 mod unix {
     use std::mem::ManuallyDrop;
@@ -42,7 +42,6 @@ mod unix {
     }
 
     /// Replaces the marked descriptors with `/dev/null`. Their numbers stay taken, because the child never drops their owners.
-    #[cfg_attr(not(feature = "bridge"), allow(dead_code, reason = "only the bindings are forked"))]
     pub fn release_in_child() {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
         let Ok(null) = rustix::fs::open(c"/dev/null", flags, Mode::empty()) else { return };

@@ -28,6 +28,7 @@ fn never_free(value: Py<PyAny>) {
 
 /// Blocks this thread, whatever monkey patching has done to Python's own functions.
 #[pyfunction]
+#[expect(clippy::disallowed_methods, reason = "the caller polls a condition")]
 fn sleep(py: Python<'_>, ms: u64) {
     py.detach(|| std::thread::sleep(std::time::Duration::from_millis(ms)));
 }
