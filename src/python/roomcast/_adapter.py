@@ -147,7 +147,7 @@ class Adapter:
             if not self._check_namespace("rejoin", sid, path):
                 warn_once(
                     "`rejoin` replays nothing to a client that is connected to another worker, or "
-                    "has just left: it only joins"
+                    "has just left: it only joins, in the namespace that you pass or else in `/`"
                 )
                 for room in wanted:
                     await self.enter_room(sid, path, room)

@@ -249,8 +249,8 @@ class Forwarding:
         environ[FORWARDED] = exchange
 
         async def serve() -> None:
-            for variable, value in session.context.items() if session else ():
-                variable.set(value)
+            if session:
+                session.enter_context()
             try:
                 if session and request["isBroken"]:
                     await session.close()

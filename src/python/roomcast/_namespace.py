@@ -146,9 +146,14 @@ class Namespace:
                     self.native.leave(client.number, name)
 
     def on_disconnect(self, header: _messages.Disconnect, _: bytes) -> None:
+        async def send_away(client: Client) -> None:
+            if client.session:
+                client.session.enter_context()
+            await self.send_away(client, header["close"])
+
         for client in self._clients(header["to"]):
             client.is_leaving = True
-            self._all.node.runtime.spawn(self.send_away(client, header["close"]))
+            self._all.node.runtime.spawn(send_away(client))
 
     async def send_away(self, client: Client, close: bool = False) -> None:
         internals = self._all.internals

@@ -3,12 +3,17 @@
 `Internals` checks their names when a server is created, and `_trial` their behaviour.
 """
 
+import base64
 import contextlib
 import functools
+import hashlib
 import importlib.metadata
 import inspect
 import operator
+import re
+import sys
 from collections.abc import Callable, Hashable
+from pathlib import Path
 from typing import Any, Protocol
 
 import socketio
@@ -29,7 +34,7 @@ _SERVER_NEEDS = (
     "manager.basic_leave_room manager.callbacks manager.pending_disconnect manager.rooms"
 )
 # The oldest and the newest versions in the tests.
-TESTED = {"python-socketio": "5.10 to 5.20", "python-engineio": "4.8 to 4.16"}
+TESTED = {"socketio": ("5.10", "5.20"), "engineio": ("4.8", "4.16")}
 # In the environ of a request that another server has forwarded: its `Responder`.
 FORWARDED = "roomcast.forwarded"
 
@@ -58,9 +63,44 @@ class Hooks(Protocol):
 
 
 def unsupported(reason: object) -> StartError:
-    installed = " with ".join(f"{name} {importlib.metadata.version(name)}" for name in TESTED)
-    tested = " with ".join(f"{name} {versions}" for name, versions in TESTED.items())
+    installed = " with ".join(f"python-{name} {_version(name)}" for name in TESTED)
+    tested = " with ".join(f"python-{name} {' to '.join(it)}" for name, it in TESTED.items())
     return StartError(f"roomcast does not support {installed} ({reason}): install {tested}")
+
+
+@functools.cache
+def are_tested() -> bool:
+    """Whether both libraries have tested versions, and the code that was installed as those."""
+
+    def numbers(version: str) -> list[int]:
+        return [int(part) for part in re.findall(r"\d+", version)[:2]]
+
+    return all(
+        numbers(oldest) <= numbers(_version(name)) <= numbers(newest) and _is_unchanged(name)
+        for name, (oldest, newest) in TESTED.items()
+    )
+
+
+def _version(name: str) -> str:
+    try:
+        return importlib.metadata.version(f"python-{name}")
+    except importlib.metadata.PackageNotFoundError:
+        return "of an unknown version"
+
+
+def _is_unchanged(name: str) -> bool:
+    """A patched or vendored copy still has the version of the installed one."""
+    folder = Path(sys.modules[name].__file__ or "").parent
+    files = importlib.metadata.files(f"python-{name}") or []
+    recorded = {it.name: it.hash for it in files if it.parent.name == name and it.suffix == ".py"}
+    try:
+        for file, expected in recorded.items():
+            digest = hashlib.sha256((folder / file).read_bytes()).digest()
+            if not expected or base64.urlsafe_b64encode(digest).decode()[:-1] != expected.value:
+                return False
+    except OSError:
+        return False
+    return bool(recorded)
 
 
 class Internals:

@@ -10,9 +10,12 @@ import enum
 import numbers
 import os
 import secrets
+import sys
 import uuid
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sized
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sized, ValuesView
 from typing import Any
+
+from ._errors import warn_once
 
 PREFIX = "python:"
 _PROCESS = secrets.token_hex(8)
@@ -33,8 +36,11 @@ def rooms_in(target: Any) -> list[Any]:
     """One room or several. As in python-socketio, a tuple or any other sequence is several."""
     if isinstance(target, str | bytes | frozenset | enum.Enum | Mapping):
         return [target]
-    is_collection = isinstance(target, Sized) and isinstance(target, Iterable)
-    return list(target) if is_collection or isinstance(target, Iterator) else [target]
+    is_sequence = isinstance(target, Sized) and hasattr(target, "__getitem__")
+    # An object that can only list its members, such as a game, is a room if it can be one.
+    is_collection = isinstance(target, Collection) and not isinstance(target, Hashable)
+    is_several = is_sequence or is_collection or isinstance(target, Iterator | ValuesView)
+    return list(target) if is_several else [target]
 
 
 def names_of(target: Any) -> list[str | int]:
@@ -95,8 +101,18 @@ def _describe(value: Any) -> str:
         # Two Django models can have the same text.
         state = f"{kind.__module__} {_describe(value.pk)}"
     elif kind.__repr__ is object.__repr__:
+        _warn_of(kind, "its attributes")
         names = sorted({*getattr(value, "__dict__", ()), *getattr(kind, "__slots__", ())})
         state = _describe(tuple(getattr(value, name, None) for name in names))
     else:
+        _warn_of(kind, "its `repr`")
         state = ascii(value)
     return f"{kind.__qualname__} {state}"
+
+
+def _warn_of(kind: type, means: str) -> None:
+    if kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
+        warn_once(
+            f"a room of the class {kind.__qualname__} is identified by {means}, not by `==`: if "
+            "those can disagree, use a string or an integer as the room"
+        )

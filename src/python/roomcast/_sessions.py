@@ -49,7 +49,7 @@ class Session:
         self.backlog: _native.Backlog | None = backlog
         self.connection: Connection | None = None
         # What middleware has set for the handshake. Forwarded requests do not pass it here.
-        self.context = contextvars.copy_context()
+        self._context = contextvars.copy_context()
         # Whether it takes no more messages.
         self.is_closed = False
         # The packets that a WebSocket is writing, and the size of the transport's last batch.
@@ -57,6 +57,11 @@ class Session:
         self._batch_bytes = 0
         self._is_polled = False
         self._is_discarded = False
+
+    def enter_context(self) -> None:
+        """For a task of roomcast's own that calls the application's handlers."""
+        for variable, value in self._context.items():
+            variable.set(value)
 
     def write(self, frames: list[Frame]) -> None:
         if not self.is_closed:

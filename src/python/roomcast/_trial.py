@@ -1,4 +1,4 @@
-"""Plays one session in memory, to prove that the installed libraries behave as `_private` expects.
+"""Plays one session in memory, to prove that untested libraries behave as `_private` expects.
 
 A name check is too little: after a subtler change, a server would start, and fail its handshakes
 or hang in its shutdown. The trial needs no node, and runs once for each kind of server.
@@ -9,11 +9,13 @@ import concurrent.futures
 import functools
 import importlib.util
 import io
+import json
 import logging
 import types
 from collections.abc import Hashable
 from typing import Any
 
+import engineio
 import socketio
 
 from ._codec import Frame
@@ -24,6 +26,7 @@ from ._private import (
     Function,
     Headers,
     Internals,
+    are_tested,
     unsupported,
 )
 from ._runtime import call, run
@@ -34,11 +37,20 @@ POLL_SECONDS = 2
 
 @functools.cache
 def check(is_async: bool, own_mode: str) -> None:
+    if not are_tested():
+        play(is_async, own_mode)
+
+
+def play(is_async: bool, own_mode: str) -> None:
     """Raises `StartError` unless the session works."""
     # These load no framework. A frozen program may contain only its own driver.
     mode = "asgi" if is_async else "threading"
     mode = mode if importlib.util.find_spec(f"engineio.async_drivers.{mode}") else own_mode
+    # The application's JSON module is global, and may not be usable yet.
+    packets = {kind: kind.json for kind in (socketio.packet.Packet, engineio.packet.Packet)}
     try:
+        for kind in packets:
+            kind.json = json
         if not is_async:
             return run(_Trial(socketio.Server, mode).play())
         try:
@@ -49,6 +61,9 @@ def check(is_async: bool, own_mode: str) -> None:
             thread.submit(_play_on_new_loop, mode).result()
     except Exception as error:
         raise unsupported(f"a trial session has failed: {error!r}") from error
+    finally:
+        for kind, own in packets.items():
+            kind.json = own
 
 
 def _play_on_new_loop(mode: str) -> None:

@@ -1,6 +1,8 @@
 """Bad arguments and settings get errors that say what to change. Nothing here has other servers."""
 
 import asyncio
+import collections
+import fractions
 import logging
 import os
 import re
@@ -10,10 +12,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import engineio
 import pytest
 import roomcast
 import socketio
 from harness import at_end, free_port, python, until
+from roomcast import _trial
 
 SECRET = "5f" * 32
 
@@ -132,6 +136,55 @@ for kind, manager, mode in [(socketio.Server, roomcast.Manager, "threading"), (s
     assert (
         len(re.findall(r"does not support python-socketio \d.* python-engineio \d.*: install python-socketio 5.10 to", script.output)) == 2
     )
+
+
+@pytest.mark.parametrize(("is_async", "mode"), [(False, "threading"), (True, "asgi")])
+def test_the_installed_libraries_pass_the_trial_without_the_applications_json(is_async, mode, monkeypatch):
+    async def play_in_a_loop():
+        _trial.play(is_async, mode)
+
+    for kind in (socketio.packet.Packet, engineio.packet.Packet):
+        monkeypatch.setattr(kind, "json", "unusable")
+    _trial.play(is_async, mode)
+    asyncio.run(play_in_a_loop())
+    assert [socketio.packet.Packet.json, engineio.packet.Packet.json] == ["unusable"] * 2
+
+
+def test_an_object_that_lists_its_members_is_one_room_and_a_sequence_is_several():
+    class Game:
+        def __len__(self):
+            return 1
+
+        def __iter__(self):
+            return iter(["player"])
+
+    sio, sid, sent = started()
+    game = Game()
+    for room in (game, 7):
+        sio.enter_room(sid, room)
+    targets = [game, range(8), collections.deque([7]), {"id": 7}.values(), {7: "id"}.keys(), iter([7]), fractions.Fraction(7)]
+    for number, target in enumerate(targets):
+        sio.emit("to", number, to=target)
+    assert sent == [f'2["to",{number}]' for number in range(len(targets))]
+
+
+def test_a_room_that_is_compared_by_its_repr_warns_once(caplog):
+    class User:
+        def __eq__(self, other):
+            return isinstance(other, User)
+
+        def __hash__(self):
+            return 0
+
+        def __repr__(self):
+            return "<User Ann>"
+
+    sio, sid, sent = started()
+    sio.enter_room(sid, User())
+    sio.emit("hello", to=User())
+    sio.emit("nobody", to=fractions.Fraction(1, 3))
+    assert sent == ['2["hello"]']
+    assert ["User is identified by its `repr`" in it.message for it in caplog.records if "is identified" in it.message] == [True]
 
 
 def test_a_failed_emit_sends_nothing_and_harms_nothing():
