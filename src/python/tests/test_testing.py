@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import roomcast
-from harness import APPS, DEADLINE_SECONDS, REPOSITORY, until
+from harness import APPS, DEADLINE_SECONDS, REPOSITORY, python, until
 from roomcast.testing import AsyncCluster, Cluster, ClusterError, _client, _relay
 
 KIT = APPS / "kit"
@@ -292,6 +292,19 @@ def test_each_kind_of_server_is_partitioned_and_shut_down(server, env, path):
     assert not os.path.exists(cluster._inner._folder)
     with pytest.raises(ClusterError, match="the cluster is closed"):
         ann.next("said")
+
+
+def test_a_discarded_server_does_not_decide_the_web_server():
+    source = """
+import gc, socketio
+from roomcast.testing import _serve
+gc.disable()
+socketio.Server(async_mode="threading")
+sio = socketio.AsyncServer(async_mode="asgi")
+print(_serve._async_mode(lambda: None))
+"""
+    script = python("-c", source)
+    assert (script.wait(), script.output) == (0, "asgi\n")
 
 
 @slow

@@ -44,6 +44,8 @@ def main(name: str) -> None:
 def _async_mode(app: object) -> str:
     # Frameworks hide the Socket.IO server behind their middleware.
     engineio = importlib.import_module("engineio")
+    # Discarded servers, such as that of roomcast's trial, must not count.
+    gc.collect()
     modes = {
         str(it.async_mode)
         for it in gc.get_objects()
