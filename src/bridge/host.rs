@@ -8,10 +8,10 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::clients::Unanswered;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
+use super::unanswered::Unanswered;
 use super::workers::{Turn, Worker, has_settings, ports, recycling};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};

@@ -21,6 +21,7 @@ mod reports;
 mod responses;
 mod seeds;
 mod system;
+mod unanswered;
 mod workers;
 
 pub use self::clients::{Clients, Command, Event, Room, SessionBacklog};

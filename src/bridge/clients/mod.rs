@@ -10,7 +10,6 @@ mod outbound;
 mod presence;
 mod replay;
 mod rooms;
-mod unanswered;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +23,8 @@ pub use self::outbound::{Command, Event};
 use self::presence::Lists;
 pub use self::rooms::Room;
 use self::rooms::RoomTypes;
-pub(super) use self::unanswered::Unanswered;
 use self::writer::{Recipient, Writer};
+use super::unanswered::Unanswered;
 use super::{Host, Result};
 use crate::base::ids::NamespaceId;
 use crate::engine::AdapterHandle;

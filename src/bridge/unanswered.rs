@@ -13,7 +13,7 @@ use crate::base::hash::HashMap;
 use crate::engine::router::counters::Warning;
 
 /// The requests that wait for acknowledgements in one direction, in all namespaces.
-pub(in crate::bridge) struct Unanswered {
+pub(super) struct Unanswered {
     limit: usize,
     state: Mutex<State>,
     warning: Warning,
@@ -37,7 +37,7 @@ pub(super) struct Waiting {
 
 impl Unanswered {
     /// An eighth of the requests stays free for queries, presence and replay.
-    pub(in crate::bridge) fn new(max_requests: usize) -> Arc<Self> {
+    pub(super) fn new(max_requests: usize) -> Arc<Self> {
         let limit = max_requests - max_requests / 8;
         Arc::new(Self { limit, state: Mutex::default(), warning: Warning::default() })
     }
