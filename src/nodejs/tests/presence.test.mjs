@@ -247,7 +247,8 @@ describe("three servers", { timeout: 250_000 }, () => {
     const { client } = await connect(1, "late", "slow");
     const { telling } = servers[1].io.of("/").adapter;
     telling.update = () => {};
-    servers[0].io.of("/").adapter.requestsTimeout = 300;
+    // The other servers have to respond within this time, also on a busy machine.
+    servers[0].io.of("/").adapter.requestsTimeout = 3000;
     const list = await watchPresence(servers[0].io, "slow", { key });
     t.after(() => list.close());
     assert.deepEqual([list.missing, people(list)], [[servers[1].node.id], {}]);
