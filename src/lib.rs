@@ -139,7 +139,7 @@ pub use engine::Incomplete;
 pub use engine::forwarding::layer::AnyServer;
 pub use engine::presence::room_watch::RoomWatch;
 pub use engine::router::Receipt;
-pub use engine::{Missing, MissingReason, TooManyRequests};
+pub use engine::{FlushError, Missing, MissingReason, TooManyRequests};
 pub use gossip::discovery::Resolver;
 pub use gossip::member::Facts;
 pub use gossip::member::{Conflict, Member};

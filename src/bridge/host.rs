@@ -1,6 +1,7 @@
 //! The lifecycle of a server or an emitter inside another language's process. Asynchronous functions run in its [runtime](super::runtime).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use super::unanswered::Unanswered;
 use super::workers::{Turn, Worker, has_settings, ports, recycling};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
+use crate::engine::Engine;
 use crate::engine::router::Pushes;
 use crate::ingress::emitter::Emitter;
 use crate::node::builder::Service;
@@ -54,6 +56,8 @@ pub struct Host {
     weak: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
     leaving: Mutex<Option<oneshot::Receiver<()>>>,
+    /// Outlives the server, because a flush can follow its drain.
+    engine: Arc<Engine>,
     role: Role,
     seeds: Option<Arc<Seeds>>,
     worker: Option<Arc<Worker>>,
@@ -156,8 +160,20 @@ impl Launch {
         let weak = Box::new(node.downgrade());
         let asked = Unanswered::new(node.config().requests.max_requests);
         let served = Unanswered::new(node.config().requests.max_requests);
+        let engine = Arc::clone(node.engine());
         let running = Mutex::new(Some(node));
-        Ok(Host { running, weak, leaving: Mutex::default(), role, seeds, worker, asked, served, queue })
+        Ok(Host {
+            running,
+            weak,
+            leaving: Mutex::default(),
+            engine,
+            role,
+            seeds,
+            worker,
+            asked,
+            served,
+            queue,
+        })
     }
 }
 
@@ -230,7 +246,25 @@ impl Host {
         ports::is_own(address)
     }
 
-    /// Waits until the other servers have everything, or it is lost. Returns the number of messages that were lost so far.
+    /// Flushes a server's messages so far, and then ends the request `id`. An error comes with the missing servers.
+    pub fn flush_server(&self, id: u64, timeout: Duration) -> impl Future<Output = ()> + use<> {
+        let flushed = self.engine.flushes.flush(timeout);
+        let queue = Arc::clone(&self.queue);
+        async move {
+            let error = flushed.await.err();
+            let missing: Vec<_> =
+                error.iter().flat_map(|it| &it.missing).map(|it| it.node.as_str()).collect();
+            let text = error.as_ref().map(ToString::to_string);
+            queue.put(&Message::Done { answer_to: id, missing: &missing, error: text }, &[]);
+        }
+    }
+
+    /// Whether any message to another server was lost.
+    pub fn has_lost(&self) -> bool {
+        self.engine.router.counters.lost[0].load(Ordering::Relaxed) > 0
+    }
+
+    /// Waits until the servers have an emitter's messages, or they are lost. Returns the number of messages that were lost so far.
     pub fn flushed(&self) -> Result<impl Future<Output = u64> + use<>> {
         let emitter = Emitter { node: self.node()? };
         Ok(async move { emitter.flush().await.map_or_else(|lost| lost.frames, |()| 0) })

@@ -123,6 +123,7 @@ impl LinkHost for Engine {
         if let Some(retention) = &self.router.retention {
             retention.acknowledged(&self.router, by, seq);
         }
+        self.router.flush_progress.notify_waiters();
     }
 
     fn synced(&self, peer: &Peer) {
@@ -136,7 +137,7 @@ impl LinkHost for Engine {
         self.rpc.lose_responses(peer, until);
         #[cfg(feature = "events")]
         if outgoing {
-            self.replay.on_copies_lost();
+            self.replay.on_copies_lost(peer);
         } else if gap.frames > 0 {
             self.replay.on_gap(peer);
             if peer.slot == PeerSlot::EMITTER {

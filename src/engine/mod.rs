@@ -2,7 +2,7 @@
 //!
 //! [`Engine`] only holds the parts together. Each feature owns its state, registers its request handlers with [`rpc`], and does not know the
 //! engine. From the lowest part to the highest: [`router`] sends broadcasts, [`rpc`] sends and serves requests, [`presence`], `replay`,
-//! [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the code that serves clients.
+//! [`flush`], [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the code that serves clients.
 
 mod adapter;
 #[cfg_attr(
@@ -12,6 +12,7 @@ mod adapter;
 pub(crate) mod backlog;
 pub(crate) mod clients;
 pub(crate) mod directory;
+pub(crate) mod flush;
 pub(crate) mod forwarding;
 mod link_host;
 pub(crate) mod presence;
@@ -35,6 +36,8 @@ use self::adapter::AdapterTable;
 pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate};
 use self::backlog::Backlogs;
 use self::directory::Directory;
+pub use self::flush::FlushError;
+use self::flush::Flushes;
 use self::link_host::Links;
 use self::presence::Presence;
 #[cfg(feature = "events")]
@@ -71,6 +74,7 @@ pub(crate) struct Engine {
     pub(crate) replay: Arc<replay::Replay>,
     #[cfg(feature = "events")]
     pub(crate) recovery_offsets: recovery::RecoveryOffsets,
+    pub(crate) flushes: Arc<Flushes>,
     pub(crate) backlogs: Arc<Backlogs>,
     pub(crate) directory: Arc<Directory>,
     pub(crate) links: Links,
@@ -92,16 +96,25 @@ impl Engine {
         });
         tap::register(&rpc);
         let directory = Arc::<Directory>::default();
+        #[cfg(feature = "events")]
+        let replay = replay::Replay::new(&rpc, link.clone(), Arc::clone(&directory));
+        let is_displaced = watch::Sender::new(false);
         Arc::new(Self {
             presence: Presence::new(&rpc, Arc::<AdapterTable>::clone(&adapters)),
+            flushes: Flushes::new(
+                &rpc,
+                #[cfg(feature = "events")]
+                &replay,
+                is_displaced.subscribe(),
+            ),
             #[cfg(feature = "events")]
-            replay: replay::Replay::new(&rpc, link.clone(), Arc::clone(&directory)),
+            replay,
             #[cfg(feature = "events")]
             recovery_offsets: recovery::RecoveryOffsets::default(),
             backlogs: Backlogs::new(&router),
             directory,
             links: Links::new(link),
-            is_displaced: watch::Sender::new(false),
+            is_displaced,
             router,
             rpc,
             adapters,
@@ -110,6 +123,7 @@ impl Engine {
 
     /// Ends each link once its queue is drained, because this server is leaving.
     pub(crate) fn leave(&self) {
+        self.flushes.on_drained();
         self.links.is_leaving.store(true, Ordering::Release);
         self.router.wake_links();
         self.directory.emitters().iter().for_each(|emitter| emitter.wake.notify_one());
@@ -157,8 +171,8 @@ impl Engine {
     }
 
     /// Records that a peer's process has ended.
-    #[cfg_attr(not(feature = "events"), expect(unused_variables, reason = "only replay needs to know"))]
     pub(crate) fn peer_ended(&self, peer: &Peer) {
+        peer.mark_ended();
         #[cfg(feature = "events")]
         self.replay.peer_ended(peer);
     }

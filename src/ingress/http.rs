@@ -45,6 +45,9 @@ struct Body<'a> {
     disconnect: bool,
     #[serde(default)]
     close: bool,
+    /// Whether the response waits for a [flush](Node::flush).
+    #[serde(default)]
+    flush: bool,
 }
 
 pub(crate) async fn emit(
@@ -66,6 +69,7 @@ pub(crate) async fn emit(
     let body =
         body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {limit} bytes")))?;
     let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
+    let flushes = body.as_ref().is_ok_and(|body| body.flush);
     let command =
         body.map_err(|error| format!("invalid JSON: {error}")).and_then(|body| body.into_command(&node));
     let receipt = command.and_then(|command| {
@@ -73,6 +77,9 @@ pub(crate) async fn emit(
         command.execute(&namespace).map_err(|error| error.to_string())
     });
     let Receipt { queued, dropped, .. } = receipt.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
+    if flushes {
+        node.flush().await.map_err(|error| (StatusCode::GATEWAY_TIMEOUT, error.to_string()))?;
+    }
     let missing: Vec<String> = dropped.iter().map(|(server, reason)| format!("{server}: {reason}")).collect();
     Ok(Json(json!({ "servers": queued + 1, "missing": missing })))
 }
@@ -121,6 +128,12 @@ impl Body<'_> {
         };
         if (args.is_some() || self.volatile) && !is_event {
             return Err("`data`, `args` and `volatile` require an event".into());
+        }
+        if self.flush && self.volatile {
+            return Err(
+                "`flush` cannot be combined with `volatile`, because nothing confirms a volatile event"
+                    .into(),
+            );
         }
         if self.close && !self.disconnect {
             return Err("`close` requires `disconnect`".into());

@@ -14,6 +14,7 @@ pub mod connections;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod files;
+mod flush;
 mod start;
 #[cfg(feature = "status")]
 pub(crate) mod survey;
@@ -366,6 +367,7 @@ impl Inner {
         let end = if has_drained { End::Drained } else { end };
         self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), end.reason());
         self.actors.stop();
+        self.engine.flushes.on_stopped();
         self.engine.router.room_events.stop();
         self.engine.rpc.server_events.stop();
         for peer in self.engine.router.peers() {

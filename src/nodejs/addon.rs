@@ -96,6 +96,19 @@ impl NativeNode {
         self.respond(id, async move { Ok(emitter.flush().await?) })
     }
 
+    /// Responds to the request `id` when this server's messages so far are safe, or with an error and the missing servers.
+    #[napi]
+    pub fn flush_server(&self, id: f64, timeout_ms: f64) -> Result<()> {
+        runtime()?.spawn(self.host.flush_server(id as u64, Duration::from_millis(timeout_ms as u64)));
+        Ok(())
+    }
+
+    /// Whether any message to another server was lost.
+    #[napi]
+    pub fn has_lost(&self) -> bool {
+        self.host.has_lost()
+    }
+
     /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
     #[napi]
     pub fn take(&self, mut memory: BufferSlice<'_>) -> f64 {
@@ -462,6 +475,20 @@ impl Namespace {
         self.adapter.unkept(&rooms);
     }
 
+    /// Reports a message that other servers do not get: a broadcast to these rooms, or else a command.
+    #[napi]
+    pub fn unsent(&self, rooms: Option<Vec<String>>) -> Result<()> {
+        let _runtime = runtime()?.enter();
+        self.adapter.unsent(rooms.as_deref());
+        Ok(())
+    }
+
+    /// Reports a broadcast to these rooms that the parser could not read.
+    #[napi]
+    pub fn unreadable(&self, rooms: Vec<String>) {
+        self.adapter.unreadable(&rooms);
+    }
+
     /// Whether a server of 0.2.0 or older is linked.
     #[napi]
     pub fn needs_escape(&self) -> bool {
@@ -540,6 +567,12 @@ impl Session {
     #[napi]
     pub fn left(&self, room: String) -> bool {
         self.session.left(room)
+    }
+
+    /// Reports a replayed message that the parser could not read.
+    #[napi]
+    pub fn unreadable(&self) {
+        self.session.unreadable();
     }
 
     /// Returns flow control credit: this many bytes of direct records have reached the transport.

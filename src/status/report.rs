@@ -194,6 +194,7 @@ pub(super) const COUNTERS: &[Counter] = &[
     ("drops", "Messages dropped because they were too large for the receiving server", |c| get(&c.drops)),
     ("requests_timed_out", "Requests to which at least one server did not respond in time", |c| get(&c.requests_timed_out)),
     ("requests_rejected", "Requests from other servers rejected because a limit was reached", |c| get(&c.requests_rejected)),
+    ("flushes_failed", "Flushes that failed, because a server did not confirm the messages in time or a message was dropped", |c| get(&c.flushes_failed)),
     ("watches_refused", "Presence watches refused because too many rooms were watched", |c| get(&c.watches_refused)),
     ("clients_left_out", "Clients omitted from a room's presence list because the list was full", |c| get(&c.clients_left_out)),
     ("replay_malformed", "Clients whose handshake had a malformed `roomcast` field", |c| get(&c.replay_malformed)),

@@ -12,6 +12,7 @@ use super::Namespace;
 use crate::bridge::messages::{Broadcast, Message};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::SnapshotSink;
+use crate::engine::router::VOLATILE;
 use crate::engine::{Adapter, Gate, Reply, Request};
 use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind};
 
@@ -58,8 +59,10 @@ impl Adapter for Namespace {
             };
             let is_lost = !self.queue.offer(&header, payload);
             self.count_missed(is_lost);
-            if let Some(gate) = gate.filter(|_| is_lost) {
-                gate.lose();
+            match gate {
+                Some(gate) if is_lost => gate.lose(),
+                None if is_lost && header.flags & VOLATILE == 0 => self.handle.engine.replay.on_overflow(),
+                _ => {}
             }
         }
     }

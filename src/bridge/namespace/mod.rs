@@ -24,6 +24,7 @@ use crate::base::ids::{InstanceId, NamespaceId};
 use crate::base::tasks;
 use crate::engine::replay::Source;
 use crate::engine::replay::offset::Offset;
+use crate::engine::router::VOLATILE;
 use crate::engine::{Adapter, AdapterHandle, OutgoingRequest, Reply, Targets, everyone};
 use crate::node::Node;
 use crate::peers::peer::count;
@@ -225,7 +226,12 @@ impl Namespace {
             }
             Command::OutgoingRequest(id, timeout_ms, op, names, to) => {
                 let (at_us, to) = (to.at_us, self.header(&to));
-                self.check_header(&names, &to, payload.len())?;
+                // A request has its own error.
+                self.check_header(&names, &to, payload.len()).inspect_err(|_| {
+                    if id == 0 {
+                        self.unsent(None);
+                    }
+                })?;
                 let names = names.iter().map(String::as_str).collect();
                 let targets = to.server.map_or(Targets::All, Targets::SocketIoServer);
                 let request =
@@ -260,7 +266,11 @@ impl Namespace {
     /// Sends a broadcast that the binding has delivered to its own clients.
     fn publish(&self, source: Source, to: &Selector, payload: &Bytes) -> Result<()> {
         let (engine, ns, header) = (&self.handle.engine, &self.handle.ns, self.header(to));
-        self.check_header(&[], &header, payload.len())?;
+        self.check_header(&[], &header, payload.len()).inspect_err(|_| {
+            if header.flags & VOLATILE == 0 {
+                self.unsent(Some(&to.rooms));
+            }
+        })?;
         let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.handle.others());
         engine.replay.publish(source, ns, &rooms, &header, payload, |mut gate| {
             others.iter().for_each(|other| other.deliver(&header, payload, None, gate.as_deref_mut()));

@@ -60,10 +60,21 @@ impl Namespace {
 
     /// Records a broadcast from a source without replay. An empty `rooms` means the whole namespace.
     pub fn unkept(&self, rooms: &[String]) {
-        self.handle
-            .engine
-            .replay
-            .record_unkept(&self.handle.ns, &rooms.iter().map(String::as_str).collect::<Vec<_>>());
+        self.handle.engine.replay.record_unkept(&self.handle.ns, &borrowed(rooms));
+    }
+
+    /// Reports a message that other servers do not get: a broadcast to these rooms, or else a command.
+    pub fn unsent(&self, rooms: Option<&[String]>) {
+        let engine = &self.handle.engine;
+        if let Some(rooms) = rooms {
+            engine.replay.on_unsent(&self.handle.ns, &borrowed(rooms));
+        }
+        engine.router.fail_flushes(&engine.router.id);
+    }
+
+    /// Reports a broadcast to these rooms that the binding's parser could not read.
+    pub fn unreadable(&self, rooms: &[String]) {
+        self.handle.engine.replay.on_unreadable(&self.handle.ns, &borrowed(rooms));
     }
 
     /// Whether a legacy server is linked, whose pages would mistake an offset-like last argument for an offset.
@@ -152,6 +163,11 @@ impl ReplaySession {
         self.session.take_new_tickets().map(|event| self.target.record(event))
     }
 
+    /// Reports a replayed message that the binding's parser could not read.
+    pub fn unreadable(&self) {
+        self.session.report_unreadable();
+    }
+
     /// Returns flow control credit: this many bytes of direct records have reached the transport.
     pub fn written(&self, bytes: usize) {
         let rest = |unwritten: usize| Some(unwritten.saturating_sub(bytes));
@@ -209,6 +225,10 @@ impl ReplayTarget for Target {
         let rooms: Vec<_> = rooms.iter().map(Option::as_deref).collect();
         self.queue.put(&Message::Opened { receiver: self.receiver, client: &self.id, opened: &rooms }, &[]);
     }
+}
+
+fn borrowed(rooms: &[String]) -> Vec<&str> {
+    rooms.iter().map(String::as_str).collect()
 }
 
 fn names(rooms: Vec<String>) -> Vec<RoomName> {

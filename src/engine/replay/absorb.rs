@@ -111,7 +111,9 @@ impl Replay {
         lacking.dedup();
         for id in lacking {
             self.with_session(state, id, |session, cx| {
-                if form(message, session.version).is_some_and(|event| !session.send_live(event)) {
+                if session.check_readable(message, cx)
+                    && form(message, session.version).is_some_and(|event| !session.send_live(event))
+                {
                     session.hold(message.offset, cx);
                 }
             });

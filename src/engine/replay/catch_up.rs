@@ -73,7 +73,8 @@ impl SessionState {
         let is_long =
             backlog.len() == BATCH || wanted.iter().map(|it| it.payload.len()).sum::<usize>() > RESUME_BYTES;
         // See `EXCEPT_GRACE_MS`.
-        if is_long || wanted.iter().any(|message| !message.except.is_empty()) || !self.flush() {
+        let needs_step = |it: &&Message| !it.except.is_empty() || !self.can_read(it.kind, &it.payload);
+        if is_long || wanted.iter().any(needs_step) || !self.flush() {
             return None;
         }
         let room = self.rooms.get_mut(&key)?;
@@ -230,7 +231,12 @@ impl SessionState {
             if is_early && !message.except.is_empty() && message.rooms[..] == [self.ns.everyone().0] {
                 return false;
             }
-            if form(message, self.version).is_some_and(|event| !self.target.send(event, false)) {
+            let is_sent = if self.check_readable(message, cx) {
+                form(message, self.version).is_none_or(|event| self.target.send(event, false))
+            } else {
+                self.flush()
+            };
+            if !is_sent {
                 return false;
             }
             self.unreported += 1;

@@ -13,6 +13,7 @@ use super::ticket::Since;
 use super::verdict::{Floor, Incomplete};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
+use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
 
 /// The decision on a live message for one client.
@@ -83,11 +84,23 @@ impl SessionState {
                 || self.rooms.contains_key(&key)
                 || (is_from_gap && self.claims.get(&key).is_some_and(|it| it.is_recent))
         };
-        message.kind == self.target.kind()
-            && (self.target.opens_envelopes() || !is_envelope(message.kind, &message.payload))
-            && !self.early.contains(&message.offset)
+        !self.early.contains(&message.offset)
             && !self.own_ids.contains(&message.sender)
             && !message.except.iter().any(excepts)
+    }
+
+    /// Whether the client's parser may be able to read an event.
+    pub(super) fn can_read(&self, kind: PayloadKind, payload: &[u8]) -> bool {
+        kind == self.target.kind() && (self.target.opens_envelopes() || !is_envelope(kind, payload))
+    }
+
+    /// Notifies the page instead of sending a message that it cannot read. Returns whether it can.
+    pub(super) fn check_readable(&mut self, message: &Message, cx: &Context<'_>) -> bool {
+        let is_readable = self.can_read(message.kind, &message.payload);
+        if !is_readable {
+            self.report_loss(Incomplete::Lost, |key, _| message.rooms.contains(&key.0), cx);
+        }
+        is_readable
     }
 
     /// Whether the page has certainly received a multi-room message through one of its rooms. In doubt it is sent, and the page drops a
@@ -129,7 +142,19 @@ impl SessionState {
     /// Notifies the page that messages for all its rooms may have been lost on their way to it.
     pub(super) fn report_gap(&mut self, reason: Incomplete, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
-        for room in self.rooms.values_mut().filter(|room| room.has_ticket) {
+        self.report_loss(reason, |_, _| true, cx);
+    }
+
+    /// The same for some of its rooms. A room that waits for `rejoin` keeps its old state, so its replay finds the loss.
+    pub(super) fn report_loss(
+        &mut self,
+        reason: Incomplete,
+        is_affected: impl Fn(RoomKey, &Room) -> bool,
+        cx: &Context<'_>,
+    ) {
+        for (_, room) in
+            self.rooms.iter_mut().filter(|(key, room)| room.has_ticket && is_affected(**key, room))
+        {
             room.has_holes = true;
             if let Some(catch_up) = &mut room.catch_up {
                 catch_up.reason.get_or_insert(reason);

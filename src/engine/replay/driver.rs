@@ -11,7 +11,7 @@ use super::clock::Stamp;
 use super::preload::Preload;
 use super::rounds::{Input, Now, Output, Rounds};
 use super::timers::Timer;
-use super::verdict::{Incomplete, ReplayRange};
+use super::verdict::ReplayRange;
 use super::{SessionId, State, instance_of, is_linked};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, RoomKey};
@@ -79,21 +79,6 @@ impl Replay {
         self.apply(&mut self.state.lock(), Input::Checkpoint);
     }
 
-    /// Notifies every page that messages were lost. In a burst of losses, the first and the last are reported.
-    pub(super) fn report_gap(&self, state: &mut State) {
-        let now = state.clock.next(self.router.clock.now_us());
-        state.log.whole_after = now;
-        state.has_unreported_gap = !state.timers.fire(Timer::GapReport, self.router.clock.now_ms());
-        if state.has_unreported_gap {
-            // A page that leaves before the report has a cursor beyond the lost messages.
-            state.ledger.horizon.lost_until = now;
-            return;
-        }
-        for id in state.sessions.ids() {
-            self.with_session(state, id, |session, cx| session.report_gap(Incomplete::Lost, cx));
-        }
-    }
-
     /// Feeds an input to the rounds, and executes their outputs. Returns the backfills to send, which only a tick begins.
     pub(super) fn apply(&self, state: &mut State, mut input: Input) -> Vec<Arc<Backfill>> {
         let is_tick = matches!(input, Input::Tick);
@@ -117,7 +102,12 @@ impl Replay {
     fn execute(&self, state: &mut State, output: Output, now: Stamp) -> Option<Arc<Backfill>> {
         match output {
             Output::Wake => self.wake.notify_one(),
-            Output::Lose(server) => state.ledger.lose(server, now),
+            Output::Lose(server) => {
+                state.ledger.lose(server, now);
+                if state.ledger.has_lost_two_hosts(now) {
+                    self.report_gap(state);
+                }
+            }
             Output::Begin { round, responders, refetch } => {
                 let mut backfill = state.backfill(round, responders, refetch);
                 if self.wants_preload(state) {
@@ -164,8 +154,11 @@ impl Replay {
 
     fn run_timers(&self, state: &mut State, now: Stamp, has_event: bool) {
         let now_ms = self.router.clock.now_ms();
+        self.check_stall(state, now);
         if state.timers.fire(Timer::Peers, now_ms) || has_event {
             self.poll_peers(state, now);
+            state.replicas.close_batch();
+            self.settle_replicas(state);
         }
         if state.timers.fire(Timer::Expiry, now_ms) {
             state.log.expire(self.log_time_ms() - self.time_ms());

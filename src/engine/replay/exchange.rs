@@ -14,6 +14,7 @@ use super::emitters::Summary;
 use super::ledger::{End, Host, Record};
 use super::log::Message;
 use super::offset::Offset;
+use super::replicas::MessageRange;
 use super::verdict::{Horizon, Loss};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
@@ -62,6 +63,13 @@ pub(super) enum Kind {
     Journals(Vec<Offset>),
     /// Reports that the sender has lost messages of this emitter. It has no response.
     EmitterGap(InstanceId),
+    /// Requests that the receiver fetch some of the sender's messages as their replica. It responds with [`Part::Accepted`] when it has them.
+    /// This variant and the later ones need [`Extension::Substitute`](crate::quic::wire::extensions::Extension::Substitute).
+    Substitute(MessageRange),
+    /// Requests these messages in all rooms, and the losses that may cover one of them.
+    FetchRange(MessageRange),
+    /// Reports that the sender could not send a broadcast to these rooms. It has no response.
+    Unsent(Vec<u64>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -31,12 +31,12 @@ const LOSSES_PER_TURN: usize = 4096;
 
 /// The parts of a complete response.
 #[derive(Default)]
-struct Response {
+pub(super) struct Response {
     status: Option<Status>,
     records: Vec<Record>,
-    losses: Vec<(RoomKey, Loss)>,
+    pub(super) losses: Vec<(RoomKey, Loss)>,
     /// Each with its age in milliseconds.
-    messages: Vec<(Message, u32)>,
+    pub(super) messages: Vec<(Message, u32)>,
     emitters_version: Option<u64>,
     emitters: Vec<Summary>,
     single_host_until: Option<Stamp>,
@@ -65,13 +65,18 @@ impl Replay {
         let alive = self.with_state(|state, _| state.ledger.alive().collect::<Vec<_>>());
         let mut fetched = Fetched::default();
         let is_complete = self.fetch_once(peer, &alive, None, &mut fetched).await.is_some();
-        for losses in fetched.losses.chunks(LOSSES_PER_TURN) {
+        self.add_losses(&fetched.losses).await;
+        is_complete
+    }
+
+    /// Records the losses of another server's log.
+    pub(super) async fn add_losses(&self, losses: &[(RoomKey, Loss)]) {
+        for losses in losses.chunks(LOSSES_PER_TURN) {
             self.with_state(|state, _| {
                 losses.iter().for_each(|(room, loss)| state.log.add_loss(*room, *loss))
             });
             yield_now().await;
         }
-        is_complete
     }
 
     async fn fetch_queries(
@@ -171,7 +176,7 @@ impl Replay {
         recent.map(|(it, _)| Summary { newest: it.offset, first_arrival: now, last_arrival: now }).collect()
     }
 
-    async fn response_to(&self, peer: &Arc<Peer>, kind: Kind) -> Option<Response> {
+    pub(super) async fn response_to(&self, peer: &Arc<Peer>, kind: Kind) -> Option<Response> {
         let mut request = self.request(peer, kind)?;
         let mut response = Response::default();
         while let Some((_, parts)) = request.next(|body| decode_body::<Vec<Part>>(body)).await {

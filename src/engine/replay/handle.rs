@@ -65,6 +65,12 @@ impl Session {
         self.change(&[], |session, cx| session.report_gap(Incomplete::Unkept, cx));
     }
 
+    /// The adapter could not read a replayed message.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn report_unreadable(&self) {
+        self.change(&[], |session, cx| session.report_gap(Incomplete::Lost, cx));
+    }
+
     /// The client has received its CONNECT packet. Returns the result of [`SessionState::resume_namespace`]. An adapter with a local origin
     /// must have published everything that it has emitted.
     pub(crate) fn connected(&self) -> Option<Vec<socketioxide_core::Value>> {

@@ -27,6 +27,8 @@ const RECENT_US: u64 = 400_000_000;
 /// For this time, in microseconds, an end without a farewell does not count as a crash yet. A server that has just started can miss the
 /// farewell, and learns of the handover from the others.
 const FAREWELL_US: u64 = 600_000;
+/// Servers that are declared lost within this time, in microseconds, count as one outage.
+const OUTAGE_US: u64 = 60_000_000;
 
 /// How an instance has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,6 +202,15 @@ impl Ledger {
             tracing::debug!(?id, ?now, "an instance is declared lost");
             self.touch(id);
         }
+    }
+
+    /// Whether the servers that were just declared lost may hold both copies of a message. Then this server may be the one that is cut off.
+    pub(super) fn has_lost_two_hosts(&self, now: Stamp) -> bool {
+        let is_recent =
+            |it: &&Instance| matches!(it.status, Status::Lost(at) if now.us_since(at) < OUTAGE_US);
+        let mut hosts = self.instances.values().filter(is_recent).map(|it| it.host.map(|host| host.ip));
+        let Some(first) = hosts.next() else { return false };
+        hosts.any(|host| host.is_none() || host != first)
     }
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer

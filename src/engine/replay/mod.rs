@@ -15,6 +15,8 @@
 //! | [`exchange`], [`fetch`], [`serve`], [`absorb`] | the wire format of a backfill, its two sides, and the logging of its messages |
 //! | [`emitters`] | finds holes in the messages of emitters |
 //! | [`handover`], [`preload`] | transfer the log when a server drains, and a part of it when one starts |
+//! | [`replicas`], [`substitute`] | for a flush: the messages without a confirmed replica, and their copy to another one |
+//! | [`drops`] | tells clients of messages that a server has dropped |
 //! | [`verdict`], [`ledger`], [`log`], [`losses`], [`clock`] | the completeness decision, and its inputs |
 //! | [`protocol`], [`offset`], [`ticket`] | the client-facing formats |
 //! | [`legacy`], [`legacy_page`] | servers and pages of 0.2.0 |
@@ -27,6 +29,7 @@ mod catch_up;
 mod clock;
 mod delivery;
 mod driver;
+mod drops;
 mod emitters;
 mod exchange;
 mod fetch;
@@ -43,10 +46,12 @@ mod protocol;
 mod publish;
 #[cfg(test)]
 mod recorded;
+mod replicas;
 mod rounds;
 mod serve;
 mod session;
 mod sessions;
+mod substitute;
 #[cfg(test)]
 mod tests;
 mod ticket;
@@ -59,6 +64,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ring::hmac;
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -74,6 +80,7 @@ use self::log::ReplayLog;
 use self::preload::Preload;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
 pub(crate) use self::publish::{Gate, Source};
+use self::replicas::Replicas;
 use self::rounds::{Input, Rounds};
 pub(crate) use self::session::ReplayTarget;
 use self::session::{Room, SessionState};
@@ -85,7 +92,7 @@ use self::verdict::{Loss, ReplayRange};
 use super::router::Router;
 use super::rpc::Rpc;
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{InstanceId, NamespaceId, PeerSlot};
+use crate::base::ids::{InstanceId, NamespaceId, PeerSlot, RoomKey};
 use crate::engine::directory::Directory;
 use crate::engine::router::Replica;
 use crate::engine::router::counters::Warning;
@@ -162,6 +169,7 @@ struct State {
     rounds: Rounds,
     emitters: Emitters,
     handover: Handover,
+    replicas: Replicas,
     preload: Preload,
     timers: TimerTable,
     contacts: HashMap<InstanceId, Contact>,
@@ -171,6 +179,8 @@ struct State {
     active_since_us: Option<u64>,
     /// Whether messages were lost too soon after the last report to the pages.
     has_unreported_gap: bool,
+    /// For how long this process had been stalled in total when the driver last looked.
+    stalled: Duration,
     /// In an emitter: the number of its last message.
     emitted: u64,
 }
@@ -356,6 +366,15 @@ impl State {
         self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
     }
 
+    /// Records a message to these rooms that this log never had. Returns its stamp.
+    fn add_loss(&mut self, rooms: &[u64], reason: Incomplete, now_us: u64) -> Stamp {
+        let loss = Loss { stamp: self.clock.next(now_us), offset: None, reason };
+        for room in rooms {
+            self.log.add_loss(RoomKey(*room), loss);
+        }
+        loss.stamp
+    }
+
     /// Moves the clock to a stamp of another server.
     fn observe(&mut self, stamp: Stamp, now_us: u64) {
         let before = std::mem::replace(&mut self.clock_sync, ClockSync::Synced);
@@ -447,14 +466,18 @@ impl Replay {
     }
 
     /// Messages to another server were lost, so some may have no second copy.
-    pub(super) fn on_copies_lost(&self) {
-        self.with_state(|state, now| state.ledger.note_copies(Replica::None, now));
+    pub(super) fn on_copies_lost(&self, to: &Arc<Peer>) {
+        self.with_state(|state, now| {
+            state.ledger.note_copies(Replica::None, now);
+            state.replicas.on_gap(to);
+        });
     }
 
     /// The clock of this server or of a peer has jumped.
     pub(super) fn on_clock_jump(&self) {
         self.with_state(|state, now| {
             state.ledger.horizon.clock_jump = now;
+            self.report_misdated_joins(state, now);
             self.apply(state, Input::Request(backfill::Need::Replay));
         });
     }
@@ -521,4 +544,13 @@ fn is_linked(peer: &Peer) -> bool {
 /// The hash of a client's id in a logged message.
 fn client_hash(id: &str) -> u64 {
     xxh3_64(id.as_bytes()).max(1)
+}
+
+/// The keys of a broadcast's rooms. An empty `rooms` means the whole namespace.
+fn room_keys(ns: &NamespaceId, rooms: &[&str]) -> SmallVec<[u64; 1]> {
+    if rooms.is_empty() {
+        smallvec![ns.everyone().0]
+    } else {
+        rooms.iter().map(|room| ns.room(room).0).collect()
+    }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use smallvec::smallvec;
 use socketioxide_core::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
@@ -16,8 +15,9 @@ use super::clock::Stamp;
 use super::emitters::Continuity;
 use super::log::{Entry, Message};
 use super::offset::{Encoded, Offset};
-use super::verdict::{Incomplete, Loss};
-use super::{Admission, SessionId, State, client_hash};
+use super::session::SessionState;
+use super::verdict::Incomplete;
+use super::{Admission, SessionId, State, client_hash, room_keys};
 use crate::base::hash::HashSet;
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::replay::Replay;
@@ -142,14 +142,15 @@ impl Replay {
                 let logged = state.log.add(message, self.log_time_ms());
                 let delivered = self.deliver_logged(&mut state, logged, None, deliver);
                 let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
-                let (receipt, replica) = self.router.emit_copies(ns, route, trailed, &wire, copies);
-                state.ledger.note_copies(replica, stamp);
+                let (receipt, placement) = self.router.emit_copies(ns, route, trailed, &wire, copies);
+                state.ledger.note_copies(placement.replica, stamp);
+                state.replicas.add(placement.responsive, offset.origin, stamp);
                 state.note_activity(now_us);
                 return (delivered, receipt);
             }
         }
         if is_replayable(header) {
-            self.record_unkept(ns, &header.rooms);
+            self.record_own_unkept(ns, &header.rooms);
         }
         let delivered = deliver(None);
         let receipt = match self.is_enabled().then(|| encoded.escaped()).flatten() {
@@ -177,12 +178,20 @@ impl Replay {
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let (offset, plain) =
             has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
-        let is_loggable = has_replay && is_replayable(header) && check_encoded(header.kind, &plain).is_ok();
+        let is_loggable = has_replay && is_replayable(header);
         let Some(ns) = is_loggable.then(|| NamespaceId::new(header.ns).ok()).flatten() else {
             return deliver(&plain, None);
         };
-        let Some(offset) = offset else {
+        // An event with a reserved name would disconnect the clients, so no adapter delivers it.
+        let is_reserved = check_encoded(header.kind, &plain).is_err();
+        let Some(offset) = offset.filter(|_| !is_reserved) else {
             self.record_unkept(&ns, &header.rooms);
+            let is_dropped = |session: &SessionState| is_reserved || !session.can_read(header.kind, &plain);
+            self.with_state(|state, _| {
+                if is_reserved || state.sessions.may_reject(header.kind, &plain) {
+                    self.report_drop(state, &room_keys(&ns, &header.rooms), Incomplete::Lost, is_dropped);
+                }
+            });
             return deliver(&plain, None);
         };
         let mut state = self.state.lock();
@@ -258,15 +267,17 @@ impl Replay {
                 return;
             }
         }
-        let mut state = self.state.lock();
-        let loss = Loss {
-            stamp: state.clock.next(self.router.clock.now_us()),
-            offset: None,
-            reason: Incomplete::Unkept,
-        };
-        for room in room_keys(ns, rooms) {
-            state.log.add_loss(RoomKey(room), loss);
+        self.state.lock().add_loss(&room_keys(ns, rooms), Incomplete::Unkept, self.router.clock.now_us());
+    }
+
+    /// The same for a broadcast of this server. A flush passes the record on, because no replica has the message.
+    pub(super) fn record_own_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
+        if !self.is_enabled() || self.router.config.is_emitter {
+            return self.record_unkept(ns, rooms);
         }
+        let state = &mut *self.state.lock();
+        let stamp = state.add_loss(&room_keys(ns, rooms), Incomplete::Unkept, self.router.clock.now_us());
+        state.replicas.add(None, state.own, stamp);
     }
 
     /// The number for a message that Node.js delivers before it publishes it. No watermark passes it until it is
@@ -289,6 +300,15 @@ impl Replay {
         late_us: Option<u64>,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> T {
+        let message = &entry.message;
+        if is_new && state.sessions.may_reject(message.kind, &message.payload) {
+            // A gated client is told when its replay reaches the message.
+            self.report_drop(state, &message.rooms, Incomplete::Lost, |session| {
+                !session.can_read(message.kind, &message.payload)
+                    && session.is_addressed(message)
+                    && session.admit(message, late_us.is_some()) != Admission::Held
+            });
+        }
         let mut gate = Gate {
             replay: self,
             state,
@@ -312,14 +332,6 @@ impl Replay {
 fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
     let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
     header.flags & VOLATILE == 0 && header.server.is_none() && !is_to_one
-}
-
-fn room_keys(ns: &NamespaceId, rooms: &[&str]) -> smallvec::SmallVec<[u64; 1]> {
-    if rooms.is_empty() {
-        smallvec![ns.everyone().0]
-    } else {
-        rooms.iter().map(|room| ns.room(room).0).collect()
-    }
 }
 
 fn message(

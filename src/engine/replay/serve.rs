@@ -8,6 +8,7 @@ use super::exchange::{Kind, Part, Request, Status, send_batch};
 use super::ledger::{End, Record};
 use super::log::{Entry, ReplayLog};
 use super::offset::Offset;
+use super::replicas::MessageRange;
 use super::rounds::Input;
 use super::verdict::{Floor, Incomplete, Loss};
 use super::{State, instance_of, is_linked};
@@ -56,6 +57,14 @@ impl Replay {
                 }
                 return;
             }
+            Kind::Substitute(range) => {
+                if self.is_enabled() && !state.handover.is_draining {
+                    reply.spawn(Arc::clone(self).substitute(Arc::clone(from), range, reply.clone()));
+                }
+                return;
+            }
+            Kind::FetchRange(range) => select_range(&state.log, &range),
+            Kind::Unsent(rooms) => return self.report_unkept(&mut state, &rooms),
             Kind::HandedOver(end) => {
                 from.end_replica();
                 return state.report_end(instance_of(from), end, now);
@@ -237,4 +246,20 @@ fn select(log: &ReplayLog, alive: &[InstanceId], queries: Option<Vec<Query>>, pa
             parts.extend(entries.filter(|entry| is_new(entry)).cloned().map(Outgoing::Entry));
         }
     }
+}
+
+/// The messages in a range, and the losses that may stand for one of them.
+fn select_range(log: &ReplayLog, range: &MessageRange) -> Vec<Outgoing> {
+    let may_cover = |(_, loss): &(RoomKey, Loss)| {
+        loss.stamp >= range.oldest && loss.offset.is_none_or(|last| range.origins.contains(&last.origin))
+    };
+    let losses = log.all_losses().filter(may_cover);
+    let mut parts: Vec<_> = losses.map(|(room, loss)| Outgoing::Part(Part::Loss(room.0, loss))).collect();
+    let floor = Floor::default().or_before(range.oldest);
+    let mut sent = HashSet::default();
+    for list in log.rooms().flat_map(|room| log.lists(room)).filter(|it| range.origins.contains(&it.origin)) {
+        let entries = list.after(None, floor).take_while(|entry| entry.message.stamp <= range.newest);
+        parts.extend(entries.filter(|entry| sent.insert(entry.message.offset)).cloned().map(Outgoing::Entry));
+    }
+    parts
 }

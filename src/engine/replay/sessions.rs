@@ -11,6 +11,8 @@ use super::session::{Room, SessionState, Stage};
 use super::verdict::Incomplete;
 use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, RoomKey};
+use crate::quic::wire::PayloadKind;
+use crate::quic::wire::events::is_envelope;
 use crate::rooms::RoomMap;
 
 /// The first and the longest pause for a client whose buffer is full.
@@ -21,6 +23,8 @@ const LONGEST_RETRY_MS: u64 = 128;
 pub(super) struct Sessions {
     by_id: HashMap<SessionId, SessionState>,
     last_id: u64,
+    /// The number of sessions by their event format, and by whether they may read the events of a custom parser.
+    formats: Vec<(Format, usize)>,
     members: RoomMap<BTreeSet<SessionId>>,
     /// The sessions that need a step now.
     ready: BTreeSet<SessionId>,
@@ -30,6 +34,8 @@ pub(super) struct Sessions {
     due: BTreeSet<SessionId>,
     requested: BTreeMap<RoundId, BTreeSet<SessionId>>,
 }
+
+type Format = (PayloadKind, bool);
 
 struct Retry {
     at_ms: u64,
@@ -44,6 +50,7 @@ pub(super) struct FollowUp {
 
 impl Sessions {
     pub(super) fn insert(&mut self, session: SessionState) -> SessionId {
+        *self.count_of(&session) += 1;
         self.last_id += 1;
         self.by_id.insert(SessionId(self.last_id), session);
         SessionId(self.last_id)
@@ -51,6 +58,7 @@ impl Sessions {
 
     pub(super) fn remove(&mut self, id: SessionId) -> Option<SessionState> {
         let mut session = self.by_id.remove(&id)?;
+        *self.count_of(&session) -= 1;
         if self.by_id.len() < self.by_id.capacity() / 8 {
             self.by_id.shrink_to(2 * self.by_id.len());
         }
@@ -58,6 +66,23 @@ impl Sessions {
         session.rooms.keys().for_each(|room| self.set_member(*room, id, false));
         session.waiters.drain(..).for_each(|waiter| (waiter.end)(Err(Incomplete::Pending)));
         Some(session)
+    }
+
+    fn count_of(&mut self, session: &SessionState) -> &mut usize {
+        let format = (session.target.kind(), session.target.opens_envelopes());
+        let index = self.formats.iter().position(|(other, _)| *other == format).unwrap_or_else(|| {
+            self.formats.push((format, 0));
+            self.formats.len() - 1
+        });
+        &mut self.formats[index].1
+    }
+
+    /// Whether any session cannot read an event. This saves a visit to the members of every message.
+    pub(super) fn may_reject(&self, kind: PayloadKind, payload: &[u8]) -> bool {
+        let mut formats = self.formats.iter().filter(|(_, sessions)| *sessions > 0);
+        formats.any(|((own, opens_envelopes), _)| {
+            *own != kind || (!opens_envelopes && is_envelope(kind, payload))
+        })
     }
 
     pub(super) fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
@@ -105,7 +130,12 @@ impl Sessions {
 
     /// The members of a message's rooms, once for each room.
     pub(super) fn members_for(&self, message: &Message) -> impl Iterator<Item = (SessionId, &SessionState)> {
-        let members = message.rooms().filter_map(|room| self.members.get(&room)).flatten();
+        self.members_of(&message.rooms)
+    }
+
+    /// The members of some rooms, once for each room.
+    pub(super) fn members_of(&self, rooms: &[u64]) -> impl Iterator<Item = (SessionId, &SessionState)> {
+        let members = rooms.iter().filter_map(|room| self.members.get(&RoomKey(*room))).flatten();
         members.filter_map(|id| Some((*id, self.by_id.get(id)?)))
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct Counters {
     pub(crate) requests_rejected: AtomicU64,
     /// Requests from this server that timed out before every server had responded.
     pub(crate) requests_timed_out: AtomicU64,
+    /// Flushes of this server that have failed.
+    pub(crate) flushes_failed: AtomicU64,
     /// Room watches that were refused, because this server's users watch too many rooms.
     pub(crate) watches_refused: AtomicU64,
     /// How often a client was omitted from a watched room's list, because the list was full.
@@ -90,6 +92,11 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    /// How many non-volatile messages this server has emitted.
+    pub(crate) fn messages(&self) -> u64 {
+        self.ordinary.load(Ordering::Relaxed) + self.request_messages.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn sample(&self, at_ms: u64) -> Sample {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Sample {

@@ -11,8 +11,9 @@ pub(crate) mod room_events;
 pub(crate) mod samples;
 pub(crate) mod taps;
 mod tracing;
+mod unflushed;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -24,11 +25,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 #[cfg(feature = "events")]
 use smallvec::SmallVec;
-use tokio::sync::broadcast;
+use tokio::sync::{Notify, broadcast};
 
 use self::counters::Counters;
 use self::retention::Retention;
 use self::room_events::RoomEventBus;
+use self::unflushed::UnflushedLosses;
 use crate::base::clock::Clock;
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
@@ -78,11 +80,21 @@ pub(crate) enum Copies {
 }
 
 /// Where the most distant replica of a broadcast is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Replica {
+    #[default]
     None,
     SameHost,
     OtherHost,
+}
+
+/// The replay logs for which a broadcast was queued.
+#[derive(Default)]
+#[cfg_attr(not(feature = "events"), expect(dead_code, reason = "only events are kept"))]
+pub(crate) struct Placement {
+    pub(crate) replica: Replica,
+    /// The most distant one that is not silent.
+    pub(crate) responsive: Option<Arc<Peer>>,
 }
 
 #[derive(Debug, Clone)]
@@ -119,6 +131,9 @@ pub(crate) struct Router {
     /// Held while frames are evicted to free memory.
     freeing: Mutex<()>,
     pub(crate) counters: Counters,
+    pub(crate) unflushed: Mutex<UnflushedLosses>,
+    /// Wakes the flushes of a server.
+    pub(crate) flush_progress: Notify,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) room_events: RoomEventBus,
     pub(crate) taps: taps::Taps,
@@ -149,6 +164,8 @@ impl Router {
             changes: Mutex::default(),
             freeing: Mutex::new(()),
             counters: Counters::default(),
+            unflushed: Mutex::default(),
+            flush_progress: Notify::new(),
             events: broadcast::channel(config.event_buffer).0,
             room_events: RoomEventBus::new(config.event_buffer),
             taps: taps::Taps::default(),
@@ -198,11 +215,11 @@ impl Router {
         mut header: BroadcastHeader<'_>,
         payload: &Bytes,
         copies: Copies,
-    ) -> (Receipt, Replica) {
+    ) -> (Receipt, Placement) {
         let is_volatile = header.flags & VOLATILE != 0;
         count(if is_volatile { &self.counters.volatile } else { &self.counters.ordinary }, 1);
         if self.is_alone.load(Ordering::Relaxed) {
-            return (Receipt::default(), Replica::None);
+            return (Receipt::default(), Placement::default());
         }
         let scope = Scope { namespace: ns.everyone(), rooms };
         let span = self.begin_span(header.ns, "broadcast");
@@ -214,7 +231,7 @@ impl Router {
                 if let Some(retention) = &self.retention {
                     let receipt = retention.send(self, frame);
                     self.free_memory();
-                    return (receipt, Replica::None);
+                    return (receipt, Placement::default());
                 }
                 self.rooms.routes.send(scope, frame, || self.clock.now_us(), &pushes)
             }
@@ -222,7 +239,13 @@ impl Router {
                 let targets = self.rooms.routes.lookup(scope.namespace, rooms);
                 match frame {
                     Ok(frame) => self.send_volatile(&frame, &targets, &pushes),
-                    Err(_) => self.each(&targets, |peer| pushes.dropped(peer, DropReason::TooLarge)),
+                    Err(_) => self.each(&targets, |peer| {
+                        pushes.dropped(peer, DropReason::TooLarge);
+                        if !is_volatile {
+                            // The gap tells the peer's clients.
+                            self.lost(peer, &peer.miss(1, self.clock.now_ms()), None);
+                        }
+                    }),
                 }
                 targets
             }
@@ -231,19 +254,26 @@ impl Router {
         let dropped = pushes.dropped.into_inner();
         (
             Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped },
-            pushes.replica.get(),
+            pushes.placement.into_inner(),
         )
     }
 
     /// What kind of replica a peer is.
     pub(crate) fn replica(&self, peer: &Peer) -> Replica {
-        if !peer.is_replica() {
-            Replica::None
-        } else if peer.advertise.ip() == self.config.host {
-            Replica::SameHost
-        } else {
-            Replica::OtherHost
-        }
+        if peer.is_replica() { self.distance(peer) } else { Replica::None }
+    }
+
+    /// What kind of replica a peer is while it has a log and a link.
+    pub(crate) fn distance(&self, peer: &Peer) -> Replica {
+        if peer.advertise.ip() == self.config.host { Replica::SameHost } else { Replica::OtherHost }
+    }
+
+    /// The kind of replica that a flush needs. A suspect server counts, because it may trust that it has a copy of this host's messages.
+    #[cfg(feature = "events")]
+    pub(crate) fn required_replica(&self) -> Replica {
+        let peers = self.peers.load();
+        let with_logs = peers.iter().flatten().filter(|peer| peer.keeps_log() && peer.may_have_clients());
+        with_logs.map(|peer| self.distance(peer)).max().unwrap_or_default()
     }
 
     /// The most distant replica among all peers.
@@ -322,7 +352,16 @@ impl Router {
     /// peer that has gone either has no clients, or counts its losses when it returns.
     pub(crate) fn count_drop(&self, peer: &Peer, reason: DropReason) {
         peer.count_drop(reason);
-        count(&self.counters.drops, u64::from(reason == DropReason::TooLarge));
+        if reason == DropReason::TooLarge {
+            count(&self.counters.drops, 1);
+            self.fail_flushes(&peer.id);
+        }
+    }
+
+    /// A message for a server was dropped, or one of this server was never sent.
+    pub(crate) fn fail_flushes(&self, server: &NodeId) {
+        self.unflushed.lock().add(server);
+        self.flush_progress.notify_waiters();
     }
 
     /// Counts and reports lost messages. `clients` is `None` for messages to the peer, and the number of local clients for messages from
@@ -331,6 +370,13 @@ impl Router {
         let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
         if frames == 0 || !peer.is_listed() {
             return;
+        }
+        let is_unflushed = || {
+            numbers.end > peer.flushed_until.load(Ordering::Relaxed) + 1
+                && self.counters.messages() > self.unflushed.lock().flushed_messages
+        };
+        if outgoing && !peer.has_ended() && is_unflushed() {
+            self.fail_flushes(&peer.id);
         }
         if clients != Some(0) {
             count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
@@ -499,13 +545,13 @@ impl RegistryHost for Router {
 pub(crate) struct Pushes<'r> {
     router: &'r Router,
     copies: Copies,
-    replica: Cell<Replica>,
+    placement: RefCell<Placement>,
     dropped: RefCell<Vec<(NodeId, DropReason)>>,
 }
 
 impl<'r> Pushes<'r> {
     pub(crate) fn new(router: &'r Router) -> Self {
-        Self { router, copies: Copies::One, replica: Cell::new(Replica::None), dropped: RefCell::default() }
+        Self { router, copies: Copies::One, placement: RefCell::default(), dropped: RefCell::default() }
     }
 
     fn dropped(&self, peer: &Peer, reason: DropReason) {
@@ -552,33 +598,39 @@ impl Queues for Pushes<'_> {
             return;
         }
         let peers = self.router.peers.load();
-        let reached = |targets: &PeerSet| {
-            let targets = targets.iter().filter_map(|slot| peers.get(usize::from(slot.0))?.as_ref());
-            targets.map(|peer| self.router.replica(peer)).max().unwrap_or(Replica::None)
-        };
+        let replicas = || peers.iter().flatten().filter(|peer| peer.is_replica());
         if self.copies == Copies::Everywhere {
-            peers
-                .iter()
-                .flatten()
-                .filter(|peer| peer.is_replica())
-                .for_each(|peer| _ = targets.insert(peer.slot));
-        } else if let best = self.router.best_replica()
-            && reached(targets) < best
-        {
-            // Picks the same replica for a room each time, and spreads rooms over the replicas.
-            let replicas = || peers.iter().flatten().filter(|peer| self.router.replica(peer) == best);
-            let index = room.0.checked_rem(replicas().count() as u64);
-            if let Some(peer) = index.and_then(|index| replicas().nth(index as usize)) {
-                targets.insert(peer.slot);
-            }
+            replicas().for_each(|peer| _ = targets.insert(peer.slot));
         }
-        self.replica.set(reached(targets));
+        let distance = |peer: &Peer| self.router.distance(peer);
+        let farthest = add_farthest(replicas(), distance, room, targets);
         // The copy for a stalled server stays in its queue, where a crash of this server would lose it.
-        let responsive = || peers.iter().flatten().filter(|peer| peer.is_replica() && !peer.is_silent());
-        if !responsive().any(|peer| targets.contains(peer.slot))
-            && let Some(peer) = responsive().max_by_key(|peer| self.router.replica(peer))
-        {
-            targets.insert(peer.slot);
-        }
+        let responsive = match farthest {
+            Some(peer) if peer.is_silent() => {
+                add_farthest(replicas().filter(|peer| !peer.is_silent()), distance, room, targets)
+            }
+            farthest => farthest,
+        };
+        let replica = farthest.map_or(Replica::None, |peer| distance(peer));
+        self.placement.replace(Placement { replica, responsive: responsive.cloned() });
     }
+}
+
+/// Ensures that one of the most distant replicas is a target, and returns it.
+fn add_farthest<'p>(
+    replicas: impl Iterator<Item = &'p Arc<Peer>> + Clone,
+    distance: impl Fn(&Peer) -> Replica,
+    room: RoomKey,
+    targets: &mut PeerSet,
+) -> Option<&'p Arc<Peer>> {
+    let longest = replicas.clone().map(|peer| distance(peer)).max()?;
+    let mut farthest = replicas.filter(|peer| distance(peer) == longest);
+    if let Some(peer) = farthest.clone().find(|peer| targets.contains(peer.slot)) {
+        return Some(peer);
+    }
+    // Picks the same replica for a room each time, and spreads rooms over the replicas.
+    let index = room.0.checked_rem(farthest.clone().count() as u64)?;
+    let peer = farthest.nth(index as usize)?;
+    targets.insert(peer.slot);
+    Some(peer)
 }

@@ -279,11 +279,15 @@ impl Rpc {
         let joined: Option<Vec<RoomKey>> =
             ns.map(|ns| header.names.iter().map(|room| ns.room(room)).collect());
         let at_us = header.at_us;
+        let is_message = header.is_message();
         let frame = self.encode(header, payload);
         let push = |peer: &'p Arc<Peer>| {
             let frame = frame.clone().map_err(|_| DropReason::TooLarge);
             match frame.and_then(|frame| peer.push(frame, number, None, || self.router.clock.now_ms())) {
                 Ok(seq) => {
+                    if is_message {
+                        peer.mark_message(seq);
+                    }
                     if let Some(joined) = &joined {
                         // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
                         let rooms = if peer.lacks(Extension::QueuedBefore) { &[][..] } else { &joined[..] };

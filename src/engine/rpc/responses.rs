@@ -1,5 +1,6 @@
 //! The requester's side of a request: a stream of responses. When it ends, every target server has either finished or is listed as missing.
 
+use std::convert::Infallible;
 use std::fmt::{self, Display};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -204,6 +205,11 @@ impl ResponseStream {
             take(server, value);
         }
         std::mem::take(&mut self.missing)
+    }
+
+    /// Discards all responses. Returns the servers whose responses are missing.
+    pub(crate) async fn finished(self) -> Vec<Missing> {
+        self.all(|_| Ok::<_, Infallible>(()), |_, ()| ()).await
     }
 
     /// Removes a server that the request is not sent to.

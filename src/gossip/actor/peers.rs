@@ -93,9 +93,13 @@ impl Peers {
         }
         if let Some(old) = self.servers.remove(&instance.id) {
             let peer = Arc::clone(&old.peer);
-            if self.engine.router.config.is_emitter && peer.incarnation < instance.incarnation {
-                // The new incarnation gets the retained messages.
-                peer.set_listed(false);
+            if peer.incarnation < instance.incarnation {
+                // Before its queue is closed, so that no flush fails for it.
+                peer.mark_ended();
+                if self.engine.router.config.is_emitter {
+                    // The new incarnation gets the retained messages.
+                    peer.set_listed(false);
+                }
             }
             self.evict(old);
             if peer.incarnation < instance.incarnation {
@@ -240,7 +244,6 @@ impl Peers {
 
     /// How many non-volatile messages this server has emitted.
     fn messages(&self) -> u64 {
-        let counters = &self.engine.router.counters;
-        counters.ordinary.load(Ordering::Relaxed) + counters.request_messages.load(Ordering::Relaxed)
+        self.engine.router.counters.messages()
     }
 }

@@ -143,8 +143,12 @@ export class RoomcastAdapter extends ServingAdapter {
       // The connection ended while Socket.IO still looked at it, or a middleware refused it: the client may come back once more.
       this.persistSession({ sid: id, pid: socket.pid, rooms: [...socket.rooms], data: socket.data });
     }
-    this.replay.leaveAll(id);
+    const staysConnected = this.replay.leaveAll(id);
     super.delAll(id);
+    if (staysConnected) {
+      // Otherwise it would miss the broadcasts to the whole namespace, whose replay stays complete.
+      super.addAll(id, new Set());
+    }
     this.joins.removeAll(id);
     this.recovery?.returning.delete(id);
     this.native?.setClients(this.sids.size);

@@ -18,7 +18,9 @@ interface DepartureHost {
   readonly isLinked: boolean;
   linked(keepsRunning: boolean): Promise<void>;
   drain(): Promise<void>;
+  flushed(): Promise<void>;
   exit(): void;
+  hasLostAny(): boolean;
   dropped(error: unknown): void;
 }
 
@@ -33,6 +35,8 @@ export class Departure<Host extends DepartureHost> {
   /** Late messages wait here for the end of the drain, so that they do not overtake earlier ones. */
   private queue: ((emitter: Host) => void)[] = [];
   private queuedBytes = 0;
+  /** Set when a late message was dropped. */
+  private hasLost = false;
 
   constructor(
     private readonly node: Host,
@@ -84,6 +88,7 @@ export class Departure<Host extends DepartureHost> {
   sendLate(payloadBytes: number, send: (emitter: Host) => void): void {
     const queuedBytes = this.queuedBytes + payloadBytes + MESSAGE_BYTES;
     if (queuedBytes > this.node.options.queueBytes) {
+      this.hasLost = true;
       return this.node.dropped(new Error("this server is leaving the cluster, and the memory of queueBytes is used up"));
     }
     this.queuedBytes = queuedBytes;
@@ -100,9 +105,24 @@ export class Departure<Host extends DepartureHost> {
         this.emitter ??= this.startEmitter!();
         send(this.emitter);
       } catch (error) {
+        this.hasLost = true;
         this.node.dropped(error);
       }
     }
+  }
+
+  /** Resolves when the other servers have the late messages so far. `undefined` if there are none. */
+  flushed(): Promise<void> | undefined {
+    if (this.queue.length === 0 && !this.emitter && !this.hasLost) {
+      return undefined;
+    }
+    return this.node.drain().then(async () => {
+      this.flush();
+      await this.emitter?.flushed();
+      if (this.hasLost) {
+        throw new Error("messages were dropped");
+      }
+    });
   }
 
   private stopEmitter(): void {
@@ -111,7 +131,9 @@ export class Departure<Host extends DepartureHost> {
     if (emitter?.isLinked) {
       // This blocks, so the application cannot emit between the last acknowledgement and the end of `io.close()`.
       emitter.exit();
+      this.hasLost ||= emitter.hasLostAny();
     } else if (emitter) {
+      this.hasLost = true;
       this.node.warnings.warn("late", "messages emitted during io.close() are lost, because no server was found within ROOMCAST_DRAIN_TIMEOUT");
     }
     void emitter?.drain();

@@ -2,11 +2,13 @@ import type { Adapter } from "socket.io-adapter";
 import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside/index";
 import { closeInOrder } from "./closing";
+import type { FlushOptions } from "./flush";
 import { Node } from "./node";
 import type { NodeOptions } from "./options";
 
 export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
 export { Emitter, type BroadcastOperator, type DefaultEventsMap, type LostMessages } from "./emitter";
+export type { FlushError, FlushOptions } from "./flush";
 export { type InformOptions, informPresence } from "./presence/index";
 export { Node };
 export type { Member } from "./node";
@@ -93,6 +95,32 @@ export function alongside(adapter: AdapterConstructor, old: (nsp: any) => any): 
     }
     return both;
   } as AdapterConstructor;
+}
+
+/**
+ * Waits until the broadcasts and commands that this server has emitted so far, in any namespace, no longer depend on it. Call it between an emit and
+ * the acknowledgement to the message's author. With `keepMissed`, no crash of a single server or host can then leave a client with a complete
+ * replay but without the message. It takes one round trip, which concurrent calls share.
+ *
+ * @example
+ * socket.on("say", async (text, acknowledge) => {
+ *   io.to("lobby").emit("said", text);
+ *   await flush(io).then(acknowledge, console.warn);
+ * });
+ *
+ * @param io - a Socket.IO server, or one of its namespaces
+ * @throws a `FlushError` at the timeout, or if a message was dropped since the last flush
+ */
+export async function flush(io: { adapter: any }, options?: FlushOptions): Promise<void> {
+  const server = io as any;
+  const adapter = typeof server?.of === "function" ? server.of("/").adapter : server?.adapter;
+  if (adapter instanceof implementation.RoomcastAdapter) {
+    return adapter.node.flush(options);
+  }
+  // A server that is alone may have another adapter.
+  if (typeof adapter?.serverCount !== "function" || (await adapter.serverCount()) > 1) {
+    throw new TypeError("expected a Socket.IO server that has `adapter: createAdapter()`: write `await flush(io)`");
+  }
 }
 
 /** Adds what older versions of Socket.IO lack. Throws, or warns, if that is not possible. */

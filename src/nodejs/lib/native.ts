@@ -19,6 +19,8 @@ export interface NativeNamespace {
   stamp(): number;
   session(id: string, handshake: string): NativeSession;
   unkept(rooms: string[]): void;
+  unsent(rooms?: string[]): void;
+  unreadable(rooms: string[]): void;
   needsEscape(): boolean;
   close(): void;
 }
@@ -32,6 +34,7 @@ export interface NativeSession {
   joined(rooms: string[]): void;
   left(room: string): boolean;
   written(bytes: number): void;
+  unreadable(): void;
   takeNewTickets(): { head: string; payload: Buffer } | null;
   takeLocal(rooms: (string | null)[]): { head: string; payload: Buffer }[];
   close(): void;
@@ -76,6 +79,8 @@ export interface NativeNode {
   serveStatus(address: string): string;
   link(id: number): void;
   flush(id: number): void;
+  flushServer(id: number, timeoutMs: number): void;
+  hasLost(): boolean;
   leave(): void;
   drain(id: number): void;
   linkNow(mostMs: number): boolean;

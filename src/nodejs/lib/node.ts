@@ -7,6 +7,7 @@ import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
 import { Departure } from "./departure";
 import { Displacement } from "./displacement";
+import { type FlushOptions, Flushes } from "./flush";
 import { Incoming, type Receiver } from "./incoming";
 import { reportListening } from "./listening";
 import { start, type NativeNode, type NativeNamespace } from "./native";
@@ -112,6 +113,7 @@ export class Node extends EventEmitter {
   readonly outgoing = new Outgoing(this);
   /** @internal */
   readonly incoming = new Incoming(this, callUser);
+  private readonly flushes = new Flushes(this, (request, timeoutMs) => this.engine.flushServer(request, timeoutMs));
   /** @internal The adapters here, by number. Several Socket.IO servers may have one for the same namespace. */
   readonly receivers = new Map<number, Receiver>();
   private lastReceiver = 0;
@@ -237,6 +239,11 @@ export class Node extends EventEmitter {
     return this.engine.serveStatus(address);
   }
 
+  /** Waits until what this server has emitted so far no longer depends on it: see the function `flush`. */
+  flush(options?: FlushOptions): Promise<void> {
+    return this.flushes.flush(options);
+  }
+
   /** Says that this server leaves. Everything goes on until `drain()`; in between, let the clients go. */
   leave(): void {
     this.engine.leave();
@@ -335,6 +342,11 @@ export class Node extends EventEmitter {
     if (this.outgoing.lost > 0) {
       throw new Error(`${this.outgoing.lost} messages were lost before they could be sent`);
     }
+  }
+
+  /** @internal Whether this emitter has lost a message. */
+  hasLostAny(): boolean {
+    return this.outgoing.lost > 0 || this.engine.hasLost();
   }
 
   private async findServers(): Promise<void> {

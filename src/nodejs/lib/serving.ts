@@ -140,7 +140,7 @@ export abstract class ServingAdapter extends Adapter {
   /** Takes a message from another server to the clients here. A kept one has a replay offset, and the clients that the engine withholds it from. */
   deliver(head: Selected, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void {
     const offset = head.except.find((room) => room.startsWith(RECOVERY))?.slice(RECOVERY.length);
-    const event: LocalEvent = { payload: this.received(head, body, !!this.recovery), offset: replayOffset, held, trailer: undefined };
+    const event: LocalEvent = { payload: this.receivedBroadcast(head, body), offset: replayOffset, held, trailer: undefined };
     if (this.recovery && head.flags & VOLATILE) {
       event.trailer = this.packets.endsInText(event.payload) ? null : undefined;
     } else if (this.recovery) {
@@ -363,6 +363,18 @@ export abstract class ServingAdapter extends Adapter {
     return isMark(data.at(-2)) && data.at(-1)["~"] === "" ? this.packets.encode(data.slice(0, -1)) : payload;
   }
 
+  private receivedBroadcast(head: Selected, body: Buffer): Payload {
+    try {
+      return this.received(head, body, !!this.recovery);
+    } catch (error) {
+      // The engine knows the kinds, and has told clients with replay of a wrong one.
+      if (head.kind === this.packets.kind && !(head.flags & VOLATILE)) {
+        this.native?.unreadable(head.rooms);
+      }
+      throw error;
+    }
+  }
+
   private received(head: Selected, body: Buffer, isLogged = false): Payload {
     if (head.kind !== this.packets.kind) {
       throw new Error("the other server uses another Socket.IO parser, and all servers must use the same");
@@ -399,7 +411,7 @@ export abstract class ServingAdapter extends Adapter {
    * and must not end the process: without a cluster any number of them is fine. To be called before clients here get anything. The engine is asked
    * only about what is large: each crossing costs some microseconds.
    */
-  protected check(op: string, names: string[], to: { rooms: string[]; except: string[] }, payload: string | Buffer = ""): boolean {
+  protected check(op: string, names: string[], to: { flags: number; rooms: string[]; except: string[] }, payload: string | Buffer = ""): boolean {
     let [count, characters] = [0, 0];
     for (const list of [names, to.rooms, to.except]) {
       count += list.length;
@@ -414,6 +426,7 @@ export abstract class ServingAdapter extends Adapter {
       this.native?.check(JSON.stringify({ ask: [0, 0, op, names, { ...to, rooms, except }] }), bytes);
     // With the offset, which may follow, and is never longer.
     const offset = this.recovery || this.node.isEmitter ? [RECOVERY.padEnd(50)] : [];
+    const unsent = () => to.flags & VOLATILE || this.native?.unsent(op === "Deliver" ? to.rooms : undefined);
     try {
       if (isLarge) {
         ask([], [], offset);
@@ -424,9 +437,7 @@ export abstract class ServingAdapter extends Adapter {
         throw error;
       }
       this.node.dropped(error, true);
-      if (op === "Deliver") {
-        this.native?.unkept(to.rooms);
-      }
+      unsent();
       setImmediate(() => this.node.happened({ event: "lost", id: this.node.id, messages: 1, outgoing: true }));
       return false;
     }
@@ -435,6 +446,7 @@ export abstract class ServingAdapter extends Adapter {
       return true;
     } catch (error) {
       this.node.warnings.warn("names", `only clients of this server get something, because ${(error as Error).message}`);
+      unsent();
       return false;
     }
   }

@@ -37,6 +37,8 @@ pub(crate) struct Outbox {
     frames: VecDeque<Queued>,
     /// The sequence number of the last queued frame.
     pub(super) last: Seq,
+    /// The last frame that is a [message](loss).
+    pub(super) last_message: Seq,
     /// The last frame that this link has sent. A new link retransmits everything after `acked`.
     pub(super) sent: Seq,
     /// The last frame that any link has sent.

@@ -54,6 +54,12 @@ pub(crate) struct Peer {
     is_handing_over: AtomicBool,
     /// See [`is_listed`](Self::is_listed).
     is_listed: AtomicBool,
+    /// Whether its process is known to have ended.
+    has_ended: AtomicBool,
+    /// The last frame that a successful flush of this server has covered.
+    pub(crate) flushed_until: AtomicU64,
+    /// Whether a flush has a request in flight.
+    pub(crate) is_asked_to_flush: AtomicBool,
     /// For an emitter: how long before the start of this server it emitted the frames that arrive now, in microseconds.
     pub(crate) before_start_us: AtomicU64,
     /// Since when broadcasts are queued for the peer, in microseconds on the local clock.
@@ -132,6 +138,9 @@ impl Peer {
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
+            has_ended: AtomicBool::new(false),
+            flushed_until: AtomicU64::new(0),
+            is_asked_to_flush: AtomicBool::new(false),
             before_start_us: AtomicU64::new(0),
             added_us: 0,
             applied: AtomicU64::new(0),
@@ -189,7 +198,12 @@ impl Peer {
             if frame.is_long && self.lacks(Extension::LongHeaders) {
                 return Err(DropReason::TooLarge);
             }
-            (!outbox.has_unsent(), outbox.push(frame, number, at_ms, now_ms))
+            let was_idle = !outbox.has_unsent();
+            let seq = outbox.push(frame, number, at_ms, now_ms);
+            if is_broadcast {
+                outbox.last_message = seq;
+            }
+            (was_idle, seq)
         };
         if !is_broadcast {
             self.wake.notify_one();
@@ -197,6 +211,23 @@ impl Peer {
             self.has_broadcasts.notify_one();
         }
         Ok(seq)
+    }
+
+    /// Records that a queued request is a message, as every broadcast is.
+    pub(crate) fn mark_message(&self, seq: Seq) {
+        let mut outbox = self.outbox.lock();
+        outbox.last_message = outbox.last_message.max(seq);
+    }
+
+    /// The frame of the last message for the peer.
+    pub(crate) fn last_message(&self) -> Seq {
+        self.outbox.lock().last_message
+    }
+
+    /// The same, unless the peer has acknowledged it.
+    pub(crate) fn unacknowledged_message(&self) -> Option<Seq> {
+        let outbox = self.outbox.lock();
+        (outbox.last_message > outbox.acked).then_some(outbox.last_message)
     }
 
     /// As [`Outbox::first_after`]. `None` if the peer does not support [`Extension::JoinBarrier`].
@@ -322,6 +353,26 @@ impl Peer {
         self.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
+    /// Whether the peer has a link, and is not silent.
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.state().is_linked() && !self.is_silent()
+    }
+
+    /// Records that the peer has drained or crashed. A new link revokes that.
+    pub(crate) fn mark_ended(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// False for a peer that has ended or gone, and for a dead one that was never reached.
+    pub(crate) fn may_have_clients(&self) -> bool {
+        let is_known = self.extensions().is_some() || !self.is_dead();
+        is_known && !self.has_ended() && self.state() != LinkState::Gone
+    }
+
     /// Records whether the peer has clients, and whether they recover missed messages on another server.
     pub(crate) fn set_clients(&self, has_clients: bool, recovers: bool) {
         let mut outbox = self.outbox.lock();
@@ -335,9 +386,17 @@ impl Peer {
 
     /// Whether a message to the peer is stored in a replay log that is not being handed over.
     pub(crate) fn is_replica(&self) -> bool {
+        self.keeps_log() && self.state().is_linked()
+    }
+
+    /// Whether the peer has reported a replay log.
+    pub(crate) fn has_log(&self) -> bool {
         self.has_log.load(Ordering::Relaxed)
-            && !self.is_handing_over.load(Ordering::Relaxed)
-            && matches!(self.state(), LinkState::Syncing | LinkState::Up)
+    }
+
+    /// Whether the peer has a replay log that it is not handing over.
+    pub(crate) fn keeps_log(&self) -> bool {
+        self.has_log() && !self.is_handing_over.load(Ordering::Relaxed)
     }
 
     #[cfg(feature = "events")]
@@ -453,6 +512,7 @@ impl Peer {
         // Fails after the first link. All links to one incarnation have the same extensions.
         let _ = self.extensions.set(extensions.clone());
         self.is_forwarding_ended.store(false, Ordering::Relaxed);
+        self.has_ended.store(false, Ordering::Relaxed);
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.

@@ -89,13 +89,19 @@ impl Node {
         Ok(())
     }
 
-    /// The result is the number of messages that were lost so far, or nothing after the timeout.
+    /// For an emitter. The result is the number of messages that were lost so far, or nothing after the timeout.
     fn flush(&self, id: u64, timeout_ms: u64) -> PyResult<()> {
         let flushed = self.host()?.flushed().map_err(failed)?;
         self.run(id, async move {
             let lost = tokio::time::timeout(Duration::from_millis(timeout_ms), flushed).await;
             Ok(lost.map(|lost| lost.to_string().into_bytes()).unwrap_or_default())
         });
+        Ok(())
+    }
+
+    /// An error comes with the missing servers.
+    fn flush_server(&self, id: u64, timeout_ms: u64) -> PyResult<()> {
+        self.runtime.spawn(self.host()?.flush_server(id, Duration::from_millis(timeout_ms)));
         Ok(())
     }
 

@@ -62,6 +62,8 @@ class Core:
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
+        # For a flush that follows a drain in which messages were lost.
+        self._drain_error: LostError | None = None
         self._retry_until = 0.0
         self._is_booted = False
         self._has_checked_audience = False
@@ -157,9 +159,11 @@ class Core:
     async def flush(self, timeout: float) -> None:
         server = self.server
         lost = await self.job.flush(timeout)
-        if server and server.is_ready and not server.is_moving:
+        if server and server.is_ready and not server.is_closed:
             await server.flush(timeout)
-            lost += server.losses.take()
+        error, self._drain_error = self._drain_error, None
+        if error:
+            raise error
         if lost:
             raise LostError(f"{lost} messages for servers were lost")
 
@@ -176,7 +180,7 @@ class Core:
             if server:
                 # It may never have started, or another caller may have stopped it.
                 with contextlib.suppress(Error):
-                    await server.drain()
+                    await self._drain(server)
         finally:
             # After a cancellation, the engine drains on. Emits must not wait for it.
             with self._lock:
@@ -184,6 +188,13 @@ class Core:
                     self.lifecycle.on_stop(refused)
             if server:
                 self._forget(server)
+
+    async def _drain(self, server: Server) -> None:
+        await server.drain()
+        try:
+            await server.flush(0)
+        except LostError as error:
+            self._drain_error = error if error.missing else None
 
     async def serve(self, internals: Internals, environ: Environ) -> Server | None:
         """The server for a Socket.IO request. `None` if the application has stopped it."""

@@ -3,6 +3,7 @@
 import functools
 import logging
 import time
+from collections.abc import Sequence
 from typing import Any
 
 from ._native import Error as Error
@@ -19,7 +20,10 @@ class StartError(Error):
 
 
 class LostError(Error):
-    """Some servers have not confirmed all messages."""
+    """Some servers have not confirmed all messages, which may still arrive."""
+
+    #: After a server's flush: the ids of those servers. It lists itself if it could not send.
+    missing: Sequence[str] = ()
 
 
 class IncompleteError(Error):

@@ -217,9 +217,13 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         await self._core.stop(for_good=True)
 
     async def flush(self, timeout: float = 20) -> None:
-        """Waits until the other servers have all messages.
+        """Waits until the messages emitted so far no longer depend on this process.
 
-        Raises `LostError` after a loss since the last flush, or a timeout.
+        In a server, call it between an emit and the acknowledgement to the message's author. With
+        `keep_missed`, no crash of a single server or host can then leave a client with a complete
+        replay but without the message. It takes one round trip, which concurrent calls share.
+
+        Raises `LostError` after `timeout` seconds, or after a loss since the last flush.
         """
         await self._core.flush(_options.seconds("timeout", timeout))
 
@@ -368,9 +372,13 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         run(self._core.stop(for_good=True))
 
     def flush(self, timeout: float = 20) -> None:
-        """Waits until the other servers have all messages.
+        """Waits until the messages emitted so far no longer depend on this process.
 
-        Raises `LostError` after a loss since the last flush, or a timeout.
+        In a server, call it between an emit and the acknowledgement to the message's author. With
+        `keep_missed`, no crash of a single server or host can then leave a client with a complete
+        replay but without the message. It takes one round trip, which concurrent calls share.
+
+        Raises `LostError` after `timeout` seconds, or after a loss since the last flush.
         """
         run(self._core.flush(_options.seconds("timeout", timeout)))
 

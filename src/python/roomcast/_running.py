@@ -132,7 +132,18 @@ class Server(Running):
         node.handlers["overflow"] = self._on_overflow
         super().__init__(node, codec, self._upload_bytes)
         self.namespaces.internals = internals
-        self.losses = Losses(self)
+
+    async def flush(self, timeout: float) -> None:
+        """Waits until the messages so far no longer depend on this server."""
+        node = self.node
+        node.runtime.enter()
+        request = node.request(lambda id: node.native.flush_server(id, int(timeout * 1000)))
+        try:
+            await request.result()
+        except Error as error:
+            lost = LostError(str(error))
+            lost.missing = request.missing
+            raise lost from None
         self.watches = Watches(self.namespaces)
 
     def begin_serving(self, pushes: dict[tuple[str, str], dict[str, object]]) -> None:

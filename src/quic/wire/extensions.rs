@@ -39,6 +39,8 @@ pub(crate) enum Extension {
     Retention = 13,
     /// The server sends each logged message to a replica on another host if it can, and reports in each backfill when it last could not.
     HostReplicas = 14,
+    /// The server copies a range of another server's replay log on request, and tells its clients of messages that another server has dropped.
+    Substitute = 15,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -87,6 +89,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         (Extension::MemberTtl, b""),
         (Extension::Retention, b""),
         (Extension::HostReplicas, b""),
+        (Extension::Substitute, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

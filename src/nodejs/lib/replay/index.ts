@@ -112,14 +112,15 @@ export class Replay {
     };
   }
 
-  /** A socket leaves all rooms: because it ends, or because the application has called `leaveAll`. */
-  leaveAll(id: string): void {
+  /** A socket leaves all rooms: because it ends, or because the application has called `leaveAll`. Returns whether it keeps its session. */
+  leaveAll(id: string): boolean {
     const session = this.sessions.get(id);
     if (session?.stage === "connected") {
       namesOf(id, [...session.socket.rooms]).forEach((name) => session.left(name));
-    } else {
-      this.close(id);
+      return true;
     }
+    this.close(id);
+    return false;
   }
 
   /** A socket has disconnected, or was rejected. */

@@ -16,6 +16,9 @@ const ATTACHMENTS = 6;
 /** Half of the engine's window for a replay, in bytes. Smaller replays need no credit. */
 const CREDIT_BYTES = 64 << 10;
 
+/** The reason that a page gets for a message that this server cannot read. */
+const LOST = "lost";
+
 /** The name of a room in the cluster; `null` stands for the whole namespace. */
 export type RoomName = string | null;
 
@@ -33,6 +36,9 @@ export class Session {
   /** The bytes of direct records that are not credited yet, and whether they wait for the next flush. */
   private uncredited = 0;
   private awaitsFlush = false;
+  /** The number of replayed messages that the parser could not read, and whether the engine's report of the last one is still in its queue. */
+  private unreadable = 0;
+  private awaitsReport = false;
 
   constructor(
     private readonly host: Host,
@@ -93,7 +99,10 @@ export class Session {
   /** Like `join`, and requests the replay. Resolves with the reason if it is incomplete. */
   rejoin(names: string[], sinceMs?: number): Promise<string | undefined> {
     let request = 0;
-    const verdict = new Promise<string | undefined>((resolve) => (request = this.host.request(([reason]) => resolve(reason))));
+    const { unreadable } = this;
+    const verdict = new Promise<string | undefined>((resolve) => {
+      request = this.host.request(([reason]) => resolve(reason ?? (this.unreadable > unreadable ? LOST : undefined)));
+    });
     this.gate(this.native.rejoin(request, names, sinceMs));
     this.writeNewTickets();
     return verdict;
@@ -178,11 +187,27 @@ export class Session {
   /** The payload of a record, unless its sender has used a parser that this server cannot read. */
   private readable({ body, attachments }: Payload): Payload | undefined {
     try {
-      return this.host.packets.open({ body: attachments.length > 0 ? Buffer.from(body) : body, attachments });
+      const payload = this.host.packets.open({ body: attachments.length > 0 ? Buffer.from(body) : body, attachments });
+      return this.awaitsReport ? this.withoutComplete(payload) : payload;
     } catch (error) {
       this.host.warn("parser", `roomcast left a message out of a replay: ${(error as Error).message}`);
+      this.unreadable += 1;
+      this.awaitsReport = this.version === 2;
+      this.native.unreadable();
       return undefined;
     }
+  }
+
+  /** Corrects the verdicts that the engine had queued before it learned of an unreadable message. */
+  private withoutComplete(payload: Payload): Payload {
+    const { packets } = this.host;
+    const [name, control] = packets.decode(payload) as [unknown, { rejoined?: [RoomName, string | null][] } | undefined];
+    if (name !== REPLAY_EVENT || !control?.rejoined) {
+      return payload;
+    }
+    // The report covers all rooms, and so the whole namespace.
+    this.awaitsReport = !control.rejoined.some(([room, reason]) => room === null && reason === LOST);
+    return packets.encode([name, { ...control, rejoined: control.rejoined.map(([room, reason]) => [room, reason ?? LOST]) }]);
   }
 
   /** The page must have a ticket before it can tell that it has joined. The engine's own control only arrives in a later turn. */

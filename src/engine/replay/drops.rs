@@ -1,0 +1,130 @@
+//! Tells connected clients of messages that they will never get: those that a server has dropped, and those that it may not have received.
+//!
+//! Invariant: the report precedes every later message and position on the connection, or else the horizon covers the loss.
+
+use super::State;
+use super::clock::Stamp;
+use super::exchange::Kind;
+use super::room_keys;
+use super::session::{Room, SessionState};
+use super::timers::Timer;
+use super::verdict::Incomplete;
+use crate::base::hash::HashSet;
+use crate::base::ids::{NamespaceId, RoomKey};
+use crate::engine::replay::Replay;
+use crate::quic::wire::extensions::Extension;
+
+/// The most rooms in one report to another server.
+const ROOMS_PER_REQUEST: usize = 16_384;
+/// A link notices a clock jump within this time, in microseconds. A link that is silent for longer has ended.
+const JUMP_NOTICED_US: u64 = 5_000_000;
+
+impl Replay {
+    /// This server could not send a broadcast, which only its own clients have got.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn on_unsent(&self, ns: &NamespaceId, rooms: &[&str]) {
+        self.record_own_unkept(ns, rooms);
+        let keys = room_keys(ns, rooms);
+        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Substitute)) {
+            for rooms in keys.chunks(ROOMS_PER_REQUEST) {
+                drop(self.request(peer, Kind::Unsent(rooms.to_vec())));
+            }
+        }
+    }
+
+    /// An adapter that delivers by itself could not read a broadcast. Later messages may be on their way to its clients already.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn on_unreadable(&self, ns: &NamespaceId, rooms: &[&str]) {
+        if self.is_enabled() {
+            let state = &mut *self.state.lock();
+            let rooms = room_keys(ns, rooms);
+            state.add_loss(&rooms, Incomplete::Lost, self.router.clock.now_us());
+            self.report_drop(state, &rooms, Incomplete::Lost, |_| true);
+        }
+    }
+
+    /// An adapter had no space for a broadcast that no log has.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn on_overflow(&self) {
+        if self.is_enabled() {
+            self.report_gap(&mut self.state.lock());
+        }
+    }
+
+    /// Another server could not send a broadcast to these rooms.
+    pub(super) fn report_unkept(&self, state: &mut State, rooms: &[u64]) {
+        if self.is_enabled() {
+            state.add_loss(rooms, Incomplete::Unkept, self.router.clock.now_us());
+            self.report_drop(state, rooms, Incomplete::Unkept, |_| true);
+        }
+    }
+
+    /// Notifies every page that messages were lost.
+    pub(super) fn report_gap(&self, state: &mut State) {
+        state.log.whole_after = state.clock.next(self.router.clock.now_us());
+        if self.may_report(state) {
+            for id in state.sessions.ids() {
+                self.with_session(state, id, |session, cx| session.report_gap(Incomplete::Lost, cx));
+            }
+        }
+    }
+
+    /// Notifies the members of some rooms for which a message was dropped.
+    pub(super) fn report_drop(
+        &self,
+        state: &mut State,
+        rooms: &[u64],
+        reason: Incomplete,
+        is_dropped: impl Fn(&SessionState) -> bool,
+    ) {
+        let members = state.sessions.members_of(rooms).filter(|(_, session)| is_dropped(session));
+        let mut ids: Vec<_> = members.map(|(id, _)| id).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        if ids.is_empty() {
+            return;
+        }
+        if state.has_unreported_gap {
+            return self.report_gap(state);
+        }
+        if !self.may_report(state) {
+            return;
+        }
+        let rooms: HashSet<_> = rooms.iter().copied().map(RoomKey).collect();
+        for id in ids {
+            self.with_session(state, id, |session, cx| {
+                session.report_loss(reason, |key, _| rooms.contains(&key), cx)
+            });
+        }
+    }
+
+    /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them.
+    pub(super) fn report_misdated_joins(&self, state: &mut State, now: Stamp) {
+        let is_recent = |_, room: &Room| {
+            !room.is_resumed && !room.has_holes && now.us_since(room.range.since) < JUMP_NOTICED_US
+        };
+        for id in state.sessions.ids() {
+            self.with_session(state, id, |session, cx| session.report_loss(Incomplete::Lost, is_recent, cx));
+        }
+    }
+
+    /// The others give up on a server that stalls for the resume window. If they end before it wakes, nobody tells it of the gap.
+    pub(super) fn check_stall(&self, state: &mut State, now: Stamp) {
+        let stalled = self.router.clock.active.stalled_for();
+        let stall = stalled.saturating_sub(std::mem::replace(&mut state.stalled, stalled));
+        if stall >= self.link.resume_window && state.ledger.alive().next().is_some() {
+            state.ledger.horizon.lost_until = now;
+            self.report_gap(state);
+        }
+    }
+
+    /// Limits the reports to one a second. Otherwise the driver notifies every page at the end of that second.
+    fn may_report(&self, state: &mut State) -> bool {
+        state.has_unreported_gap = !state.timers.fire(Timer::GapReport, self.router.clock.now_ms());
+        if state.has_unreported_gap {
+            // A page that leaves before the report has a cursor beyond the lost messages.
+            state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
+        }
+        !state.has_unreported_gap
+    }
+}
