@@ -151,6 +151,7 @@ function groupRooms(rooms) {
     return [...byContent.values()];
 }
 const REPLAY_EVENT = "~rc";
+const REFUSED = Symbol.for("roomcast.refused");
 const MAX_SOCKET_IDS = 16;
 class ReplayState {
     constructor() {
@@ -165,11 +166,19 @@ class ReplayState {
         this.isLegacy = true;
         this.firstJoins = new Set();
         this.unreportedGaps = new Set();
+        this.refusedIn = new Set();
+        this.isInterrupted = false;
+        this.suspects = new Set();
     }
     connectedUntracked() {
         this.reportedSinceUntracked = new Set();
     }
+    interrupted() {
+        this.isInterrupted = true;
+    }
     handshake(maxBytes, nowMs) {
+        if (this.isInterrupted)
+            this.abandonSuspects();
         if (this.isLegacy)
             this.seen.pruneByClock(nowMs);
         const live = this.livePoint();
@@ -195,6 +204,32 @@ class ReplayState {
         this.heardAtMs = nowMs;
     }
     receive(event, arrival) {
+        const events = this.unwrap(event, arrival);
+        if (events[0]?.[0] !== REFUSED)
+            return events;
+        if (events[0].length > 1)
+            return [];
+        const rooms = [...this.rooms.keys()];
+        rooms.forEach((room) => this.refusedIn.add(room));
+        return this.reportRefusals(rooms);
+    }
+    reportRefusals(rooms) {
+        const isDue = (room) => this.refusedIn.has(room) && this.rooms.has(room) && !this.rooms.get(room).frozen;
+        return rooms.filter(isDue).map((room) => this.verdict(room, null));
+    }
+    abandonSuspects() {
+        this.isInterrupted = false;
+        for (const room of this.rooms.keys()) {
+            if (this.suspects.delete(room)) {
+                this.rooms.delete(room);
+                this.refusedIn.add(room);
+            }
+            else {
+                this.suspects.add(room);
+            }
+        }
+    }
+    unwrap(event, arrival) {
         if (event[0] !== REPLAY_EVENT) {
             return this.isLegacy ? this.receiveLegacy(event, arrival) : [event];
         }
@@ -250,7 +285,7 @@ class ReplayState {
             if (!mayBeStale || reason !== null)
                 events.push(this.verdict(room, reason));
         }
-        return events;
+        return events.concat(this.reportRefusals(listOf(control.live)));
     }
     applyProgress(rooms, seen, nowMs) {
         const progress = new Cursor();
@@ -279,6 +314,7 @@ class ReplayState {
             const membership = this.rooms.get(room);
             if (!membership?.frozen)
                 continue;
+            this.suspects.delete(room);
             points.add(membership.frozen);
             membership.frozen = undefined;
         }
@@ -305,6 +341,8 @@ class ReplayState {
         this.rooms.delete(room);
         this.firstJoins.delete(room);
         this.unreportedGaps.delete(room);
+        this.refusedIn.delete(room);
+        this.suspects.delete(room);
         this.sent?.omitted.delete(room);
         this.sent?.uncovered.delete(room);
         return ["rejoined", room, null, true];
@@ -320,7 +358,8 @@ class ReplayState {
     takeGap(room) {
         const isUntracked = this.reportedSinceUntracked?.has(room) === false;
         this.reportedSinceUntracked?.add(room);
-        return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
+        const isRefused = this.refusedIn.delete(room);
+        return this.unreportedGaps.delete(room) || isRefused || isUntracked || this.sent?.omitted.has(room) === true;
     }
     receiveLegacy(marked, { nowMs, hasRecovery }) {
         const last = marked.length - 1;
@@ -353,12 +392,99 @@ function listOf(value) {
 function pairsOf(value) {
     return listOf(value).filter((pair) => Array.isArray(pair) && isTextOrNull(pair[0]) && isTextOrNull(pair[1]));
 }
+const EVENT = 2;
+const GUARD = Symbol.for("roomcast.decoderGuard");
+const TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\[(?:"~rc","([^"]*)",)?/;
+const TEXT_MARK = /,\{"~":"([^"]*)"\}(?:,"[^"]*")?\]$/;
+const PACKED_START = /^\x83\xa4type.(?:\xa3nsp\xd9?.(\/[ -~]*))?\xa4data(?:[\x93-\x9f]|\xdc..|\xdd....)\xa3~rc([\xa0-\xbf])/s;
+const PACKED_END = /\xa3nsp\xd9?.(\/[ -~]*)$/s;
+const SEARCH_LENGTH = 512;
+function guardDecoder(manager) {
+    return (manager[GUARD] ?? (manager[GUARD] = new DecoderGuard(manager)));
+}
+class DecoderGuard {
+    constructor(manager) {
+        this.manager = manager;
+        this.sockets = new Map();
+        this.parts = 0;
+        this.skipped = 0;
+        const { decoder } = manager;
+        const add = decoder.add.bind(decoder);
+        decoder.on("decoded", () => this.reset());
+        decoder.add = (part) => {
+            if (this.engine !== manager.engine)
+                this.reset();
+            if (this.skipped > 0)
+                return void (this.skipped -= 1);
+            if (this.parts++ === 0)
+                this.head = part;
+            try {
+                return add(part)?.catch?.((error) => this.rejected(error));
+            }
+            catch (error) {
+                this.refused(error);
+            }
+        };
+    }
+    interrupt(mayBeKept) {
+        this.sockets.forEach((notify) => notify(mayBeKept));
+    }
+    reset() {
+        this.engine = this.manager.engine;
+        this.head = undefined;
+        this.parts = this.skipped = 0;
+    }
+    refused(error) {
+        const { manager, head, parts } = this;
+        if (parts === 0)
+            throw error;
+        this.reset();
+        const message = typeof head === "string" ? identifyText(head) : identifyPacked(head);
+        if (message && parts <= message.attachments + 1 && this.sockets.has(message.nsp)) {
+            console.warn(`keepUp: skipped a message in the namespace ${message.nsp} that the parser refuses (${error})`);
+            if (parts > 1)
+                manager.decoder.destroy();
+            this.skipped = message.attachments + 1 - parts;
+            return manager.ondecoded({ type: EVENT, nsp: message.nsp, data: message.data });
+        }
+        const mayBeKept = typeof head !== "string" || Boolean(manager.opts.parser);
+        this.interrupt(mayBeKept);
+        if (!mayBeKept)
+            throw error;
+        const { engine } = manager;
+        manager.onclose("parse error", error);
+        engine?.close();
+    }
+    rejected(error) {
+        this.sockets.forEach((_, nsp) => this.manager.ondecoded({ type: EVENT, nsp, data: [REFUSED] }));
+        throw error;
+    }
+}
+function identifyText(text) {
+    const start = TEXT_START.exec(text);
+    if (!start)
+        return undefined;
+    const [, attachments = 0, nsp = "/", prefix] = start;
+    const offset = prefix ?? TEXT_MARK.exec(text.slice(-SEARCH_LENGTH))?.[1] ?? "";
+    const data = prefix ? [REPLAY_EVENT, offset, REFUSED] : [REFUSED, { "~": offset }];
+    return parseOffset(offset) && { nsp, attachments: Number(attachments), data };
+}
+function identifyPacked(packet) {
+    const bytes = new Uint8Array(packet);
+    const text = String.fromCharCode(...bytes.subarray(0, SEARCH_LENGTH));
+    const start = PACKED_START.exec(text);
+    if (!start)
+        return undefined;
+    const nsp = start[1] ?? PACKED_END.exec(String.fromCharCode(...bytes.subarray(-SEARCH_LENGTH)))?.[1];
+    const offset = text.slice(start[0].length).slice(0, start[2].charCodeAt(0) & 0x1f);
+    return nsp && parseOffset(offset) ? { nsp, attachments: 0, data: [REPLAY_EVENT, offset, REFUSED] } : undefined;
+}
 const CONNECT = 0;
 const DISCONNECT = 1;
-const EVENT = 2;
 const DEFAULT_MAX_PAYLOAD = 100000;
 const FRAMING_BYTES = 64;
 const RESTART_PAUSE_MS = 50;
+const TOO_LARGE = "WS_ERR_UNSUPPORTED_MESSAGE_LENGTH";
 const HOOKED = Symbol.for("roomcast.keepUp");
 const MAX_PAYLOAD = Symbol.for("roomcast.maxPayload");
 function hookSocket(socket) {
@@ -366,7 +492,7 @@ function hookSocket(socket) {
         console.warn("keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed");
     }
     else if (markHooked(socket)) {
-        watchMaxPayload(socket.io);
+        watchEngines(socket.io);
         new SocketHooks(socket).install();
     }
 }
@@ -374,6 +500,7 @@ class SocketHooks {
     constructor(socket) {
         this.socket = socket;
         this.state = new ReplayState();
+        this.refusals = 0;
         this.hasRecovery = false;
         this.onPing = () => {
             if (this.socket.connected)
@@ -388,12 +515,22 @@ class SocketHooks {
         socket.onopen = () => this.opened();
         socket.onconnect = (id, recoveryId) => this.acknowledged(id, recoveryId);
         socket.onevent = (packet) => this.receive(packet);
+        guardDecoder(socket.io).sockets.set(socket.nsp, (mayBeKept) => this.interrupted(mayBeKept));
         if (socket.connected) {
+            this.connectedOn = socket.io.engine;
             console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete");
             state.connectedUntracked();
             state.connected(socket.id, Date.now());
             this.hasRecovery = true;
         }
+    }
+    interrupted(mayBeKept) {
+        if (!this.socket.active)
+            return;
+        this.refusedOn = this.socket.io.engine;
+        this.refusals += 1;
+        if (mayBeKept)
+            this.state.interrupted();
     }
     opened() {
         if (this.socket.io.engine === this.engine)
@@ -402,12 +539,14 @@ class SocketHooks {
     }
     send(packet) {
         const { engine } = this.socket.io;
-        if (packet.type === CONNECT && this.socket.connected)
+        if (packet.type === CONNECT && this.socket.connected && engine === this.connectedOn)
             return;
         if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine)
             this.disconnectedOn = engine;
         if (packet.type !== CONNECT)
             return this.original.packet(packet);
+        if (this.refusedOn !== this.engine)
+            this.refusals = 0;
         this.engine?.off("ping", this.onPing);
         this.engine = engine;
         engine?.on("ping", this.onPing);
@@ -415,6 +554,8 @@ class SocketHooks {
         const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
         if (isOffsetOfSocketIo && this.recoveryOffset !== undefined)
             data.offset = this.recoveryOffset;
+        if (isOffsetOfSocketIo && this.refusals > 1)
+            delete data.pid;
         data.roomcast = this.state.handshake(this.freeBytes(data), Date.now());
         this.original.packet({ ...packet, data });
     }
@@ -430,6 +571,7 @@ class SocketHooks {
         if (engine && !this.engine && !this.socket.connected)
             return this.restart(engine);
         this.abandonedOn = this.disconnectedOn = undefined;
+        this.connectedOn = engine;
         this.hasRecovery = Boolean(recoveryId);
         this.state.connected(id, Date.now());
         this.original.onconnect(id, recoveryId);
@@ -476,12 +618,14 @@ function recoveryOffsetOf(event, ackId) {
     const last = event[event.length - 1];
     return typeof last === "string" && typeof ackId !== "number" ? last : undefined;
 }
-function watchMaxPayload(manager) {
+function watchEngines(manager) {
     if (!markHooked(manager))
         return;
     const watch = (engine) => {
-        if (engine && markHooked(engine))
-            engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+        if (!engine || !markHooked(engine))
+            return;
+        engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+        engine.on("error", (error) => error?.description?.error?.code === TOO_LARGE && guardDecoder(manager).interrupt(true));
     };
     const open = manager.open.bind(manager);
     manager.open = (...args) => {

@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 import ts from "typescript";
 
 /** In dependency order. They end up in one scope, so their top-level names must differ, and imports cannot be renamed. */
-const SOURCES = ["client/cursor.ts", "client/handshake.ts", "client/state.ts", "client/hooks.ts", "client.ts"];
+const SOURCES = ["client/cursor.ts", "client/handshake.ts", "client/state.ts", "client/decoder.ts", "client/hooks.ts", "client.ts"];
 const EXPORTS = "{ isMark, keepUp, listPresence }";
 
 const here = fileURLToPath(new URL(".", import.meta.url));

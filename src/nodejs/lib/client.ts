@@ -64,7 +64,7 @@ export function listPresence<Value>(
  * - `evicted`: messages were dropped at the memory limit.
  * - `lost`: servers that held messages have been lost.
  * - `unkept`: a source that keeps no messages may have emitted to the room.
- * - `invalid`: the client had no valid ticket for the room.
+ * - `invalid`: the client had no valid ticket for the room, or could not decode a message.
  */
 export type IncompleteReason = "expired" | "evicted" | "lost" | "unkept" | "invalid" | (string & {});
 
@@ -99,7 +99,7 @@ export interface RejoinedEvents {
  * ```
  *
  * The event `rejoined` says for each room whether the client has every message: see {@link RejoinedListener}. It also comes while the client is
- * connected, if its server loses messages. `socket.auth` and the listeners are left alone, and a second call has no effect.
+ * connected, if its server loses messages or its parser refuses one. `socket.auth` and the listeners are left alone, and a second call has no effect.
  *
  * Call it before the socket first connects. A socket that is already connected has no tickets, so the first `rejoined` of each room is
  * incomplete. A namespace that is opened on an existing connection sends its CONNECT packet at once; `keepUp` then connects it again before

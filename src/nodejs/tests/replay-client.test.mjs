@@ -16,7 +16,8 @@ import { Manager, io as officialClient } from "socket.io-client";
 import msgpack from "socket.io-msgpack-parser";
 import { WebSocket } from "ws";
 import { keepUp } from "../dist/client.js";
-import { ReplayState } from "../dist/client/state.js";
+import { guardDecoder } from "../dist/client/decoder.js";
+import { REFUSED, ReplayState } from "../dist/client/state.js";
 import { PACKAGE, REPOSITORY, readJson, run } from "./project.mjs";
 import { OneMessagePerTick, StallsBeforeThirdMessage } from "./ws-engines.mjs";
 
@@ -197,6 +198,11 @@ describe("test vectors", () => {
           assert.deepEqual([field.v, field.was, roomsOf(field)], [step.connect.v, step.connect.was, roomsOf(step.connect)]);
         } else if (step.id) {
           page.socket.onconnect(step.id);
+        } else if (step.refuse) {
+          assert.deepEqual(page.receive("~rc", step.refuse, REFUSED), step.raise);
+        } else if (step.interrupt) {
+          page.socket.subEvents();
+          guardDecoder(page.socket.io).interrupt(true);
         } else {
           assert.deepEqual(page.receive(...step.receive), step.raise);
         }

@@ -56,6 +56,20 @@ def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, transpo
     assert verdicts(client, room) == [None] * 4
 
 
+def test_a_client_gets_past_nan_and_is_told():
+    cluster = Cluster("asgi")
+    [server] = cluster.servers
+    client = joined(cluster, server, "means")
+    server.do("say_numbers", "means", ["1", "nan", "2"])
+    until(lambda: client.received("said") == [1, 2] and verdicts(client, "means") == [None, "invalid"], lambda: client.events)
+    client.leave()
+    server.do("say_numbers", "means", ["3", "inf", "nan", "4"])
+    client.reconnect(server.url)
+    client.call("do", "rejoin", "me", "means")
+    until(lambda: verdicts(client, "means") == [None, "invalid", "invalid"], lambda: client.events)
+    assert client.received("said") == [1, 2, 3, 4]
+
+
 def test_rejoin_takes_a_tuple_as_several_rooms(cluster):
     client = cluster.client(cluster.servers[0], replay=True)
     assert client.call("do", "rejoin_tuple", "me", ["one", "other"]) == {"reason": None}

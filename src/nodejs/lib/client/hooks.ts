@@ -3,19 +3,21 @@
 // The hooks replace methods of the socket, because applications remove listeners. They only use names without a leading underscore: the others
 // are mangled in socket.io.min.js.
 
+import { type DecodingManager, EVENT, guardDecoder } from "./decoder";
 import { textBytes } from "./handshake";
 import { type EventData, REPLAY_EVENT, ReplayState } from "./state";
 
 /** Packet types of Socket.IO. */
 const CONNECT = 0;
 const DISCONNECT = 1;
-const EVENT = 2;
 /** The limit that is assumed if the server's is unknown: the default of socketioxide, a tenth of that of Socket.IO. */
 const DEFAULT_MAX_PAYLOAD = 100_000;
 /** Room for the framing of Engine.IO and the name of the field. */
 const FRAMING_BYTES = 64;
 /** The pause between DISCONNECT and CONNECT. A Node.js server that reads both in one tick closes the connection, and the client reconnects. */
 const RESTART_PAUSE_MS = 50;
+/** The error code of the package `ws` for a message above the client's option `maxPayload`. */
+const TOO_LARGE = "WS_ERR_UNSUPPORTED_MESSAGE_LENGTH";
 /** Marks hooked objects, also for other copies of this module. */
 const HOOKED = Symbol.for("roomcast.keepUp");
 /** The property of an engine that holds the `maxPayload` of its handshake. */
@@ -33,11 +35,12 @@ interface Engine {
   readyState: string;
   writeBuffer: unknown[];
   [MAX_PAYLOAD]?: number;
+  close(): unknown;
   on(event: string, listener: (data: any) => void): unknown;
   off(event: string, listener: (data: any) => void): unknown;
 }
 
-interface Manager {
+interface Manager extends DecodingManager {
   engine?: Engine;
   encoder: { encode(packet: Packet): (string | { byteLength: number })[] };
   open(...args: unknown[]): unknown;
@@ -61,7 +64,7 @@ export function hookSocket(socket: SocketInternals): void {
   if (typeof socket.packet !== "function" || typeof socket.onevent !== "function") {
     console.warn("keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed");
   } else if (markHooked(socket)) {
-    watchMaxPayload(socket.io);
+    watchEngines(socket.io);
     new SocketHooks(socket).install();
   }
 }
@@ -75,6 +78,12 @@ class SocketHooks {
   private abandonedOn: Engine | undefined;
   /** The connection on which an earlier socket was disconnected, until the next socket is acknowledged. */
   private disconnectedOn: Engine | undefined;
+  /** The connection on which the socket was last acknowledged. */
+  private connectedOn: Engine | undefined;
+  /** The last connection that a refused packet has ended. */
+  private refusedOn: Engine | undefined;
+  /** The number of consecutive connections that refused packets have ended. */
+  private refusals = 0;
   /** Whether the server uses connection state recovery. */
   private hasRecovery = false;
   /** The offset for connection state recovery: the last string at the end of an event from the server. */
@@ -93,7 +102,9 @@ class SocketHooks {
     socket.onopen = () => this.opened();
     socket.onconnect = (id, recoveryId) => this.acknowledged(id, recoveryId);
     socket.onevent = (packet) => this.receive(packet);
+    guardDecoder(socket.io).sockets.set(socket.nsp, (mayBeKept) => this.interrupted(mayBeKept));
     if (socket.connected) {
+      this.connectedOn = socket.io.engine;
       console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete");
       state.connectedUntracked();
       state.connected(socket.id!, Date.now());
@@ -107,6 +118,13 @@ class SocketHooks {
     if (this.socket.connected) this.state.heard(Date.now());
   };
 
+  private interrupted(mayBeKept: boolean): void {
+    if (!this.socket.active) return;
+    this.refusedOn = this.socket.io.engine;
+    this.refusals += 1;
+    if (mayBeKept) this.state.interrupted();
+  }
+
   /** The socket listens again from here on, but an `auth` function can delay its CONNECT packet. */
   private opened(): void {
     if (this.socket.io.engine === this.engine) this.disconnectedOn = this.engine;
@@ -116,11 +134,13 @@ class SocketHooks {
   private send(packet: Packet): void {
     const { engine } = this.socket.io;
     // Two calls of `connect` can wait for an `auth` function. A server in Rust never acknowledges the second one, so the rooms would stay frozen.
-    if (packet.type === CONNECT && this.socket.connected) return;
+    // A socket also counts as connected if its acknowledgement was still queued when a refused packet ended the previous connection.
+    if (packet.type === CONNECT && this.socket.connected && engine === this.connectedOn) return;
     // A socket that is disconnected before its acknowledgement sends no DISCONNECT packet, so the next CONNECT packet counts, too.
     if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine) this.disconnectedOn = engine;
     if (packet.type !== CONNECT) return this.original.packet(packet);
 
+    if (this.refusedOn !== this.engine) this.refusals = 0;
     this.engine?.off("ping", this.onPing);
     this.engine = engine;
     engine?.on("ping", this.onPing);
@@ -128,6 +148,8 @@ class SocketHooks {
     const data = { ...(typeof packet.data?.toJSON === "function" ? packet.data.toJSON() : packet.data) };
     const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
     if (isOffsetOfSocketIo && this.recoveryOffset !== undefined) data.offset = this.recoveryOffset;
+    // Connection state recovery would send the refused packet once more.
+    if (isOffsetOfSocketIo && this.refusals > 1) delete data.pid;
     data.roomcast = this.state.handshake(this.freeBytes(data), Date.now());
     this.original.packet({ ...packet, data });
   }
@@ -146,6 +168,7 @@ class SocketHooks {
     const { engine } = this.socket.io;
     if (engine && !this.engine && !this.socket.connected) return this.restart(engine);
     this.abandonedOn = this.disconnectedOn = undefined;
+    this.connectedOn = engine;
     this.hasRecovery = Boolean(recoveryId);
     this.state.connected(id, Date.now());
     this.original.onconnect(id, recoveryId);
@@ -197,11 +220,14 @@ function recoveryOffsetOf(event: EventData, ackId: number | undefined): string |
   return typeof last === "string" && typeof ackId !== "number" ? last : undefined;
 }
 
-/** Records the `maxPayload` of each connection of a manager. Only the engine's `handshake` event has it under a stable name. */
-function watchMaxPayload(manager: Manager): void {
+/** Records the server's `maxPayload` for each connection of a manager, and notices messages above the client's own. */
+function watchEngines(manager: Manager): void {
   if (!markHooked(manager)) return;
   const watch = (engine: Engine | undefined): void => {
-    if (engine && markHooked(engine)) engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+    if (!engine || !markHooked(engine)) return;
+    // Only this event has the limit under a stable name.
+    engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
+    engine.on("error", (error) => error?.description?.error?.code === TOO_LARGE && guardDecoder(manager).interrupt(true));
   };
   const open = manager.open.bind(manager);
   manager.open = (...args) => {

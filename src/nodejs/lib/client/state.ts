@@ -5,6 +5,8 @@ import { type FrozenRoom, type Handshake, type HandshakeField, type ResumePoint,
 
 /** The reserved event name under which servers send messages with offsets, and controls. */
 export const REPLAY_EVENT = "~rc";
+/** The name of the event that stands for a message that the decoder has refused. No server can send it. */
+export const REFUSED = Symbol.for("roomcast.refused");
 /** The number of earlier socket ids that are sent, so that a replay excludes the client's own broadcasts. */
 const MAX_SOCKET_IDS = 16;
 
@@ -54,14 +56,26 @@ export class ReplayState {
   private readonly unreportedGaps = new Set<Room>();
   /** After a connection without a handshake field, any room may have a gap. These rooms have been reported since. */
   private reportedSinceUntracked: Set<Room> | undefined;
+  /** Rooms that may lack a refused message. The application is told with their next verdict, or when they are live. */
+  private readonly refusedIn = new Set<Room>();
+  /** Whether a refused packet that may be a kept message has ended the current connection. */
+  private isInterrupted = false;
+  /** Rooms that have not been live since such an interruption. */
+  private readonly suspects = new Set<Room>();
 
   /** Records that the socket is connected without a handshake field, and so has no tickets for its rooms. */
   connectedUntracked(): void {
     this.reportedSinceUntracked = new Set();
   }
 
+  /** Records that the connection ends because of a refused packet whose offset, if it has one, is unknown. */
+  interrupted(): void {
+    this.isInterrupted = true;
+  }
+
   /** Freezes all live rooms, and returns the field for the next CONNECT packet. */
   handshake(maxBytes: number, nowMs: number): HandshakeField {
+    if (this.isInterrupted) this.abandonSuspects();
     if (this.isLegacy) this.seen.pruneByClock(nowMs);
     const live = this.livePoint();
     const rooms: FrozenRoom[] = [];
@@ -91,6 +105,39 @@ export class ReplayState {
 
   /** Processes an event from the server, and returns the events that the application sees instead. */
   receive(event: EventData, arrival: Arrival): EventData[] {
+    const events = this.unwrap(event, arrival);
+    if (events[0]?.[0] !== REFUSED) return events;
+    // A mark that is still there is user data, so the message was not kept.
+    if (events[0].length > 1) return [];
+    // A message does not name its rooms.
+    const rooms = [...this.rooms.keys()];
+    rooms.forEach((room) => this.refusedIn.add(room));
+    return this.reportRefusals(rooms);
+  }
+
+  /** Returns the verdict "incomplete" for each of these rooms that is live and may lack a refused message. */
+  private reportRefusals(rooms: Room[]): EventData[] {
+    const isDue = (room: Room): boolean => this.refusedIn.has(room) && this.rooms.has(room) && !this.rooms.get(room)!.frozen;
+    return rooms.filter(isDue).map((room) => this.verdict(room, null));
+  }
+
+  /**
+   * One interruption proves nothing: if the packet was not kept, the replay is complete. After a second one, a replay that has not finished in
+   * between may contain the packet. Its room gives up the ticket, so the next join begins after the packet.
+   */
+  private abandonSuspects(): void {
+    this.isInterrupted = false;
+    for (const room of this.rooms.keys()) {
+      if (this.suspects.delete(room)) {
+        this.rooms.delete(room);
+        this.refusedIn.add(room);
+      } else {
+        this.suspects.add(room);
+      }
+    }
+  }
+
+  private unwrap(event: EventData, arrival: Arrival): EventData[] {
     if (event[0] !== REPLAY_EVENT) {
       return this.isLegacy ? this.receiveLegacy(event, arrival) : [event];
     }
@@ -144,7 +191,8 @@ export class ReplayState {
     for (const [room, reason] of pairsOf(control.rejoined)) {
       if (!mayBeStale || reason !== null) events.push(this.verdict(room, reason));
     }
-    return events;
+    // A room can become live without a verdict: after a plain join, or after backpressure.
+    return events.concat(this.reportRefusals(listOf(control.live)));
   }
 
   private applyProgress(rooms: Room[], seen: Record<string, unknown>, nowMs: number): void {
@@ -173,6 +221,7 @@ export class ReplayState {
     for (const room of rooms) {
       const membership = this.rooms.get(room);
       if (!membership?.frozen) continue;
+      this.suspects.delete(room);
       points.add(membership.frozen);
       membership.frozen = undefined;
     }
@@ -200,6 +249,8 @@ export class ReplayState {
     this.rooms.delete(room);
     this.firstJoins.delete(room);
     this.unreportedGaps.delete(room);
+    this.refusedIn.delete(room);
+    this.suspects.delete(room);
     this.sent?.omitted.delete(room);
     this.sent?.uncovered.delete(room);
     return ["rejoined", room, null, true];
@@ -220,7 +271,8 @@ export class ReplayState {
   private takeGap(room: Room): boolean {
     const isUntracked = this.reportedSinceUntracked?.has(room) === false;
     this.reportedSinceUntracked?.add(room);
-    return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
+    const isRefused = this.refusedIn.delete(room);
+    return this.unreportedGaps.delete(room) || isRefused || isUntracked || this.sent?.omitted.has(room) === true;
   }
 
   /** A 0.2.0 server appends offsets as marks, and sends `rejoined` as an ordinary event. */

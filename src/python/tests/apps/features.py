@@ -107,6 +107,10 @@ async def say(room, values, skip=None):
         await done(sio.emit("said", value, to=room, skip_sid=skip))
 
 
+async def say_numbers(room, texts):
+    await say(room, [float(text) for text in texts])
+
+
 async def flood(room, count, size):
     for number in range(count):
         await done(sio.emit("large", (number, "x" * size), to=room))
