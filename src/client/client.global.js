@@ -353,15 +353,15 @@ class ReplayState {
         const isFirstJoin = this.firstJoins.delete(room);
         const isExcused = isFirstJoin && serverReason === "invalid" && this.sent?.field.more;
         const hasGap = this.takeGap(room);
-        const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : null);
+        const isRefused = this.refusedIn.delete(room);
+        const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : isRefused ? "lost" : null);
         const ticket = this.rooms.get(room)?.ticket ?? null;
         return reason === null ? ["rejoined", room, ticket, true] : ["rejoined", room, ticket, false, reason];
     }
     takeGap(room) {
         const isUntracked = this.reportedSinceUntracked?.has(room) === false;
         this.reportedSinceUntracked?.add(room);
-        const isRefused = this.refusedIn.delete(room);
-        return this.unreportedGaps.delete(room) || isRefused || isUntracked || this.sent?.omitted.has(room) === true;
+        return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
     }
     receiveLegacy(marked, { nowMs, hasRecovery }) {
         const last = marked.length - 1;

@@ -101,7 +101,9 @@ impl Replay {
     /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them.
     pub(super) fn report_misdated_joins(&self, state: &mut State, now: Stamp) {
         let is_recent = |_, room: &Room| {
-            !room.is_resumed && !room.has_holes && now.us_since(room.range.since) < JUMP_NOTICED_US
+            !room.is_resumed
+                && !room.has_holes
+                && now.us_since(room.joined.max(room.range.since)) < JUMP_NOTICED_US
         };
         for id in state.sessions.ids() {
             self.with_session(state, id, |session, cx| session.report_loss(Incomplete::Lost, is_recent, cx));

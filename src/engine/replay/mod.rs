@@ -155,6 +155,8 @@ pub(crate) struct Replay {
     /// The namespaces for [`Preload`], which adapters open under their own locks.
     opened: Mutex<Vec<NamespaceId>>,
     malformed: Warning,
+    /// For simulations: treats every peer as a server of 0.4.0, which cannot be a [`substitute`].
+    pub(crate) has_no_substitutes: AtomicBool,
 }
 
 #[derive(Default)]
@@ -276,6 +278,7 @@ impl Replay {
             closed: Mutex::default(),
             opened: Mutex::default(),
             malformed: Warning::default(),
+            has_no_substitutes: AtomicBool::new(false),
         });
         rpc.handlers.on_internal(exchange::REQUEST, &replay, |replay, from, _, payload, reply| {
             replay.serve(from, payload, reply);

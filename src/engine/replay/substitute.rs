@@ -3,6 +3,7 @@
 //! If no server can, all of them are told that these messages have a single copy, so that a crash of this server gives the verdict "lost".
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -94,6 +95,7 @@ impl Replay {
         let can_copy = |peer: &&Arc<Peer>| {
             peer.is_responsive()
                 && peer.knows(Extension::Substitute)
+                && !self.has_no_substitutes.load(Ordering::Relaxed)
                 && self.router.replica(peer) >= required.max(Replica::SameHost)
         };
         // The newest server is the last to go in a rolling update.

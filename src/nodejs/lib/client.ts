@@ -62,9 +62,9 @@ export function listPresence<Value>(
  *
  * - `expired`: the client was away for longer than messages are kept.
  * - `evicted`: messages were dropped at the memory limit.
- * - `lost`: servers that held messages have been lost.
+ * - `lost`: servers that held messages have been lost, or a parser could not read a message.
  * - `unkept`: a source that keeps no messages may have emitted to the room.
- * - `invalid`: the client had no valid ticket for the room, or could not decode a message.
+ * - `invalid`: the client had no valid ticket for the room.
  */
 export type IncompleteReason = "expired" | "evicted" | "lost" | "unkept" | "invalid" | (string & {});
 

@@ -106,7 +106,7 @@ async function whileAway(page, server, emit) {
  */
 async function allIncomplete(page) {
   await until("all rooms are incomplete", () => new Set(page.gaps).size === 3);
-  assert.deepEqual([...new Set(page.gaps)].sort(), ["a invalid", "b invalid", "null invalid"]);
+  assert.deepEqual([...new Set(page.gaps)].sort(), ["a lost", "b lost", "null lost"]);
 }
 
 const LEGIBLE = {
@@ -181,7 +181,7 @@ for (const [name, { bad, ...options }] of Object.entries(ILLEGIBLE)) {
     const { server, io, page } = await start(t, options);
     io.to("a").emit("said", 1);
     io.to("a").emit("said", bad);
-    await until("the room is incomplete", () => page.gaps.includes("a invalid"));
+    await until("the room is incomplete", () => page.gaps.includes("a lost"));
     io.to("a").emit("said", 2);
     assert.deepEqual([await page.receives(2), page.ends.length], [[1, 2], 2]);
     await page.verdictsOf([null, "a", "b"]);
@@ -244,7 +244,7 @@ for (const script of ["socket.io", "socket.io-oldest"]) {
     ];
     packets.forEach((packet) => socket.conn.write(packet));
     await until("the last message has arrived", () => events.includes("said,4"));
-    assert.deepEqual(events, ["rejoined,a,t,true", "rejoined,a,t,false,invalid", "said,2", "rejoined,a,t,false,invalid", "said,4"]);
+    assert.deepEqual(events, ["rejoined,a,t,true", "rejoined,a,t,false,lost", "said,2", "rejoined,a,t,false,lost", "said,4"]);
   });
 }
 
@@ -257,7 +257,7 @@ test("the failure of an asynchronous decoder is reported", async (t) => {
   // The manager would leave this rejection unhandled, which fails a test.
   await assert.rejects(client.io.decoder.add(Buffer.from("not compressed")));
   await until("the room is incomplete", () => verdicts.length > 0);
-  assert.deepEqual(verdicts, [["a", "t", false, "invalid"]]);
+  assert.deepEqual(verdicts, [["a", "t", false, "lost"]]);
 });
 
 /**

@@ -61,12 +61,12 @@ def test_a_client_gets_past_nan_and_is_told():
     [server] = cluster.servers
     client = joined(cluster, server, "means")
     server.do("say_numbers", "means", ["1", "nan", "2"])
-    until(lambda: client.received("said") == [1, 2] and verdicts(client, "means") == [None, "invalid"], lambda: client.events)
+    until(lambda: client.received("said") == [1, 2] and verdicts(client, "means") == [None, "lost"], lambda: client.events)
     client.leave()
     server.do("say_numbers", "means", ["3", "inf", "nan", "4"])
     client.reconnect(server.url)
     client.call("do", "rejoin", "me", "means")
-    until(lambda: verdicts(client, "means") == [None, "invalid", "invalid"], lambda: client.events)
+    until(lambda: verdicts(client, "means") == [None, "lost", "lost"], lambda: client.events)
     assert client.received("said") == [1, 2, 3, 4]
 
 

@@ -136,6 +136,7 @@ impl World<'_> {
             source: Source::Emitter,
             at: self.now(),
             due: FOREVER,
+            flushed: None,
         });
         let job = self.job(host);
         let rooms = room.into_iter().chain(also).map(str::to_owned).collect();

@@ -8,16 +8,16 @@ use super::{
 };
 use crate::seeded;
 
-const HOSTS: usize = SERVERS / 2;
+pub(super) const HOSTS: usize = SERVERS / 2;
 
 /// The servers that are not running yet become the second workers of the others.
-fn share_hosts(world: &mut World<'_>) {
+pub(super) fn share_hosts(world: &mut World<'_>) {
     for host in 0..HOSTS {
         world.cluster.simulation().place_beside(host + HOSTS, host);
     }
 }
 
-async fn kill_host(world: &mut World<'_>, host: usize) {
+pub(super) async fn kill_host(world: &mut World<'_>, host: usize) {
     for server in world.serving().into_iter().filter(|server| server % HOSTS == host) {
         world.kill(server).await;
     }
@@ -29,6 +29,7 @@ fn every_verdict_is_right_when_hosts_crash() {
     seeded::play_and_sum(1..=2, |seed| {
         world::play(seed, async |world| {
             share_hosts(world);
+            world.flush_rate = 30;
             for _ in 0..FAULTS {
                 let client = world.cluster.pick(0..CLIENTS as u64) as usize;
                 disturb_client(world, client).await;

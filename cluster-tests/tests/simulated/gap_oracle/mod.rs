@@ -5,6 +5,7 @@
 
 mod emitter;
 mod emitters;
+mod flushes;
 mod hosts;
 mod oracle;
 mod page;
@@ -35,6 +36,7 @@ fn a_seed_repeats_what_clients_get() {
 
 fn anything(seed: u64) -> tally::Tally {
     world::play(seed, async |world| {
+        world.flush_rate = world.pick(&[0, 5, 100]);
         for _ in 0..FAULTS {
             let client = world.cluster.pick(0..CLIENTS as u64) as usize;
             disturb_client(world, client).await;
@@ -434,7 +436,8 @@ fn a_join_that_a_server_hears_of_late_after_a_clock_jump_is_reported() {
         let server = world.server_of(0).unwrap();
         let isolated = (server + 1) % 3;
         let silence = world.isolate(isolated).await;
-        world.jump_clock(server, 18 * SECOND);
+        // A longer jump would count as a stall after which the others have given up.
+        world.jump_clock(server, 12 * SECOND);
         world.run(SECOND).await;
         world.add(0, "added");
         world.run(SECOND / 2).await;

@@ -38,6 +38,8 @@ pub(super) struct Said {
     pub(super) at: Duration,
     /// When the cluster must have it. For an emitter, that is when `flush` has succeeded, or when it has run undisturbed for long enough.
     pub(super) due: Duration,
+    /// When a flush of its server first succeeded after it.
+    pub(super) flushed: Option<Duration>,
 }
 
 impl Said {
@@ -227,6 +229,7 @@ impl Witness {
         let mut wrong = self.wrong.clone();
         // Several verdicts cover the same message, which counts once.
         let mut covered = BTreeSet::new();
+        let mut flushed = BTreeSet::new();
         let mut excused = BTreeSet::new();
         for verdict in &self.verdicts {
             if let Some(reason) = &verdict.reason {
@@ -238,6 +241,7 @@ impl Witness {
             let mut missing = Vec::new();
             for (id, said) in history.said_to(&verdict.room, verdict.membership.owed_from..verdict.asked) {
                 covered.insert(id);
+                flushed.extend(said.flushed.map(|_| id));
                 if !self.lacks(id, verdict.at) {
                     continue;
                 }
@@ -255,6 +259,7 @@ impl Witness {
         }
         tally.verdicts += self.verdicts.len();
         tally.messages += covered.len();
+        tally.flushed_messages += flushed.len();
         excused.into_iter().for_each(|(_, excuse)| tally.count(excuse));
         *tally += self.on_arrival.clone();
         wrong
@@ -313,9 +318,10 @@ impl Witness {
 impl Verdict {
     /// Why this complete verdict holds although the page lacks the message.
     fn excuse_missing(&self, said: &Said, history: &History) -> Option<Excuse> {
+        let was_flushed = said.flushed.is_some_and(|at| at < self.asked);
         let excuse = tally::first([
             (Excuse::EmittedAtJoin, said.at < self.membership.owed_from + MOMENT),
-            (Excuse::EmittedAtReconnect, said.at + MOMENT >= self.asked),
+            (Excuse::EmittedAtReconnect, said.at + MOMENT >= self.asked && !was_flushed),
             (Excuse::NotYetDue, said.due >= self.asked),
             // A connected page is only guaranteed the messages that are kept for replay.
             (Excuse::UnkeptWhileConnected, said.source == Source::Unkept && said.at <= self.left),
@@ -330,9 +336,9 @@ impl History {
         self.said.iter().enumerate().filter(move |(_, said)| said.is_for(room) && during.contains(&said.at))
     }
 
-    /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case.
+    /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case, unless it was flushed.
     fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
-        let crash = self.crashes.get(&said.process)?;
+        let crash = self.crashes.get(&said.process).filter(|_| said.flushed.is_none())?;
         let is_cut_off =
             self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
         tally::first([

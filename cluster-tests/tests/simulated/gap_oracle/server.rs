@@ -11,8 +11,8 @@ use axum::Router;
 use axum::serve::Listener;
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::Mutex;
-use roomcast::Node;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef};
+use roomcast::{FlushError, Node};
 use serde_json::{Value, json};
 use socketioxide::SocketIo;
 use socketioxide::extract::Data;
@@ -24,6 +24,9 @@ use tokio_tungstenite::tungstenite::Message;
 
 /// The application's database: the rooms that each user joins when it connects.
 pub(super) type Memberships = Arc<Mutex<BTreeMap<u64, Vec<String>>>>;
+
+/// The flushes that have ended, each with the id that followed its messages.
+pub(super) type FlushResults = Arc<Mutex<Vec<(usize, Result<(), FlushError>)>>>;
 
 /// The namespace of each server's client without replay, which gets the ids of the emitters' messages.
 pub(super) const PLAIN: &str = "/plain";
@@ -37,6 +40,13 @@ pub(super) enum Command {
         bytes: usize,
         source: Source,
     },
+    /// Flushes the messages before this id, and reports the result.
+    Flush {
+        until: usize,
+        results: FlushResults,
+    },
+    /// Makes the server flush as in a cluster of 0.4.0.
+    AssumeOlderPeers,
     /// `socketsJoin` for the sockets of a user.
     Add {
         user: u64,
@@ -129,6 +139,14 @@ pub(super) async fn serve(
                         (_, true) => _ = io.broadcast().emit("said", &data).await,
                     }
                 }
+                Command::Flush { until, results } => {
+                    let node = node.clone();
+                    tokio::spawn(async move {
+                        let result = node.flush().await;
+                        results.lock().push((until, result));
+                    });
+                }
+                Command::AssumeOlderPeers => node.flush_without_substitutes(),
                 Command::Add { user, room } => io.to(format!("user {user}")).join(room).await.unwrap(),
                 Command::Remove { user, room } => io.to(format!("user {user}")).leave(room).await.unwrap(),
                 Command::Connect(connection) => {

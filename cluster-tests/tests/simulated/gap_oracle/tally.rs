@@ -79,6 +79,11 @@ pub(super) struct Tally {
     pub(super) verdicts: usize,
     /// The messages that the complete verdicts of pages cover.
     pub(super) messages: usize,
+    /// Those among them that their server has flushed.
+    pub(super) flushed_messages: usize,
+    /// The flushes of servers that have succeeded, and that have failed.
+    pub(super) flushes: usize,
+    pub(super) failed_flushes: usize,
     /// The messages that emitters sent while a client without replay was connected.
     pub(super) plain_messages: usize,
     excuses: BTreeMap<Excuse, usize>,
@@ -99,6 +104,9 @@ impl AddAssign for Tally {
     fn add_assign(&mut self, other: Self) {
         self.verdicts += other.verdicts;
         self.messages += other.messages;
+        self.flushed_messages += other.flushed_messages;
+        self.flushes += other.flushes;
+        self.failed_flushes += other.failed_flushes;
         self.plain_messages += other.plain_messages;
         for (excuse, count) in other.excuses {
             *self.excuses.entry(excuse).or_default() += count;
@@ -108,10 +116,16 @@ impl AddAssign for Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { verdicts, messages, plain_messages, excuses } = self;
+        let Self { verdicts, messages, flushed_messages, flushes, failed_flushes, plain_messages, excuses } =
+            self;
         write!(
             out,
             "judged {verdicts} verdicts, {messages} messages to pages, {plain_messages} to plain clients"
+        )?;
+        write!(
+            out,
+            "\n  {:<17} {flushes} succeeded, {failed_flushes} failed, {flushed_messages} messages to pages",
+            "flushes"
         )?;
         let mut unlisted = excuses.clone();
         for (title, row) in ROWS {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roomcast::FlushError;
 use roomcast_testing::simulation::trace;
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use super::emitter::Job;
 use super::oracle::{BUSY, History, Membership, PlainClient, Said, Witness};
 use super::page::{Page, Room};
-use super::server::{Command, Connection, Memberships, Source, serve};
+use super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
 use super::tally::Tally;
 
 /// Half of the servers run at first. The others are for rolling updates.
@@ -33,6 +34,12 @@ pub(super) struct World<'c> {
     pub(super) clients: Vec<Client>,
     /// The percentage of ticks that emit a message.
     pub(super) rate: u64,
+    /// The percentage of those messages that a flush follows.
+    pub(super) flush_rate: u64,
+    /// The flushes that have ended.
+    pub(super) flushes: Vec<Result<(), FlushError>>,
+    /// Whether new servers flush as in a cluster of 0.4.0.
+    pub(super) has_older_peers: bool,
     /// Whether [`BUSY`] gets more messages than the log holds.
     pub(super) is_busy: bool,
     /// The running emitters, by host.
@@ -55,6 +62,7 @@ pub(super) struct World<'c> {
 struct Server {
     process: usize,
     commands: mpsc::UnboundedSender<Command>,
+    flush_results: FlushResults,
     is_stalled: bool,
     /// Set while it drains: whether the drain has finished, and its index in the history.
     draining: Option<(watch::Receiver<bool>, usize)>,
@@ -103,6 +111,9 @@ impl<'c> World<'c> {
             history: History { kept: KEPT, ..History::default() },
             clients: (0..CLIENTS).map(|_| Client::default()).collect(),
             rate: 0,
+            flush_rate: 0,
+            flushes: Vec::new(),
+            has_older_peers: false,
             is_busy: false,
             jobs: BTreeMap::new(),
             job_rate: 0,
@@ -176,6 +187,7 @@ impl<'c> World<'c> {
 
     pub(super) async fn kill(&mut self, server: usize) {
         self.close_plain_client(server);
+        self.collect_flushes();
         let process = self.servers[server].take().unwrap().process;
         self.cluster.kill(server).await;
         self.history.crashes.insert(process, self.now());
@@ -301,12 +313,39 @@ impl<'c> World<'c> {
             source,
             at: self.now(),
             due: self.now(),
+            flushed: None,
         });
         self.command(
             server,
             Command::Say { rooms: room.into_iter().chain(also).collect(), id, bytes, source },
         );
         id
+    }
+
+    /// Begins a flush of a server's messages so far.
+    pub(super) fn flush(&mut self, server: usize) {
+        let results = Arc::clone(&self.servers[server].as_ref().unwrap().flush_results);
+        self.command(server, Command::Flush { until: self.history.said.len(), results });
+    }
+
+    /// From now on, all servers flush as in a cluster of 0.4.0.
+    pub(super) fn assume_older_peers(&mut self) {
+        self.has_older_peers = true;
+        self.serving().into_iter().for_each(|server| self.command(server, Command::AssumeOlderPeers));
+    }
+
+    fn collect_flushes(&mut self) {
+        let now = self.now();
+        for server in self.servers.iter().flatten() {
+            for (until, result) in server.flush_results.lock().drain(..) {
+                let own =
+                    self.history.said[..until].iter_mut().rev().filter(|it| it.process == server.process);
+                for said in own.take_while(|said| result.is_ok() && said.flushed.is_none()) {
+                    said.flushed = Some(now);
+                }
+                self.flushes.push(result);
+            }
+        }
     }
 
     pub(super) fn any_server(&mut self) -> usize {
@@ -327,7 +366,16 @@ impl<'c> World<'c> {
         let commands = self.cluster.on(server, async |_| starting.await.unwrap()).await;
         let process = self.next_process();
         self.plain.insert(process, PlainClient { absent_until, connected: self.now()..FOREVER, got });
-        self.servers[server] = Some(Server { process, commands, is_stalled: false, draining: None });
+        self.servers[server] = Some(Server {
+            process,
+            commands,
+            flush_results: Arc::default(),
+            is_stalled: false,
+            draining: None,
+        });
+        if self.has_older_peers {
+            self.command(server, Command::AssumeOlderPeers);
+        }
     }
 
     pub(super) fn next_process(&mut self) -> usize {
@@ -364,6 +412,7 @@ impl<'c> World<'c> {
         self.emit_from_emitters();
         let began = self.now();
         self.cluster.sleep(TICK).await;
+        self.collect_flushes();
         for server in 0..SERVERS {
             let draining = self.servers[server].as_ref().and_then(|server| server.draining.clone());
             if let Some((_, drain)) = draining.filter(|(is_over, _)| *is_over.borrow()) {
@@ -399,6 +448,9 @@ impl<'c> World<'c> {
             let (server, source) =
                 (self.pick(&servers), self.pick(&[Source::Adapter, Source::Adapter, Source::Event]));
             self.say_to(server, room.as_deref(), also.as_deref(), source);
+            if self.flush_rate > 0 && self.cluster.pick(0..100) < self.flush_rate {
+                self.flush(server);
+            }
         }
         if self.is_busy {
             let server = self.pick(&servers);
@@ -503,6 +555,8 @@ impl<'c> World<'c> {
             self.tick().await;
         }
         let mut tally = Tally::default();
+        tally.flushes = self.flushes.iter().filter(|result| result.is_ok()).count();
+        tally.failed_flushes = self.flushes.len() - tally.flushes;
         for (index, client) in self.clients.iter().enumerate() {
             assert!(client.witness.verdicts() > 0, "client {index} has no verdict to judge");
             let wrong = client.witness.judge(&self.history, &mut tally);

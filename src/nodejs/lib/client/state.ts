@@ -262,7 +262,8 @@ export class ReplayState {
     // The server cannot tell a first join from a ticket that was left out.
     const isExcused = isFirstJoin && serverReason === "invalid" && this.sent?.field.more;
     const hasGap = this.takeGap(room);
-    const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : null);
+    const isRefused = this.refusedIn.delete(room);
+    const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : isRefused ? "lost" : null);
     const ticket = this.rooms.get(room)?.ticket ?? null;
     return reason === null ? ["rejoined", room, ticket, true] : ["rejoined", room, ticket, false, reason];
   }
@@ -271,8 +272,7 @@ export class ReplayState {
   private takeGap(room: Room): boolean {
     const isUntracked = this.reportedSinceUntracked?.has(room) === false;
     this.reportedSinceUntracked?.add(room);
-    const isRefused = this.refusedIn.delete(room);
-    return this.unreportedGaps.delete(room) || isRefused || isUntracked || this.sent?.omitted.has(room) === true;
+    return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
   }
 
   /** A 0.2.0 server appends offsets as marks, and sends `rejoined` as an ordinary event. */
