@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
+#[cfg(unix)]
+mod acknowledged;
 mod alerts;
 mod balancer;
 mod browser;

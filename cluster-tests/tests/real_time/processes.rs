@@ -110,6 +110,11 @@ impl Process {
         }
     }
 
+    /// Waits until a program that has its own time limits exits.
+    pub(crate) async fn exited(&mut self) -> ExitStatus {
+        self.child.wait().await.unwrap()
+    }
+
     /// Closes its standard input, and waits until it exits.
     pub(crate) async fn end(&mut self) -> ExitStatus {
         drop(self.input.take());

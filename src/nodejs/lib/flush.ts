@@ -1,10 +1,12 @@
 // A server's flush. The engine decides when it is complete; this side hands over the emits of the current turn, and shares one call among
 // the flushes of that turn.
 
-import { clearTimeout, setImmediate, setTimeout } from "./timers";
+import { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } from "./timers";
 
 /** The longest delay that a timer accepts, in milliseconds. */
 const LONGEST_MS = 2 ** 31 - 1;
+/** How often a server that has left looks for the engine's response, in milliseconds. */
+const POLL_MS = 5;
 
 /** The options of `flush`. */
 export interface FlushOptions {
@@ -24,9 +26,12 @@ export interface FlushError extends Error {
 /** The parts of the node that a flush uses. */
 interface FlushHost {
   readonly id: string;
+  readonly hasLeft: boolean;
   readonly options: { requestsTimeout: number };
   readonly outgoing: { flush(): void };
   readonly departure: { flushed(): Promise<void> | undefined };
+  /** Reads the engine's queue. */
+  catchUp(): void;
   ask(question: { end(missing: string[], error?: string): void }): number;
 }
 
@@ -75,10 +80,10 @@ export class Flushes {
 
   private flushEngine(timeoutMs: number): Promise<void> {
     return new Promise((resolve, reject) => {
-      // The engine's wake-ups do not keep the process running.
-      const alive = setTimeout(() => {}, LONGEST_MS);
+      // The engine's wake-ups do not keep the process running, and end when it has stopped.
+      const alive = setInterval(() => this.node.catchUp(), this.node.hasLeft ? POLL_MS : LONGEST_MS);
       const end = (missing: string[], error?: string): void => {
-        clearTimeout(alive);
+        clearInterval(alive);
         return error ? reject(flushError(error, missing)) : resolve();
       };
       this.begin(this.node.ask({ end }), timeoutMs);

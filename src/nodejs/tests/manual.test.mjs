@@ -80,7 +80,7 @@ test("the tutorial's servers and client have replay and presence", OPTIONS, asyn
   const [, client] = /<<'END'\n(.*)END\n/s.exec(printed("cat > client.mjs"));
   const project = new Project(t, {
     "server.mjs": withPorts(printed("keepMissed")) + printed("informPresence") + block("docs/shutdown.md", "closeInSlices"),
-    "client.mjs": client + printed("keepUp", '"roomcast/client"') + printed("listPresence"),
+    "client.mjs": client + printed("keepUp(socket)", '"roomcast/client"') + printed("listPresence"),
   });
   run("sh", ["-c", replace(printed("randomBytes"), "node ", '"$0" '), process.execPath], project.folder);
   const serve = (id) => project.start(withPorts(printed(`ROOMCAST_ID=${id}`, "server.mjs")));
