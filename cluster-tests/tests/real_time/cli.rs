@@ -141,6 +141,25 @@ async fn programs_in_other_languages_emit_over_http() {
     assert_eq!(get(b.admin, "/emit").await.0, 405, "it is not for browsers");
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emit_over_http_can_wait_for_a_flush() {
+    let variables = [("ROOMCAST_EMIT_TOKEN", "change-me"), ("ROOMCAST_REQUEST_TIMEOUT", "3s")];
+    let Some(([a, b], clients)) = two(&variables).await else { return };
+    let post = async |body: serde_json::Value| {
+        let body = body.to_string();
+        let headers = format!("Authorization: Bearer change-me\r\nContent-Length: {}", body.len());
+        http_request(a.admin, &format!("POST /emit HTTP/1.0\r\n{headers}\r\n\r\n{body}")).await
+    };
+    assert_eq!(post(json!({ "event": "said", "data": 1, "flush": true })).await.0, 200);
+    clients.gets("bob", "said", [1]).await;
+    assert_eq!(post(json!({ "event": "said", "volatile": true, "flush": true })).await.0, 400);
+    b.process.signal("STOP").await;
+    let (code, response) = post(json!({ "event": "said", "data": 2, "flush": true })).await;
+    assert!(code == 504 && response.contains("(b: "), "{code} {response}");
+    assert_eq!(post(json!({ "event": "said", "data": 3 })).await.0, 200);
+}
+
 /// Every client that gets one of these events disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reserved_events_are_an_error_for_the_sender() {

@@ -22,6 +22,7 @@ const OPTIONS = [
   ["", "NodeOptions", "dist/node.js"],
   ["closeInSlices.", "Slices", "dist/clients.js"],
   ["rejoin.", "RejoinOptions"],
+  ["flush.", "FlushOptions"],
   ["watchPresence.", "PresenceOptions"],
   ["informPresence.", "InformOptions"],
   ["Cluster.", "ClusterOptions", "dist/testing/index.js"],

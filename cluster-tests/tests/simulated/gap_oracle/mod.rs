@@ -1,6 +1,6 @@
 //! Replay in simulated clusters: servers and emitters end, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test simulated gap_oracle::every_verdict` is the sweep. Each test prints how
+//! `ROOMCAST_SEEDS=1000 cargo test --release -p roomcast-testing --test simulated every_verdict` is the sweep. Each test prints how
 //! often the oracle applied each [excuse](tally::Excuse).
 
 mod emitter;

@@ -107,6 +107,15 @@ async def say(room, values, skip=None):
         await done(sio.emit("said", value, to=room, skip_sid=skip))
 
 
+async def say_and_flush(timeout):
+    """Returns the servers that have not confirmed the message."""
+    await say("lobby", [1])
+    try:
+        await done(manager.flush(timeout))
+    except roomcast.LostError as error:
+        return error.missing
+
+
 async def say_numbers(room, texts):
     await say(room, [float(text) for text in texts])
 

@@ -1,0 +1,30 @@
+"""A server's flush, and its verdicts for messages that it cannot read."""
+
+import signal
+
+import pytest
+from features import Cluster, verdicts
+from harness import until
+
+
+@pytest.mark.parametrize("mode", ["asgi", "threading", pytest.param("gevent", marks=pytest.mark.slow)])
+def test_flush_names_a_stalled_replica_and_succeeds_when_it_is_back(mode):
+    first, second = Cluster(mode, "asgi").servers
+    assert first.do("say_and_flush", 60) is None
+    second.signal(signal.SIGSTOP)
+    until(lambda: first.do("say_and_flush", 0.2) == ["s1"])
+    second.signal(signal.SIGCONT)
+    assert first.do("say_and_flush", 60) is None
+
+
+def test_a_client_is_told_of_a_message_in_another_format():
+    cluster = Cluster("asgi")
+    [server] = cluster.servers
+    client = cluster.client(server, replay=True, auth={"rejoin": "lobby"})
+    until(lambda: verdicts(client, "lobby") == [None], lambda: client.events)
+    cluster.options = {"msgpack": True}
+    other = cluster.attach(cluster.launch("asgi", SERIALIZER="msgpack"))
+    until(lambda: other.do("count", "lobby") == 1)
+    other.do("say", "lobby", [1])
+    until(lambda: "lost" in verdicts(client, "lobby"), lambda: client.events)
+    assert client.received("said") == []
