@@ -146,7 +146,7 @@ impl Launch {
                 worker.meet_siblings(&node).await;
             }
             // A seed function cannot run while the binding waits for this start.
-            if seeds.is_none() { node.bootstrap().await } else { Ok(()) }
+            if seeds.is_none() { node.contact_others().await } else { Ok(()) }
         };
         if let Err(error) = join.await {
             // This frees the port.

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -136,6 +136,8 @@ pub(crate) struct Seed {
     pub(super) answer: Answer,
     /// The lookup that was started last.
     lookup: Option<AbortHandle>,
+    /// Whether a lookup has ended, with any result.
+    was_looked_up: bool,
 }
 
 impl Seed {
@@ -180,7 +182,16 @@ impl Seed {
 
     fn new(source: String, query: Option<Query>, addresses: BTreeSet<SocketAddr>) -> Self {
         let answer = if query.is_none() { Answer::Addresses } else { Answer::None };
-        Self { source, query, addresses, has_ignored: false, last_error: None, answer, lookup: None }
+        Self {
+            source,
+            query,
+            addresses,
+            has_ignored: false,
+            last_error: None,
+            answer,
+            lookup: None,
+            was_looked_up: false,
+        }
     }
 
     fn is_name(&self) -> bool {
@@ -249,6 +260,8 @@ pub(crate) struct Discovery {
     pub(super) lists_own: bool,
     started: Instant,
     seeds: Mutex<Vec<Seed>>,
+    /// Whether a new server has dialled each seed address, and has waited briefly for the responses. It never turns false again.
+    is_swept: watch::Sender<bool>,
 }
 
 impl Discovery {
@@ -271,6 +284,7 @@ impl Discovery {
             lists_own,
             started: Instant::now(),
             seeds: Mutex::new(seeds),
+            is_swept: watch::Sender::new(false),
         })
     }
 
@@ -314,6 +328,7 @@ impl Discovery {
                     found = timeout(LOOKUP_TIME - SLOW_TIME, looking).await;
                 }
                 take(found.unwrap_or_else(|_| late(LOOKUP_TIME)));
+                own.seeds.lock()[index].was_looked_up = true;
             });
             seed.lookup = Some(lookup.abort_handle());
         }
@@ -398,6 +413,32 @@ impl Discovery {
     /// Whether the DNS has answered for every seed. NXDOMAIN counts as an answer.
     pub(crate) fn has_answers(&self) -> bool {
         self.seeds.lock().iter().all(|seed| seed.answer != Answer::None)
+    }
+
+    /// Whether the first lookup of a name or a function has not ended yet. That takes at most [`LOOKUP_TIME`].
+    pub(crate) fn awaits_first_lookup(&self) -> bool {
+        self.seeds.lock().iter().any(|seed| seed.query.is_some() && !seed.was_looked_up)
+    }
+
+    /// The same for names only, and for at most [`SLOW_TIME`]. A function may need the thread that waits for this.
+    pub(crate) fn is_resolving(&self) -> bool {
+        self.seeds
+            .lock()
+            .iter()
+            .any(|seed| seed.is_name() && !seed.was_looked_up && seed.last_error.is_none())
+    }
+
+    pub(crate) fn is_swept(&self) -> bool {
+        *self.is_swept.borrow()
+    }
+
+    pub(crate) fn set_swept(&self) {
+        self.is_swept.send_replace(true);
+    }
+
+    /// Waits until a new server has dialled each seed address, and has waited briefly for the responses.
+    pub(crate) async fn swept(&self) {
+        let _ = self.is_swept.subscribe().wait_for(|is_swept| *is_swept).await;
     }
 
     /// Whether the seeds lead to no other server: each is an address of this server, or its last lookup gave no other address.

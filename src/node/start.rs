@@ -16,7 +16,8 @@ use super::actors::Actors;
 use super::advertise::{advertised, wait_to_be_found};
 use super::builder::{IdSource, NodeBuilder};
 use super::files::warn_at_limit;
-use super::{Inner, Node, await_bootstrap};
+use super::{BOOTSTRAP_TIMEOUT, DISCOVERY_TIMEOUT, Inner, Node, await_bootstrap};
+use crate::base::clock::Clock;
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, own_addresses, plain};
@@ -35,6 +36,7 @@ use crate::node::error::StartError;
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::CpuLoad;
 use crate::peers::peer::count;
+use crate::quic::dial_pacing::SendBuffer;
 use crate::quic::endpoint::{self, Endpoint};
 use crate::quic::own_address::OwnIp;
 use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
@@ -53,8 +55,17 @@ const FIRST_LOOKUP: Duration = Duration::from_millis(500);
 /// How often to check whether the certificate is due for renewal, or its files have changed.
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
 
+/// A server's socket, and the values that a simulation supplies together with it.
+struct Bound {
+    socket: Arc<dyn AsyncUdpSocket>,
+    send_buffer: Option<SendBuffer>,
+    random_seed: u64,
+    incarnation: Incarnation,
+}
+
 struct Network {
     endpoint: Arc<Endpoint>,
+    send_buffer: Option<SendBuffer>,
     discovery: Arc<Discovery>,
     identity: ServerIdentity,
     /// See [`Deps::own_ip`].
@@ -82,7 +93,7 @@ impl NodeBuilder {
         let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
         let begun = Instant::now();
-        let Network { endpoint, discovery, identity, own_ip, local, random_seed } =
+        let Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
         let (engine, gossip, member_lists) = self.engine(&identity);
         let setup_time = begun.elapsed();
@@ -103,6 +114,7 @@ impl NodeBuilder {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),
             endpoint: Arc::clone(&endpoint),
+            send_buffer,
             identity: identity.clone(),
             own_ip,
             discovery: Arc::clone(&discovery),
@@ -134,6 +146,7 @@ impl NodeBuilder {
             forward_member_lists(member_lists, &actors),
         ];
         if let Some(gossip) = &gossip {
+            let clock = Arc::clone(&engine.router.clock);
             let (gossip, engine, members) = (Arc::clone(gossip), Arc::clone(&engine), members.clone());
             running.push(tasks::spawn(keep_gossiping(
                 gossip,
@@ -148,7 +161,7 @@ impl NodeBuilder {
                 endpoint.quinn(),
                 membership,
                 link,
-                watch_bootstrap(readiness.clone()),
+                watch_bootstrap(readiness.clone(), Arc::clone(&discovery), clock),
             )));
         }
         running.push(tasks::spawn(Arc::clone(&engine.presence).run_subscriber()));
@@ -207,7 +220,7 @@ impl NodeBuilder {
         let (mut seeds, cluster) = self.seeds_and_cluster()?;
         let started = wall_clock();
         let tls_identity = self.identity(&cluster, seeds.is_empty())?;
-        let (socket, random_seed, incarnation) = self.socket(started, is_emitter)?;
+        let Bound { socket, send_buffer, random_seed, incarnation } = self.socket(started, is_emitter)?;
         let id = self.unique_id(socket.local_addr()?.port(), random_seed, is_emitter)?;
         let endpoint = Endpoint::new(
             socket,
@@ -241,7 +254,7 @@ impl NodeBuilder {
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
         let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
-        Ok(Network { endpoint, discovery, identity, own_ip, local, random_seed })
+        Ok(Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed })
     }
 
     /// The id of this process, which has bound `port`. An id from a shared environment gets a suffix.
@@ -301,14 +314,9 @@ impl NodeBuilder {
         secrets.map(ClusterSecret::session_key).collect::<anyhow::Result<_>>().map_err(unusable)
     }
 
-    /// Returns the socket, the random seed and the incarnation.
-    fn socket(
-        &mut self,
-        started: SystemTime,
-        is_emitter: bool,
-    ) -> Result<(Arc<dyn AsyncUdpSocket>, u64, Incarnation), StartError> {
-        if let Some(simulated) = self.simulated.take() {
-            return Ok(simulated);
+    fn socket(&mut self, started: SystemTime, is_emitter: bool) -> Result<Bound, StartError> {
+        if let Some((socket, random_seed, incarnation)) = self.simulated.take() {
+            return Ok(Bound { socket, send_buffer: None, random_seed, incarnation });
         }
         let mut listen = own_addresses(&self.listen);
         if is_emitter && self.has_env_listen {
@@ -324,11 +332,12 @@ impl NodeBuilder {
                 StartError::of_range(&self.listen, &source)
             }
             error => error,
-        });
-        let socket = endpoint::async_socket(bound?)?;
+        })?;
+        let send_buffer = Some(SendBuffer::of(&bound)?);
+        let socket = endpoint::async_socket(bound)?;
         let since = started.duration_since(UNIX_EPOCH).unwrap_or_default();
         let incarnation = Incarnation(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-        Ok((socket, RandomState::new().hash_one(incarnation), incarnation))
+        Ok(Bound { socket, send_buffer, random_seed: RandomState::new().hash_one(incarnation), incarnation })
     }
 
     /// Binds the first of these addresses whose port is free.
@@ -382,18 +391,48 @@ impl NodeBuilder {
     }
 }
 
+impl Node {
+    /// The wait of an adapter before it accepts clients: for a try of each seed address, and then for [`bootstrap`](Self::bootstrap).
+    ///
+    /// # Errors
+    /// [`StartError::Refused`].
+    pub(crate) async fn contact_others(&self) -> Result<(), StartError> {
+        let result = after_sweep(&self.inner.discovery, &self.engine().router.clock, self.bootstrap()).await;
+        result.unwrap_or_else(|| self.refused())
+    }
+}
+
 fn unusable(error: anyhow::Error) -> StartError {
     StartError::Config(format!("{error:#}"))
 }
 
 /// Turns true when a server that starts now would accept clients.
-fn watch_bootstrap(readiness: watch::Receiver<Readiness>) -> watch::Receiver<bool> {
+fn watch_bootstrap(
+    readiness: watch::Receiver<Readiness>,
+    discovery: Arc<Discovery>,
+    clock: Arc<Clock>,
+) -> watch::Receiver<bool> {
     let (sender, is_bootstrapped) = watch::channel(false);
     tasks::spawn(async move {
-        await_bootstrap(readiness, Duration::ZERO).await;
+        let bootstrap = async { await_bootstrap(readiness, Duration::from_millis(clock.now_ms())).await };
+        after_sweep(&discovery, &clock, bootstrap).await;
         sender.send_replace(true);
     });
     is_bootstrapped
+}
+
+/// Awaits `bootstrap` once each seed address has been tried. It gives up early while no server is found, which proves nothing before then.
+/// `None` if both together exceed the longest time of `bootstrap` alone.
+async fn after_sweep<T>(
+    discovery: &Discovery,
+    clock: &Clock,
+    bootstrap: impl Future<Output = T>,
+) -> Option<T> {
+    let both = async {
+        discovery.swept().await;
+        bootstrap.await
+    };
+    clock.active.timeout(DISCOVERY_TIMEOUT + BOOTSTRAP_TIMEOUT, both).await
 }
 
 /// Forwards received member lists to `Membership`.

@@ -1,10 +1,11 @@
 //! Keeps unanswered dials from filling the UDP send buffer, which all links share.
 //!
 //! Linux queues packets for a switched-off machine in the same subnet until address resolution (ARP or NDP) fails, and charges them to the
-//! socket meanwhile. So when many dials are unanswered, their retransmissions are thinned out. A dial's first packet is always sent.
+//! socket meanwhile. So when many dials are unanswered, their retransmissions are thinned out. A dial's first packet is always sent,
+//! so whoever begins many dials at once asks [`SendBuffer`] first.
 
 use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use socket2::SockRef;
 use tokio::time::Instant;
 
 /// How long Linux tries to resolve an address.
@@ -21,8 +23,41 @@ const HOLD_TIME: Duration = Duration::from_secs(3);
 const PACKET_COST_BYTES: usize = 2304;
 /// The packets that an unpaced dial sends within [`HOLD_TIME`].
 const UNPACED_PACKETS: usize = 13;
-/// The maximum number of tracked handshakes, four times the limit on concurrent dials. Further ones are not paced.
-const MAX_TRACKED: usize = 256;
+/// The maximum number of tracked handshakes, twice the limit on concurrent dials at startup. Further ones are not paced.
+const MAX_TRACKED: usize = 512;
+
+/// The send buffer of a UDP socket.
+#[derive(Debug)]
+pub(crate) struct SendBuffer {
+    port: u16,
+    capacity_bytes: usize,
+}
+
+impl SendBuffer {
+    pub(crate) fn of(socket: &UdpSocket) -> io::Result<Self> {
+        let capacity_bytes = SockRef::from(socket).send_buffer_size().unwrap_or(usize::MAX);
+        Ok(Self { port: socket.local_addr()?.port(), capacity_bytes })
+    }
+
+    /// How many more first packets the kernel can hold until half of the buffer is in use. Packets to a closed port or to a firewall leave
+    /// the buffer at once, so only the kernel knows how many it holds. Only Linux reports that.
+    pub(crate) fn free_packets(&self) -> usize {
+        let tables = ["/proc/net/udp", "/proc/net/udp6"].map(std::fs::read_to_string);
+        self.free_packets_in(&tables.into_iter().flatten().collect::<String>())
+    }
+
+    /// See proc_net(5). Other sockets with the same port count too, which errs on the safe side.
+    fn free_packets_in(&self, table: &str) -> usize {
+        let queued_bytes = |line: &str| {
+            let mut columns = line.split_ascii_whitespace();
+            let (_, port) = columns.nth(1)?.split_once(':')?;
+            let (queued, _) = columns.nth(2)?.split_once(':')?;
+            usize::from_str_radix(queued, 16).ok().filter(|_| u16::from_str_radix(port, 16) == Ok(self.port))
+        };
+        let held_bytes = table.lines().filter_map(queued_bytes).sum();
+        (self.capacity_bytes / 2).saturating_sub(held_bytes) / PACKET_COST_BYTES
+    }
+}
 
 /// A socket that paces the Initial packets to addresses that do not respond.
 #[derive(Debug)]
@@ -179,13 +214,28 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dead_addresses_take_less_than_half_of_the_send_buffer() {
-        for dead in [3, 8, 24, 64] {
+        for dead in [3, 8, 24, 64, 72] {
             let packets = peak_packets(dead).await;
             assert!(
                 packets * PACKET_COST_BYTES < BUFFER_BYTES / 2,
                 "{dead} addresses hold {packets} packets"
             );
         }
+    }
+
+    #[test]
+    fn the_room_for_first_packets_ends_at_half_of_the_send_buffer() {
+        let buffer = SendBuffer { port: 7946, capacity_bytes: BUFFER_BYTES };
+        let free_packets = |held: usize| {
+            buffer.free_packets_in(&format!(
+                "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt\n\
+                 11: 00000000:1F0A 00000000:0000 07 {:08X}:00000900 00:00000000 00000000\n\
+                 12: 00000000:1F0B 00000000:0000 07 00FFFFFF:00000000 00:00000000 00000000\n",
+                held * PACKET_COST_BYTES
+            ))
+        };
+        assert_eq!([0, 90, 92, 200].map(free_packets), [92, 2, 0, 0]);
+        assert_eq!(buffer.free_packets_in(""), 92, "the system reports nothing");
     }
 
     #[tokio::test(start_paused = true)]
@@ -218,7 +268,7 @@ mod tests {
             *shared.lock() += 1;
             None
         });
-        for port in 0..300 {
+        for port in 0..600 {
             let destination = SocketAddr::new(addr(2).ip(), port);
             let initial = Transmit {
                 destination,
@@ -229,7 +279,7 @@ mod tests {
             };
             pacer.try_send(&initial).unwrap();
         }
-        assert_eq!(*sent.lock(), 300);
+        assert_eq!(*sent.lock(), 600);
         assert_eq!(pacer.unanswered.lock().len(), MAX_TRACKED);
     }
 }

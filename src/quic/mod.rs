@@ -1,7 +1,7 @@
 //! The transport: UDP socket, QUIC endpoint, mutual TLS and wire format. Every byte between servers passes through here.
 
 mod coalesce;
-mod dial_pacing;
+pub(crate) mod dial_pacing;
 pub(crate) mod driver;
 pub(crate) mod endpoint;
 #[cfg(test)]

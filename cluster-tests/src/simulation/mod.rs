@@ -45,6 +45,8 @@ const STEP: Duration = packets::LATENCY.start;
 /// The wall clock at the start of a cluster, in microseconds since the Unix epoch.
 const WALL_US: u64 = 1_700_000_000_000_000;
 const PORT: u16 = 7946;
+/// The first port of the [`UnusedSeeds`], above those of all servers.
+const UNUSED_PORT: u16 = 9000;
 /// The longest time that a server may take to leave.
 const LEAVE_TIME: Duration = Duration::from_secs(60);
 
@@ -62,6 +64,16 @@ pub struct Simulation {
     faults: Faults,
     /// Set by [`watch_health`](Self::watch_health).
     checks: Option<Checks>,
+    unused_seeds: UnusedSeeds,
+}
+
+/// Seed addresses without a server, as in port ranges. They are spread evenly over the machines of the other seeds.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct UnusedSeeds {
+    /// The number of addresses that refuse packets.
+    pub closed: u16,
+    /// The number of addresses that drop packets.
+    pub silent: u16,
 }
 
 /// A simulated host: the state of a server that survives restarts.
@@ -85,7 +97,11 @@ struct Host {
 
 /// The current address of each server, by its name.
 #[derive(Default)]
-struct Names(Mutex<HashMap<String, SocketAddr>>);
+struct Names {
+    addresses: Mutex<HashMap<String, SocketAddr>>,
+    /// How long the lookup of a name takes, if it is slow.
+    delays: Mutex<HashMap<String, Duration>>,
+}
 
 impl Simulation {
     /// Creates a simulation without servers. `seed` determines the random behaviour of the network and of the servers.
@@ -107,14 +123,25 @@ impl Simulation {
             entries: Arc::default(),
             faults: Faults::default(),
             checks: None,
+            unused_seeds: UnusedSeeds::default(),
         }
+    }
+
+    /// Adds unused addresses to the seeds of the servers and emitters that start from now on.
+    pub fn set_unused_seeds(&mut self, unused_seeds: UnusedSeeds) {
+        self.unused_seeds = unused_seeds;
+    }
+
+    /// Makes each lookup of a server's name take this long.
+    pub fn delay_lookups(&mut self, server: usize, time: Duration) {
+        self.names.delays.lock().insert(id(server), time);
     }
 
     /// Starts or restarts a server. Its seeds are the first `servers` servers.
     pub fn start(&mut self, server: usize, servers: usize) {
         assert!(!self.host(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
-        self.names.0.lock().insert(id(server), addr);
+        self.names.addresses.lock().insert(id(server), addr);
         let builder = self.builder(server, incarnation, servers);
         let entries = Arc::clone(&self.entries);
         let recorder = move |now| {
@@ -170,6 +197,7 @@ impl Simulation {
             .id(id(host))
             .secret(self.secret.clone())
             .seeds((0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())))
+            .seeds(self.unused_addresses(servers))
             .config(config)
             .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
         let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
@@ -184,6 +212,20 @@ impl Simulation {
             };
             builder.simulated(socket, random_seed, Incarnation(incarnation)).platform(Arc::new(os))
         }
+    }
+
+    /// Places the [`UnusedSeeds`] on the machines of the first `servers` servers.
+    fn unused_addresses(&mut self, servers: usize) -> Vec<SocketAddr> {
+        let UnusedSeeds { closed, silent } = self.unused_seeds;
+        let mut addresses = Vec::new();
+        for (number, server) in (0..closed + silent).zip((0..servers).cycle()) {
+            let addr = SocketAddr::new(self.address(server).ip(), UNUSED_PORT + number);
+            if number < closed {
+                self.packets.close(addr, server);
+            }
+            addresses.push(addr);
+        }
+        addresses
     }
 
     /// Advances simulated time by `time`.
@@ -453,7 +495,11 @@ impl Backend for Simulation {
 #[async_trait]
 impl Resolver for Names {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let addr = self.0.lock().get(host).copied();
+        let delay = self.delays.lock().get(host).copied();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
+        let addr = self.addresses.lock().get(host).copied();
         Ok(addr.into_iter().filter(|addr| addr.port() == port).collect())
     }
 }

@@ -123,6 +123,13 @@ impl Packets {
         self.0.lock().firewalled.insert(server);
     }
 
+    /// Makes a server's machine refuse packets to an address at which no process ever listens.
+    pub(super) fn close(&self, addr: SocketAddr, server: usize) {
+        let mut inner = self.0.lock();
+        inner.owners.insert(addr, server);
+        inner.closed.insert(addr);
+    }
+
     /// Removes the host from this address, so that packets to it are no longer refused.
     pub(super) fn release(&self, addr: SocketAddr) {
         self.0.lock().closed.remove(&addr);

@@ -7,6 +7,7 @@ mod new_servers;
 #[path = "../real_time/reports.rs"]
 mod reports;
 mod scenarios;
+mod seed_lists;
 mod seeded;
 mod status;
 mod timeline;

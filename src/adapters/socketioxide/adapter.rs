@@ -286,7 +286,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
         InitRes(Box::pin(async move {
             result?;
             match node {
-                Some(node) => node.bootstrap().await,
+                Some(node) => node.contact_others().await,
                 None => Ok(()),
             }
         }))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::base::tasks;
@@ -28,6 +28,8 @@ use crate::platform::port_probe::is_refused;
 const REFUSAL: Duration = Duration::from_secs(2);
 /// How long a dial runs before this server probes whether the port is closed. Most servers respond within milliseconds.
 const PROBE_AFTER: Duration = Duration::from_millis(200);
+/// The maximum number of such probes at once, because each takes a file descriptor. Further ones wait while their dial lasts.
+pub(super) const MAX_PROBES: usize = 64;
 
 /// Dials an address. The connection becomes a link if `Membership` accepts it.
 pub(super) async fn dial(
@@ -69,11 +71,13 @@ pub(super) async fn dial(
 pub(super) async fn dial_and_probe(
     dial: impl Future<Output = Result<Instance, LinkError>>,
     platform: &dyn Platform,
+    probes: &Semaphore,
     addr: SocketAddr,
 ) -> Result<Instance, LinkError> {
     let mut dial = pin!(dial);
     let probing = async {
         sleep(PROBE_AFTER).await;
+        let _permit = probes.acquire().await;
         is_refused(platform, addr, || false).await
     };
     let is_refused = tokio::select! {
@@ -102,7 +106,7 @@ pub(crate) async fn accept_all(
     is_bootstrapped: watch::Receiver<bool>,
 ) {
     let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
-    let slots = Arc::new(tokio::sync::Semaphore::new(max_handshakes));
+    let slots = Arc::new(Semaphore::new(max_handshakes));
     while let Some(incoming) = endpoint.accept().await {
         // Under load, a QUIC retry validates the source address, so that spoofed packets cannot take the last slots.
         let is_busy = slots.available_permits() < max_handshakes.div_ceil(2);

@@ -6,6 +6,7 @@ mod entry;
 mod messages;
 mod peers;
 mod ready;
+mod sweep;
 mod tick;
 
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use self::emitter::EmitterView;
 use self::entry::Entry;
@@ -23,11 +24,12 @@ pub(crate) use self::messages::ListUnlinked;
 pub(crate) use self::messages::{MemberList, Offer, Tried};
 use self::peers::Peers;
 use self::ready::ALONE_MS;
+use self::sweep::Sweep;
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::engine::Engine;
 use crate::engine::router::Router;
-use crate::gossip::actor::connect::{dial, dial_and_probe};
+use crate::gossip::actor::connect::{MAX_PROBES, dial, dial_and_probe};
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::departures::Departures;
 use crate::gossip::discovery::Discovery;
@@ -40,6 +42,7 @@ use crate::peers::config::LinkConfig;
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::platform::Platform;
+use crate::quic::dial_pacing::SendBuffer;
 use crate::quic::endpoint::Endpoint;
 use crate::quic::own_address::OwnIp;
 use crate::quic::wire::MemberRecord;
@@ -59,6 +62,8 @@ pub(crate) struct Deps {
     /// `None` for an emitter.
     pub(crate) gossip: Option<Arc<Gossip>>,
     pub(crate) endpoint: Arc<Endpoint>,
+    /// `None` in a simulation.
+    pub(crate) send_buffer: Option<SendBuffer>,
     pub(crate) identity: ServerIdentity,
     /// `None` if the advertised address is configured.
     pub(crate) own_ip: Option<OwnIp>,
@@ -83,6 +88,9 @@ pub(crate) struct Membership {
     departures: Departures,
     /// Unused on a server.
     emitter: EmitterView,
+    sweep: Sweep,
+    /// One permit for each port probe that dials may run at once.
+    probes: Arc<Semaphore>,
     /// When to warn that this server is alone.
     warn_ms: u64,
     ticks: u64,
@@ -121,6 +129,8 @@ impl Membership {
             peers,
             departures: Departures::default(),
             emitter: EmitterView::default(),
+            sweep: Sweep::default(),
+            probes: Arc::new(Semaphore::new(MAX_PROBES)),
             warn_ms: ALONE_MS,
             ticks: 0,
             in_rooms: [false; 2],
@@ -177,13 +187,15 @@ impl Membership {
             (Arc::clone(self.router()), self.deps.endpoint.quinn(), self.deps.identity.clone());
         let (limit, membership) = (self.deps.link.handshake_timeout, ctx.address());
         let (platform, begun_ms) = (Arc::clone(&self.deps.platform), self.now_ms());
+        let probes = Arc::clone(&self.probes);
         let dialling = self.deps.runtime.spawn(async move {
             let dial = dial(&endpoint, addr, &identity, &router, limit, &membership);
-            dial_and_probe(dial, &*platform, addr).await
+            dial_and_probe(dial, &*platform, &probes, addr).await
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));
             let before = own.deps.identity.incarnation;
+            own.notice_stall(ctx);
             own.apply(Input::Dialled { addr, begun_ms, result }, ctx);
             // With a new incarnation, this server is alone only until it has dialled again.
             if own.deps.identity.incarnation == before {

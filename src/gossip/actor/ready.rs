@@ -33,7 +33,10 @@ impl Membership {
 
     /// Decides whether this server is ready for clients.
     pub(super) fn check_ready(&mut self, ctx: &mut Context<Self>) {
-        let (now_ms, is_alone) = (self.now_ms(), self.lacks_cluster());
+        self.notice_stall(ctx);
+        let now_ms = self.now_ms();
+        let is_alone = self.lacks_cluster();
+        let has_untried = !is_alone && self.is_sweeping() && !self.has_tried_seeds(now_ms);
         let (servers, dialer, deps) = (&self.servers, self.servers.dialer(), &self.deps);
         let own = deps.identity.advertise;
         let alone = || {
@@ -58,7 +61,8 @@ impl Membership {
                 None => Alone::Looking,
             }
         };
-        let is_reaching = dialer.dials > 0 && now_ms < REACHING_MS;
+        let is_reaching =
+            dialer.dials > 0 && now_ms < REACHING_MS || has_untried && !servers.is_sweep_overdue(now_ms);
         let is_bootstrapped =
             !is_alone && !is_reaching && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
         let (before, identity) = (deps.readiness.borrow().clone(), &deps.identity);
@@ -77,6 +81,9 @@ impl Membership {
                 (Readiness::Unanswered(reason), Readiness::Ready) if is_alone => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
+                (_, Readiness::Ready) if has_untried => {
+                    tracing::error!(%node, "starts without having tried all seeds, so it may miss other servers: list fewer addresses");
+                }
                 (_, Readiness::Unlisted) => tracing::info!(%node, "not ready: {}", Readiness::UNLISTED),
                 _ => {}
             }
@@ -85,6 +92,7 @@ impl Membership {
             }
             self.deps.readiness.send_replace(readiness);
         }
+        self.publish_sweep(now_ms);
         if is_bootstrapped {
             self.apply(Input::Bootstrapped, ctx);
         }

@@ -18,7 +18,7 @@ use crate::rooms::peer_set::PeerSet;
 /// Ticks between seed name lookups. Lookups are more frequent while this server is alone.
 const LOOKUP_TICKS: u64 = 25;
 const LOOKUP_TICKS_ALONE: u64 = 5;
-/// Ticks between checks of the seeds and remembered addresses. They are checked on every tick while this server is alone.
+/// Ticks between checks of the seeds and remembered addresses. They are checked on every tick while this server is new or alone.
 const SEED_TICKS: u64 = 10;
 /// Ticks between updates of the client and room counts in gossip.
 const FACTS_TICKS: u64 = 25;
@@ -95,7 +95,7 @@ impl Membership {
         ctx.run_later(self.router().clock.until_tick(TICK), Self::tick);
     }
 
-    fn needs_seeds(&self) -> bool {
+    pub(super) fn needs_seeds(&self) -> bool {
         self.lacks_cluster() || self.emitter.is_searching
     }
 
@@ -178,12 +178,13 @@ impl Membership {
         if self.stage() >= Stage::Draining {
             return;
         }
-        let checks_seeds = self.needs_seeds() || self.ticks.is_multiple_of(SEED_TICKS);
+        let checks_seeds = self.needs_seeds() || self.is_sweeping() || self.ticks.is_multiple_of(SEED_TICKS);
         let seeds = (checks_seeds && self.stage() == Stage::Running).then(|| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
             (self.deps.discovery.addresses(), links.map(|link| link.remote()).collect())
         });
         self.apply(Input::MayDial(seeds), ctx);
+        self.schedule_sweep(ctx);
     }
 
     /// Drops messages that have been queued too long for a peer without a link, and retires peers that are no longer members.

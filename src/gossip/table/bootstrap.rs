@@ -22,7 +22,7 @@ const BUSY_TIMEOUT_MS: u64 = 300_000;
 /// that a server has died.
 const HEARD_MS: u64 = 1_000;
 /// Two servers count as started at the same time if their start times (incarnations) differ by less than this, in microseconds.
-const STARTS_US: u64 = 10_000_000;
+pub(super) const STARTS_US: u64 = 10_000_000;
 
 impl MemberTable {
     /// Adds an instance from another server's member list to the bootstrap set.
@@ -104,11 +104,16 @@ impl MemberTable {
             } else if is_heard || bootstrap.contact == BootstrapState::Named {
                 MAX_TIMEOUT_MS
             } else {
-                (self.slowest_ms * TIMEOUT_FACTOR).clamp(MIN_TIMEOUT_MS, MAX_TIMEOUT_MS)
+                self.response_timeout_ms()
             };
             !bootstrap.is_waiting() || now_ms.saturating_sub(bootstrap.since_ms) >= limit_ms
         };
         named.peek().is_some() && named.all(is_over)
+    }
+
+    /// How long to wait for a server that shows no sign of life.
+    pub(super) fn response_timeout_ms(&self) -> u64 {
+        (self.slowest_ms * TIMEOUT_FACTOR).clamp(MIN_TIMEOUT_MS, MAX_TIMEOUT_MS)
     }
 
     /// The servers in the bootstrap set, except those that have terminated, and until when each may be passed on.

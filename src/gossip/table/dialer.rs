@@ -12,8 +12,12 @@ use crate::quic::tls::OTHER_PROTOCOL;
 
 /// The maximum number of remembered addresses. The least recently dialled one is evicted first.
 const MAX_ADDRESSES: usize = 4096;
-/// The maximum number of concurrent dials.
+/// The maximum number of concurrent dials. Known servers can always have [`MAX_YOUNG`] dials, even beyond it.
 const MAX_DIALS: usize = 64;
+/// The same in a [sweep](Dialer::sweep). Further addresses wait until dials end.
+pub(super) const MAX_SWEEP_DIALS: usize = 256;
+/// The time between the waves of a sweep. A server in the same data centre responds sooner.
+pub(crate) const WAVE_MS: u64 = 50;
 /// The maximum number of concurrent young dials. A dial is young while it may still get a quick response. When many servers start at once
 /// on a busy machine, more dials would only delay each other.
 const MAX_YOUNG: usize = 8;
@@ -60,6 +64,9 @@ struct Address {
     backoff: Backoff,
     /// When the dial in progress began.
     dialled_ms: Option<u64>,
+    /// Whether a [sweep](Dialer::sweep) began that dial.
+    is_swept: bool,
+    first_try: Try,
     /// The server that was last found at the address.
     reached: Option<NodeId>,
     /// When the last link to that server came up.
@@ -76,6 +83,17 @@ struct Address {
     has_ended: bool,
 }
 
+/// How far the first try of an address has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Try {
+    #[default]
+    Pending,
+    /// It was dialled, or a server has connected from there.
+    Begun { since_ms: u64, has_stalled: bool },
+    /// A dial has found a server, or has proved that none can link there.
+    Answered,
+}
+
 /// The dial history of an address without a link.
 pub(crate) struct Vacancy<'a> {
     /// The server that was last linked there, and when that link ended.
@@ -90,34 +108,82 @@ impl Dialer {
     /// Chooses the addresses of `wanted` to dial now, and marks them as being dialled. The address that has waited longest comes
     /// first, so that many dead addresses do not delay a live one. Of addresses that have waited equally long, those greater than `own`
     /// come first, so that servers that start at the same time do not all dial the same one.
-    pub(crate) fn begin(
+    pub(crate) fn begin(&mut self, wanted: Vec<SocketAddr>, now_ms: u64, own: SocketAddr) -> Vec<SocketAddr> {
+        let free_young = self.free_young(self.addresses.values(), now_ms);
+        self.begin_due(wanted, free_young.min(MAX_DIALS.saturating_sub(self.dials)), now_ms, own)
+    }
+
+    /// Like [`begin`](Self::begin) for the addresses of known servers, which do not wait for dials of seeds: those are often unused.
+    pub(crate) fn begin_servers(
         &mut self,
-        mut wanted: Vec<SocketAddr>,
+        servers: Vec<SocketAddr>,
         now_ms: u64,
         own: SocketAddr,
     ) -> Vec<SocketAddr> {
-        let is_busy = self.is_busy(now_ms);
-        wanted.sort_unstable();
-        wanted.dedup();
-        let mut due: Vec<(u64, bool, SocketAddr)> = Vec::new();
-        for addr in wanted {
-            let address = self.at(addr);
-            if address.dialled_ms.is_none() && address.backoff.next_ms <= now_ms {
-                due.push((address.backoff.next_ms, addr < own, addr));
+        let addresses = || servers.iter().filter_map(|addr| self.addresses.get(addr));
+        let server_dials = addresses().filter(|address| address.dialled_ms.is_some()).count();
+        let sweep_dials = self.addresses.values().filter(|it| it.dialled_ms.is_some() && it.is_swept).count();
+        let free = (MAX_DIALS + sweep_dials).saturating_sub(self.dials);
+        let reserved = MAX_YOUNG.saturating_sub(server_dials);
+        let limit = self.free_young(addresses(), now_ms).min(free.max(reserved));
+        self.begin_due(servers, limit, now_ms, own)
+    }
+
+    /// Begins first dials beyond the limits of [`begin`](Self::begin): one more for each dial that is unanswered after [`WAVE_MS`]. So their
+    /// number doubles with each wave while addresses are unused, and stays low while servers respond.
+    pub(crate) fn sweep(
+        &mut self,
+        mut seeds: Vec<SocketAddr>,
+        free_packets: usize,
+        now_ms: u64,
+        own: SocketAddr,
+    ) -> Vec<SocketAddr> {
+        if self.is_busy(now_ms) {
+            return Vec::new();
+        }
+        let dialled = || self.addresses.values().filter_map(|address| address.dialled_ms);
+        let unanswered = dialled().filter(|begun_ms| now_ms.saturating_sub(*begun_ms) >= WAVE_MS).count();
+        // The packets of the latest dials may not be in the send buffer yet, and known servers may need theirs at any time.
+        let latest = dialled().count() - unanswered;
+        let free_packets = free_packets.saturating_sub(latest + MAX_YOUNG);
+        let limit = unanswered.min(free_packets).min(MAX_SWEEP_DIALS.saturating_sub(self.dials));
+        seeds.retain(|addr| self.is_untried(addr));
+        let begun = self.begin_due(seeds, limit, now_ms, own);
+        for addr in &begun {
+            self.at(*addr).is_swept = true;
+        }
+        begun
+    }
+
+    /// Starts the time that an address has to respond, unless it has been tried before.
+    pub(crate) fn begin_try(&mut self, addr: SocketAddr, now_ms: u64) {
+        let address = self.at(addr);
+        if address.first_try == Try::Pending {
+            address.first_try = Try::Begun { since_ms: now_ms, has_stalled: false };
+        }
+    }
+
+    /// Records that this process has stalled. The tries in progress get their full time again.
+    pub(crate) fn stalled(&mut self, now_ms: u64) {
+        for address in self.addresses.values_mut() {
+            if address.dialled_ms.is_some() && address.first_try != Try::Answered {
+                address.first_try = Try::Begun { since_ms: now_ms, has_stalled: true };
             }
         }
-        due.sort_unstable();
-        let (max_young, young_ms) =
-            if is_busy { (MAX_YOUNG >> self.halvings, BUSY_YOUNG_MS) } else { (MAX_YOUNG, YOUNG_MS) };
-        let is_young = |begun_ms: u64| now_ms.saturating_sub(begun_ms) < young_ms;
-        let dialled = self.addresses.values().filter_map(|address| address.dialled_ms);
-        let young = dialled.filter(|begun_ms| is_young(*begun_ms)).count();
-        due.truncate(max_young.saturating_sub(young).min(MAX_DIALS.saturating_sub(self.dials)));
-        self.dials += due.len();
-        for (.., addr) in &due {
-            self.at(*addr).dialled_ms = Some(now_ms);
-        }
-        due.into_iter().map(|(.., addr)| addr).collect()
+    }
+
+    /// Whether the address still awaits its first dial.
+    pub(crate) fn is_untried(&self, addr: &SocketAddr) -> bool {
+        self.addresses.get(addr).is_none_or(|address| address.first_try == Try::Pending)
+    }
+
+    /// Whether the address has responded, or has had `try_ms` to do so.
+    pub(crate) fn has_tried(&self, addr: &SocketAddr, try_ms: u64, now_ms: u64) -> bool {
+        self.addresses.get(addr).is_some_and(|address| match address.first_try {
+            Try::Pending => false,
+            Try::Begun { since_ms, .. } => now_ms.saturating_sub(since_ms) >= try_ms,
+            Try::Answered => true,
+        })
     }
 
     /// Records the outcome of a dial: the server that responded, or an error. Returns whether the error differs from the previous one.
@@ -131,6 +197,12 @@ impl Dialer {
         self.dials = self.dials.saturating_sub(1);
         let Some(address) = self.addresses.get_mut(&addr) else { return false };
         let took_ms = address.dialled_ms.take().map_or(0, |begun_ms| now_ms.saturating_sub(begun_ms));
+        address.first_try = match (&result, address.first_try) {
+            // The handshake timeout includes the stall.
+            (Err(LinkError::Lost(_)), Try::Begun { has_stalled: true, .. }) => Try::Pending,
+            (Err(LinkError::Lost(_) | LinkError::Duplicate), first_try) => first_try,
+            _ => Try::Answered,
+        };
         if result.is_ok() {
             self.halvings = if took_ms > TOO_SLOW_MS {
                 MAX_HALVINGS.min(self.halvings + 1)
@@ -227,10 +299,11 @@ impl Dialer {
         }
     }
 
-    /// As [`start_anew`](Self::start_anew), for every address.
+    /// As [`start_anew`](Self::start_anew), for every address. They all count as untried again.
     pub(crate) fn start_all_anew(&mut self) {
         for addr in self.addresses.keys().copied().collect::<Vec<_>>() {
             self.start_anew(addr);
+            self.at(addr).first_try = Try::Pending;
         }
     }
 
@@ -321,6 +394,45 @@ impl Dialer {
             tried.push(format!("{more} more"));
         }
         (!tried.is_empty()).then(|| tried.join(", "))
+    }
+
+    /// How many more young dials these addresses can have.
+    fn free_young<'a>(&self, addresses: impl Iterator<Item = &'a Address>, now_ms: u64) -> usize {
+        let is_busy = self.is_busy(now_ms);
+        let max_young = if is_busy { MAX_YOUNG >> self.halvings } else { MAX_YOUNG };
+        let young_ms = if is_busy { BUSY_YOUNG_MS } else { YOUNG_MS };
+        let dialled = addresses.filter_map(|address| address.dialled_ms);
+        max_young
+            .saturating_sub(dialled.filter(|begun_ms| now_ms.saturating_sub(*begun_ms) < young_ms).count())
+    }
+
+    /// Marks at most `limit` due addresses of `wanted` as being dialled, in the order that [`begin`](Self::begin) describes.
+    fn begin_due(
+        &mut self,
+        mut wanted: Vec<SocketAddr>,
+        limit: usize,
+        now_ms: u64,
+        own: SocketAddr,
+    ) -> Vec<SocketAddr> {
+        wanted.sort_unstable();
+        wanted.dedup();
+        let mut due: Vec<(u64, bool, SocketAddr)> = Vec::new();
+        for addr in wanted {
+            let address = self.at(addr);
+            if address.dialled_ms.is_none() && address.backoff.next_ms <= now_ms {
+                due.push((address.backoff.next_ms, addr < own, addr));
+            }
+        }
+        due.sort_unstable();
+        due.truncate(limit);
+        self.dials += due.len();
+        for (.., addr) in &due {
+            let address = self.at(*addr);
+            address.dialled_ms = Some(now_ms);
+            address.is_swept = false;
+            self.begin_try(*addr, now_ms);
+        }
+        due.into_iter().map(|(.., addr)| addr).collect()
     }
 
     fn at(&mut self, addr: SocketAddr) -> &mut Address {

@@ -23,8 +23,9 @@ impl MemberTable {
         // Nobody dials an emitter.
         let yield_ms = if self.own.is_emitter { 0 } else { [YIELD_MS, BUSY_YIELD_MS][usize::from(is_busy)] };
         let servers = self.to_dial(now.ms, yield_ms).into_iter();
-        let mut wanted: Vec<_> =
-            servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr).collect();
+        let servers = servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr);
+        let servers: Vec<_> = servers.filter(now.can_dial).collect();
+        let mut wanted = servers.clone();
         if let Some((seeds, linked)) = seeds {
             self.dialer.seeds(&seeds);
             // Another server can respond at the local advertised address, if both were given the same one by mistake.
@@ -34,10 +35,13 @@ impl MemberTable {
                 is_own(addr) || self.dialer.reached(*addr).is_some_and(now.is_linked) || linked.contains(addr)
             };
             let hints = seeds.into_iter().chain(self.dialer.remembered(now.ms));
-            wanted.extend(hints.filter(|addr| !is_reached(addr)));
+            let (reached, unreached): (Vec<_>, Vec<_>) = hints.partition(is_reached);
+            reached.into_iter().for_each(|addr| self.dialer.begin_try(addr, now.ms));
+            wanted.extend(unreached.into_iter().filter(now.can_dial));
         }
-        wanted.retain(now.can_dial);
-        for addr in self.dialer.begin(wanted, now.ms, now.addr) {
+        let mut begun = self.dialer.begin(wanted, now.ms, now.addr);
+        begun.extend(self.dialer.begin_servers(servers, now.ms, now.addr));
+        for addr in begun {
             self.dialled(addr, now.ms);
             self.out.push(Output::Dial(addr));
         }

@@ -6,6 +6,7 @@ mod bootstrap;
 mod conflict;
 mod dials;
 mod entry;
+pub(crate) mod sweep;
 mod unlinked;
 
 use std::collections::BTreeMap;
@@ -63,6 +64,10 @@ pub(crate) enum Input {
     Redial,
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
+    /// More of these seed addresses may get their first dial. The UDP send buffer has room for `free_packets` unanswered dials.
+    Sweep { seeds: Vec<SocketAddr>, free_packets: usize },
+    /// This process has stalled, so the dials in progress have not had their time.
+    Stalled,
     /// A dial has found a server, or has failed.
     Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Instance, LinkError> },
     /// A handshake or a refusal has revealed a newer incarnation of the local id.
@@ -253,6 +258,8 @@ impl MemberTable {
             Input::Bootstrapped => self.end_bootstrap(),
             Input::Redial => self.dialer.start_all_anew(),
             Input::MayDial(seeds) => self.begin_dials(seeds, now),
+            Input::Sweep { seeds, free_packets } => self.sweep(&seeds, free_packets, now),
+            Input::Stalled => self.dialer.stalled(now.ms),
             Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
             Input::IdConflict(incarnation, addr) => _ = self.handle_conflict(incarnation, addr, now),
         }
