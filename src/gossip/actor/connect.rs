@@ -173,3 +173,70 @@ async fn accept(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::platform::{CpuTimes, ProbeSocket, Refusal};
+
+    /// A machine from which every probed port is closed.
+    #[derive(Default)]
+    struct ClosedPorts {
+        opened: AtomicUsize,
+    }
+
+    /// The refusal arrives before the second probe.
+    struct Probe {
+        has_sent: bool,
+    }
+
+    impl ProbeSocket for Probe {
+        fn probe(&mut self) -> Option<Refusal> {
+            std::mem::replace(&mut self.has_sent, true).then_some(Refusal::Host)
+        }
+    }
+
+    impl Platform for ClosedPorts {
+        fn probe_socket(&self, _: SocketAddr) -> Option<Box<dyn ProbeSocket>> {
+            self.opened.fetch_add(1, Ordering::Relaxed);
+            Some(Box::new(Probe { has_sent: false }))
+        }
+
+        fn cpu_times(&self) -> Option<CpuTimes> {
+            None
+        }
+
+        fn mtu(&self) -> Option<u16> {
+            None
+        }
+
+        fn wall_clock(&self) -> SystemTime {
+            UNIX_EPOCH
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn port_probes_beyond_the_limit_wait_for_their_turn() {
+        let platform = Arc::new(ClosedPorts::default());
+        let probes = Arc::new(Semaphore::new(MAX_PROBES));
+        let mut dials = JoinSet::new();
+        for _ in 0..=MAX_PROBES {
+            let platform = Arc::clone(&platform);
+            let probes = Arc::clone(&probes);
+            let dial = async {
+                sleep(Duration::from_secs(5)).await;
+                Err(LinkError::Lost("no answer".into()))
+            };
+            let addr = SocketAddr::from(([10, 0, 0, 1], 1));
+            dials.spawn(async move { dial_and_probe(dial, &*platform, &probes, addr).await.err() });
+        }
+        sleep(PROBE_AFTER + Duration::from_millis(10)).await;
+        assert_eq!(platform.opened.load(Ordering::Relaxed), MAX_PROBES);
+        assert_eq!(dials.join_all().await, vec![Some(LinkError::Deserted); MAX_PROBES + 1]);
+    }
+}
