@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::base::tasks;
@@ -28,6 +28,8 @@ use crate::platform::port_probe::is_refused;
 const REFUSAL: Duration = Duration::from_secs(2);
 /// How long a dial runs before this server probes whether the port is closed. Most servers respond within milliseconds.
 const PROBE_AFTER: Duration = Duration::from_millis(200);
+/// The maximum number of such probes at once, because each takes a file descriptor. Further ones wait while their dial lasts.
+pub(super) const MAX_PROBES: usize = 64;
 
 /// Dials an address. The connection becomes a link if `Membership` accepts it.
 pub(super) async fn dial(
@@ -69,11 +71,13 @@ pub(super) async fn dial(
 pub(super) async fn dial_and_probe(
     dial: impl Future<Output = Result<Instance, LinkError>>,
     platform: &dyn Platform,
+    probes: &Semaphore,
     addr: SocketAddr,
 ) -> Result<Instance, LinkError> {
     let mut dial = pin!(dial);
     let probing = async {
         sleep(PROBE_AFTER).await;
+        let _permit = probes.acquire().await;
         is_refused(platform, addr, || false).await
     };
     let is_refused = tokio::select! {
@@ -102,7 +106,7 @@ pub(crate) async fn accept_all(
     is_bootstrapped: watch::Receiver<bool>,
 ) {
     let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
-    let slots = Arc::new(tokio::sync::Semaphore::new(max_handshakes));
+    let slots = Arc::new(Semaphore::new(max_handshakes));
     while let Some(incoming) = endpoint.accept().await {
         // Under load, a QUIC retry validates the source address, so that spoofed packets cannot take the last slots.
         let is_busy = slots.available_permits() < max_handshakes.div_ceil(2);
@@ -167,5 +171,72 @@ async fn accept(
             established.refuse(&error).await;
             Err(error)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::platform::{CpuTimes, ProbeSocket, Refusal};
+
+    /// A machine from which every probed port is closed.
+    #[derive(Default)]
+    struct ClosedPorts {
+        opened: AtomicUsize,
+    }
+
+    /// The refusal arrives before the second probe.
+    struct Probe {
+        has_sent: bool,
+    }
+
+    impl ProbeSocket for Probe {
+        fn probe(&mut self) -> Option<Refusal> {
+            std::mem::replace(&mut self.has_sent, true).then_some(Refusal::Host)
+        }
+    }
+
+    impl Platform for ClosedPorts {
+        fn probe_socket(&self, _: SocketAddr) -> Option<Box<dyn ProbeSocket>> {
+            self.opened.fetch_add(1, Ordering::Relaxed);
+            Some(Box::new(Probe { has_sent: false }))
+        }
+
+        fn cpu_times(&self) -> Option<CpuTimes> {
+            None
+        }
+
+        fn mtu(&self) -> Option<u16> {
+            None
+        }
+
+        fn wall_clock(&self) -> SystemTime {
+            UNIX_EPOCH
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn port_probes_beyond_the_limit_wait_for_their_turn() {
+        let platform = Arc::new(ClosedPorts::default());
+        let probes = Arc::new(Semaphore::new(MAX_PROBES));
+        let mut dials = JoinSet::new();
+        for _ in 0..=MAX_PROBES {
+            let platform = Arc::clone(&platform);
+            let probes = Arc::clone(&probes);
+            let dial = async {
+                sleep(Duration::from_secs(5)).await;
+                Err(LinkError::Lost("no answer".into()))
+            };
+            let addr = SocketAddr::from(([10, 0, 0, 1], 1));
+            dials.spawn(async move { dial_and_probe(dial, &*platform, &probes, addr).await.err() });
+        }
+        sleep(PROBE_AFTER + Duration::from_millis(10)).await;
+        assert_eq!(platform.opened.load(Ordering::Relaxed), MAX_PROBES);
+        assert_eq!(dials.join_all().await, vec![Some(LinkError::Deserted); MAX_PROBES + 1]);
     }
 }
