@@ -144,8 +144,7 @@ async fn programs_in_other_languages_emit_over_http() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emit_over_http_can_wait_for_a_flush() {
-    let variables = [("ROOMCAST_EMIT_TOKEN", "change-me"), ("ROOMCAST_REQUEST_TIMEOUT", "3s")];
-    let Some(([a, b], clients)) = two(&variables).await else { return };
+    let Some(([a, b], clients)) = two(&[("ROOMCAST_EMIT_TOKEN", "change-me")]).await else { return };
     let post = async |body: serde_json::Value| {
         let body = body.to_string();
         let headers = format!("Authorization: Bearer change-me\r\nContent-Length: {}", body.len());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roomcast::FlushError;
-use roomcast_testing::simulation::trace;
+use roomcast_testing::simulation::{UnusedSeeds, trace};
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
@@ -93,11 +93,15 @@ pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) -> Tally {
     let mut tally = Tally::default();
     let configure =
         |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
-    Cluster::simulate(Setup { servers: SERVERS, seed, configure, ..Setup::default() }, async |cluster| {
-        let mut world = World::new(cluster).await;
-        test(&mut world).await;
-        tally = world.finish().await;
-    });
+    let unused_seeds = UnusedSeeds { closed: if seed % 8 == 7 { 40 } else { 0 }, silent: 0 };
+    Cluster::simulate(
+        Setup { servers: SERVERS, seed, configure, unused_seeds, ..Setup::default() },
+        async |cluster| {
+            let mut world = World::new(cluster).await;
+            test(&mut world).await;
+            tally = world.finish().await;
+        },
+    );
     tally
 }
 
