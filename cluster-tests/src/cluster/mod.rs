@@ -24,7 +24,6 @@ use crate::checker::{self, Violation};
 use crate::history::{Entry, InstanceId, What, format_trace};
 use crate::local::Local;
 use crate::network::Rule;
-use crate::simulation::UnusedSeeds;
 use crate::socketio::Client;
 
 /// The polling interval of conditions.
@@ -48,20 +47,11 @@ pub struct Setup {
     pub lossless: bool,
     /// The command that reproduces the test. It is printed on failure.
     pub repeat: String,
-    /// Further seeds of simulated servers and emitters. Default is none.
-    pub unused_seeds: UnusedSeeds,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self {
-            servers: 3,
-            seed: 1,
-            configure: |_| {},
-            lossless: false,
-            repeat: "run the same test".into(),
-            unused_seeds: UnusedSeeds::default(),
-        }
+        Self { servers: 3, seed: 1, configure: |_| {}, lossless: false, repeat: "run the same test".into() }
     }
 }
 

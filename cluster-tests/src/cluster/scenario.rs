@@ -46,8 +46,7 @@ impl Cluster {
     ) -> Vec<Entry> {
         let is_large = setup.servers >= LARGE;
         let threads = if is_large { LARGE_THREADS } else { 1 };
-        let mut simulation = Simulation::with_threads(setup.seed, setup.configure, threads);
-        simulation.set_unused_seeds(setup.unused_seeds);
+        let simulation = Simulation::with_threads(setup.seed, setup.configure, threads);
         let play = pin!(Self::play(setup, Box::new(simulation), postmortem, scenario));
         match play.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(history) => history,

@@ -165,8 +165,9 @@ fn a_new_server_accepts_emitters_only_after_it_has_tried_its_seeds() {
 #[test]
 fn a_rolling_update_with_unused_seeds_loses_nothing() {
     seeded::play(1..=2, |seed| {
-        let setup = Setup { seed, lossless: true, unused_seeds: MIXED, ..Setup::default() };
+        let setup = Setup { seed, lossless: true, ..Setup::default() };
         Cluster::simulate(setup, async |cluster: &mut Cluster| {
+            cluster.simulation().set_unused_seeds(MIXED);
             for server in cluster.servers() {
                 cluster.join(server, "lobby").await;
                 cluster.traffic(server, "lobby", Duration::from_millis(200)).await;

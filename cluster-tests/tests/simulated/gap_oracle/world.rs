@@ -93,15 +93,14 @@ pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) -> Tally {
     let mut tally = Tally::default();
     let configure =
         |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
-    let unused_seeds = UnusedSeeds { closed: if seed % 8 == 7 { 40 } else { 0 }, silent: 0 };
-    Cluster::simulate(
-        Setup { servers: SERVERS, seed, configure, unused_seeds, ..Setup::default() },
-        async |cluster| {
-            let mut world = World::new(cluster).await;
-            test(&mut world).await;
-            tally = world.finish().await;
-        },
-    );
+    Cluster::simulate(Setup { servers: SERVERS, seed, configure, ..Setup::default() }, async |cluster| {
+        if seed % 8 == 7 {
+            cluster.simulation().set_unused_seeds(UnusedSeeds { closed: 40, silent: 0 });
+        }
+        let mut world = World::new(cluster).await;
+        test(&mut world).await;
+        tally = world.finish().await;
+    });
     tally
 }
 
