@@ -1,5 +1,6 @@
 //! Reads server settings from environment variables. `env.md` documents them, and is also the list used to detect misspelled names.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
@@ -41,36 +42,64 @@ const READ_ELSEWHERE: [&str; 7] = [
     "ROOMCAST_SLOW",
 ];
 
+/// The variables of a program. Those of a binding replace those of the process: a runtime may keep its own.
+#[derive(Default, serde::Deserialize)]
+pub(crate) struct Variables(BTreeMap<String, String>);
+
+impl Variables {
+    /// A value that is not UTF-8 is kept with replacement characters, so that an error can show it.
+    fn get(&self, name: &str) -> Option<String> {
+        let inherited = || Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+        self.own(name).map(str::to_owned).or_else(inherited)
+    }
+
+    fn own(&self, name: &str) -> Option<&str> {
+        let is_same = |own: &str| own == name || cfg!(windows) && own.eq_ignore_ascii_case(name);
+        self.0.iter().find(|(own, _)| is_same(own)).map(|(_, value)| value.as_str())
+    }
+
+    fn unknown(&self) -> Vec<String> {
+        let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        let names: BTreeSet<_> = inherited.chain(self.0.keys().cloned()).collect();
+        let names = names.iter().filter(|name| name.starts_with("ROOMCAST_"));
+        names.filter_map(|name| unknown(name, &self.get(name)?)).collect()
+    }
+
+    /// The limit of a binding's queue, which exists before its builder does.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn queue_bytes(&self) -> Result<usize, StartError> {
+        let mut bytes = 64 << 20;
+        SIZE.read(&|name| setting(name, |name| self.get(name)), "ROOMCAST_QUEUE_BYTES", &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// The temporary folder. A path that is not UTF-8 is intact only in the process.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn temp_dir(&self) -> std::path::PathBuf {
+        let own =
+            if cfg!(windows) { self.own("TMP").or_else(|| self.own("TEMP")) } else { self.own("TMPDIR") };
+        let own = own.filter(|path| !path.is_empty() && !path.contains(char::REPLACEMENT_CHARACTER));
+        own.map_or_else(std::env::temp_dir, Into::into)
+    }
+}
+
 impl NodeBuilder {
-    /// Like [`Node::from_env`], but ignores some variables. For the command line and Node.js, whose options replace them.
+    /// Like [`Node::from_env`], but ignores some variables. For the command line, whose options replace them.
     #[doc(hidden)]
     pub fn from_env_without(ignored: &[&str]) -> Result<Self, StartError> {
+        Self::from_variables(&Variables::default(), ignored)
+    }
+
+    pub(crate) fn from_variables(variables: &Variables, ignored: &[&str]) -> Result<Self, StartError> {
         static WARNED: Once = Once::new();
-        WARNED.call_once(|| Self::unknown_variables().iter().for_each(|unknown| tracing::warn!("{unknown}")));
-        Self::from_vars(|name| {
-            let value = std::env::var_os(name).filter(|_| !ignored.contains(&name))?;
-            // A value that is not UTF-8 is kept with replacement characters, so that an error can show it.
-            Some(value.to_string_lossy().into_owned())
-        })
+        WARNED.call_once(|| variables.unknown().iter().for_each(|unknown| tracing::warn!("{unknown}")));
+        Self::from_vars(|name| variables.get(name).filter(|_| !ignored.contains(&name)))
     }
 
     /// Returns a warning for each unknown `ROOMCAST_*` variable in the environment.
     #[doc(hidden)]
     pub fn unknown_variables() -> Vec<String> {
-        let variables = std::env::vars_os();
-        variables.filter_map(|(name, value)| unknown(name.to_str()?, &value.to_string_lossy())).collect()
-    }
-
-    /// The limit of a binding's queue, which exists before its builder does.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn queue_bytes_from_env() -> Result<usize, StartError> {
-        let mut bytes = 64 << 20;
-        SIZE.read(
-            &|name| setting(name, |name| std::env::var(name).ok()),
-            "ROOMCAST_QUEUE_BYTES",
-            &mut bytes,
-        )?;
-        Ok(bytes)
+        Variables::default().unknown()
     }
 
     fn from_vars(get: impl Fn(&str) -> Option<String>) -> Result<Self, StartError> {

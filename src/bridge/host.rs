@@ -1,5 +1,6 @@
 //! The lifecycle of a server or an emitter inside another language's process. Asynchronous functions run in its [runtime](super::runtime).
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
 use super::unanswered::Unanswered;
-use super::workers::{Turn, Worker, has_settings, ports, recycling};
+use super::workers::{Turn, Worker, has_settings, ports, recycling, services};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::Engine;
@@ -41,6 +42,7 @@ pub struct Launch {
     role: Role,
     has_replay: bool,
     worker_keys: Vec<String>,
+    temp_dir: PathBuf,
     /// Seeds that do not count as settings.
     more_seeds: Vec<String>,
     seeds: Option<Arc<Seeds>>,
@@ -72,6 +74,7 @@ impl Launch {
     pub fn new(mut options: Options, role: Role, queue: Arc<Queue>) -> Result<Self> {
         let worker_keys = std::mem::take(&mut options.worker_keys);
         let more_seeds = std::mem::take(&mut options.more_seeds);
+        let temp_dir = options.variables.temp_dir();
         let has_replay = options.keep_missed;
         let seeds = options.has_seed_function.then(|| Seeds::new(Arc::clone(&queue)));
         let mut builder = options.into_builder()?;
@@ -83,6 +86,7 @@ impl Launch {
             role,
             has_replay,
             worker_keys,
+            temp_dir,
             more_seeds,
             seeds,
             queue,
@@ -93,6 +97,11 @@ impl Launch {
     /// Whether it has any way to find a server.
     pub fn can_find_servers(&self) -> bool {
         self.builder.has_seeds() || !self.worker_keys.is_empty()
+    }
+
+    /// Whether the user has said how it joins a cluster.
+    pub fn has_settings(&self) -> bool {
+        has_settings(&self.builder)
     }
 
     /// Whether it can find servers other than its sibling workers.
@@ -107,7 +116,8 @@ impl Launch {
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
     pub async fn start(self) -> Result<Host> {
-        let Self { mut builder, role, has_replay, worker_keys, more_seeds, seeds, queue, prepare } = self;
+        let Self { mut builder, role, has_replay, worker_keys, temp_dir, more_seeds, seeds, queue, prepare } =
+            self;
         let is_on_its_own = !has_settings(&builder);
         let warn = |error: &std::io::Error| {
             if is_on_its_own {
@@ -117,7 +127,7 @@ impl Launch {
         let mut turn = if worker_keys.is_empty() {
             None
         } else {
-            Turn::take(&worker_keys, &builder).await.inspect_err(warn).ok()
+            Turn::take(&worker_keys, &temp_dir, &builder).await.inspect_err(warn).ok()
         };
         if let Some(turn) = &mut turn {
             builder = turn.configure(builder, role == Role::Emitter)?;
@@ -239,6 +249,14 @@ impl Host {
             _ => address.to_owned(),
         };
         Ok(ports::open(&self.node()?, self.worker.as_deref(), Service::Status, &address).await?.to_string())
+    }
+
+    /// Reports a port or a socket path on which this worker serves clients, so that a merge of different services is noticed.
+    /// Must be called in the runtime.
+    pub fn report_port(&self, port: String) {
+        if let (Some(worker), Ok(node)) = (&self.worker, self.node()) {
+            services::report_port(&node, worker, port);
+        }
     }
 
     /// Whether a listening socket of this process belongs to roomcast. `address` is `ip:port`, or `@` and an abstract name.

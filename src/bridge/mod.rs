@@ -31,7 +31,7 @@ pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
 pub use self::forwarding::sockets::Connection;
 pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::host::{Host, Launch, Role};
-pub use self::log::{log_to_queue, log_to_stderr};
+pub use self::log::{log_to_queue, log_to_stderr, open_log};
 pub use self::namespace::Namespace;
 pub use self::namespace::presence::WatchedRoom;
 pub use self::namespace::replay::ReplaySession;

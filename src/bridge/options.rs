@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::{Queue, Result};
+use crate::env::Variables;
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::quic::tls::ClusterSecret;
@@ -40,6 +41,9 @@ pub struct Options {
     /// Names of the application. Processes of this user on this machine that share one are its workers.
     #[serde(default)]
     pub(super) worker_keys: Vec<String>,
+    /// The environment, as the binding's language sees it.
+    #[serde(default)]
+    pub(super) variables: Variables,
     /// Whether roomcast logs from the level `DEBUG` up, and not only warnings and errors.
     #[serde(default)]
     pub verbose: bool,
@@ -48,7 +52,7 @@ pub struct Options {
 impl Options {
     /// A queue with the configured limit. `wake` is called on any thread when it has messages, and must not block.
     pub fn queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Result<Arc<Queue>> {
-        Ok(Queue::new(self.queue_bytes.map_or_else(NodeBuilder::queue_bytes_from_env, Ok)?, wake))
+        Ok(Queue::new(self.queue_bytes.map_or_else(|| self.variables.queue_bytes(), Ok)?, wake))
     }
 
     pub(super) fn into_builder(self) -> Result<NodeBuilder> {
@@ -63,7 +67,7 @@ impl Options {
             ("ROOMCAST_MISSED_MEMORY_BYTES", self.missed_bytes.is_some()),
         ];
         let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
-        let mut builder = NodeBuilder::from_env_without(&replaced.collect::<Vec<_>>())?;
+        let mut builder = NodeBuilder::from_variables(&self.variables, &replaced.collect::<Vec<_>>())?;
         builder = builder.seeds(self.seeds.unwrap_or_default());
         if let Some(cluster) = self.cluster {
             builder = builder.cluster(cluster);

@@ -1,6 +1,7 @@
 //! The N-API addon of the npm package `roomcast`: starts a cluster server inside Node.js, and passes messages between its tasks and the
 //! JavaScript thread.
 
+mod native_log;
 mod native_watch;
 
 use std::net::SocketAddr;
@@ -27,6 +28,13 @@ fn failed(reason: impl ToString) -> Error {
     Error::new(Status::GenericFailure, reason.to_string())
 }
 
+fn take_into(queue: &bridge::Queue, mut memory: BufferSlice<'_>) -> f64 {
+    let copy = |records: &mut Vec<u8>| {
+        memory.get_mut(..records.len()).map(|to| to.copy_from_slice(records)).is_some()
+    };
+    queue.take(copy) as f64
+}
+
 /// Parses a byte size, like `64MiB`.
 #[napi]
 pub fn read_bytes(text: String) -> Option<f64> {
@@ -50,6 +58,7 @@ pub fn run_command(args: Vec<String>) -> u32 {
 #[napi]
 pub struct NativeNode {
     host: Host,
+    has_settings: bool,
 }
 
 #[napi]
@@ -65,7 +74,8 @@ impl NativeNode {
         let role = if is_emitter { Role::Emitter } else { Role::Server };
         let queue = options.queue(wake).map_err(failed)?;
         let launch = Launch::new(options, role, queue).map_err(failed)?;
-        Ok(Self { host: runtime()?.block_on(launch.start()).map_err(failed)? })
+        let has_settings = launch.has_settings();
+        Ok(Self { host: runtime()?.block_on(launch.start()).map_err(failed)?, has_settings })
     }
 
     fn node(&self) -> Result<Node> {
@@ -111,11 +121,22 @@ impl NativeNode {
 
     /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
     #[napi]
-    pub fn take(&self, mut memory: BufferSlice<'_>) -> f64 {
-        let copy = |records: &mut Vec<u8>| {
-            memory.get_mut(..records.len()).map(|to| to.copy_from_slice(records)).is_some()
-        };
-        self.host.queue.take(copy) as f64
+    pub fn take(&self, memory: BufferSlice<'_>) -> f64 {
+        take_into(&self.host.queue, memory)
+    }
+
+    /// Whether the user has said how this server joins a cluster.
+    #[napi]
+    pub fn has_settings(&self) -> bool {
+        self.has_settings
+    }
+
+    /// Reports a port or a socket path on which this worker serves clients.
+    #[napi]
+    pub fn report_port(&self, port: String) -> Result<()> {
+        let _runtime = runtime()?.enter();
+        self.host.report_port(port);
+        Ok(())
     }
 
     /// Reports that the application's HTTP server listens, or has yet to.

@@ -47,18 +47,11 @@ pub(super) struct Registration {
 
 impl Folder {
     /// Creates the folder in the first place that is usable.
-    pub(super) fn find() -> io::Result<Self> {
-        let open = |parent: &Path| {
-            let folder = Self(parent.join(own_name()));
-            folder.turn_file().map(|_| folder)
-        };
+    pub(super) fn find(temp_dir: &Path) -> io::Result<Self> {
         // A container with a read-only root file system still has `/dev/shm`.
-        open(&std::env::temp_dir()).or_else(|error| {
-            let shared_memory = Path::new("/dev/shm");
-            let Some(Ok(folder)) = shared_memory.is_dir().then(|| open(shared_memory)) else {
-                return Err(error);
-            };
-            if std::env::temp_dir().join(own_name()).exists() {
+        Self::open(temp_dir).or_else(|error| {
+            let Some(folder) = Self::fallback() else { return Err(error) };
+            if temp_dir.join(own_name()).exists() {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     tracing::warn!(%error, "the workers use /dev/shm to find each other: remove the unusable folder, or change TMPDIR");
@@ -66,6 +59,31 @@ impl Folder {
             }
             Ok(folder)
         })
+    }
+
+    /// The folder of workers that cannot use their temporary folder.
+    pub(super) fn fallback() -> Option<Self> {
+        Self::open_existing("/dev/shm")
+    }
+
+    /// A folder that does not depend on the environment. Windows has none.
+    pub(super) fn common() -> Option<Self> {
+        Self::fallback().or_else(|| Self::open_existing("/tmp"))
+    }
+
+    fn open_existing(parent: &str) -> Option<Self> {
+        let parent = Path::new(parent);
+        (cfg!(unix) && parent.is_dir()).then(|| Self::open(parent).ok())?
+    }
+
+    fn open(parent: &Path) -> io::Result<Self> {
+        let folder = Self(parent.join(own_name()));
+        folder.turn_file().map(|_| folder)
+    }
+
+    /// The same text for all ways to name the folder.
+    pub(super) fn canonical_name(&self) -> String {
+        fs::canonicalize(&self.0).as_ref().unwrap_or(&self.0).display().to_string()
     }
 
     /// Waits until no other worker of this user has its turn.

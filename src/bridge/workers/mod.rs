@@ -9,16 +9,21 @@
 // status     the status endpoint on a shared port
 // metrics    merges the metrics of siblings
 // recycling  siblings end one at a time
+// strangers  warns of workers that belong together, but are apart
+// services   warns of workers that are together, but may belong apart
 
 mod folder;
 mod lending;
 mod metrics;
 pub(super) mod ports;
 pub(super) mod recycling;
+pub(super) mod services;
 mod status;
+mod strangers;
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use self::folder::{Folder, Locked};
+use self::strangers::{Notice, Strangers};
 use super::Result;
 use crate::base::parse::{MAX_PORTS, own_addresses};
 use crate::gossip::readiness::Readiness;
@@ -60,6 +66,7 @@ pub(super) struct Turn {
     siblings: Vec<Record>,
     /// The worker's only port, if it may take another one because a sibling may have it.
     widened: Option<SocketAddr>,
+    strangers: Strangers,
     _lock: Locked,
 }
 
@@ -80,20 +87,39 @@ pub(super) fn has_settings(builder: &NodeBuilder) -> bool {
 }
 
 impl Turn {
-    pub(super) async fn take(keys: &[String], builder: &NodeBuilder) -> io::Result<Self> {
-        let folder = Folder::find()?;
-        let lock = folder.take_turn().await?;
+    pub(super) async fn take(keys: &[String], temp_dir: &Path, builder: &NodeBuilder) -> io::Result<Self> {
         // Containers can share a temporary folder without sharing their loopback interface.
         let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
-        let scope =
-            format!("{} {} {}", network.display(), builder.cluster.to_lowercase(), has_settings(builder));
-        let keys: Vec<_> = keys.iter().map(|key| format!("{scope} {key}")).collect();
+        let scoped = |kind: &str| -> Vec<_> {
+            let scope = format!("{} {} {kind}", network.display(), builder.cluster.to_lowercase());
+            keys.iter().map(|key| format!("{scope} {key}")).collect()
+        };
+        let has_settings = has_settings(builder);
+        let keys = scoped(&has_settings.to_string());
+        let has_siblings = |folder: &Folder| folder.list::<Record>(&keys).is_ok_and(|it| !it.is_empty());
+        let mut folder = Folder::find(temp_dir)?;
+        if !has_siblings(&folder) {
+            // The temporary folder may have been unusable when the siblings started.
+            folder = Folder::fallback().filter(has_siblings).unwrap_or(folder);
+        }
+        let lock = folder.take_turn().await?;
         let mut siblings = folder.list(&keys)?;
-        if siblings.is_empty() && !has_settings(builder) {
+        if siblings.is_empty() && !has_settings {
             // A second secret would split the workers for good.
             folder.await_repairs().await?;
             siblings = folder.list(&keys)?;
         }
+        let strangers = Strangers {
+            own: Notice {
+                folder: folder.canonical_name(),
+                has_settings,
+                has_seeds: builder.has_seeds(),
+                ..Notice::default()
+            },
+            folder: folder.clone(),
+            keys: scoped("notice"),
+            opposite_keys: scoped(&(!has_settings).to_string()),
+        };
         let worker = Worker {
             folder,
             keys,
@@ -101,7 +127,7 @@ impl Turn {
             has_sibling_seeds: false,
             has_older_sibling: false,
         };
-        Ok(Self { worker, siblings, widened: None, _lock: lock })
+        Ok(Self { worker, siblings, widened: None, strangers, _lock: lock })
     }
 
     /// Supplies the settings that a worker lacks, and keeps it from using the id or the port of a sibling.
@@ -145,6 +171,7 @@ impl Turn {
         worker.own.id = node.id().to_string();
         worker.own.address = (!node.engine().router.config.is_emitter).then(|| node.advertise_addr());
         node.run_until_stopped(worker.folder.register(&worker.keys, &worker.own)?.keep());
+        self.strangers.look(node, worker.own.address.is_some());
         let worker = Arc::new(worker);
         if worker.own.secret.is_some() {
             node.run_until_stopped(Arc::clone(&worker).warn_of_second_secret());
@@ -201,6 +228,11 @@ impl Worker {
         let is_empty = servers.is_empty();
         dial(node, servers);
         is_empty
+    }
+
+    /// The keys under which siblings list something other than themselves.
+    fn keys_for(&self, subject: &str) -> Vec<String> {
+        self.keys.iter().map(|key| format!("{subject} {key}")).collect()
     }
 
     /// The listed servers that this worker can link to, including itself.

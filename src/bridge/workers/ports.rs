@@ -75,7 +75,7 @@ pub(in crate::bridge) fn is_own(address: &str) -> bool {
 }
 
 async fn share(node: &Node, worker: &Worker, service: Service, addr: &str) -> io::Result<SocketAddr> {
-    let keys: Vec<_> = worker.keys.iter().map(|key| format!("{service:?} {addr} {key}")).collect();
+    let keys = worker.keys_for(&format!("{service:?} {addr}"));
     let _turn = worker.folder.take_turn().await?;
     // If no sibling serves the port, an unrelated process has bound it.
     let (listener, bound) = match worker.folder.list::<Share>(&keys)?.first() {

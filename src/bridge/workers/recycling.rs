@@ -36,7 +36,7 @@ fn has_heir(node: &Node, settle_time: Duration) -> bool {
 
 async fn claim(node: &Node, worker: Option<&Worker>, settle_time: Duration) -> bool {
     let Some(worker) = worker else { return true };
-    let keys: Vec<_> = worker.keys.iter().map(|key| format!("recycled {key}")).collect();
+    let keys = worker.keys_for("recycled");
     // Without the folder, it is enough that the other server has not announced its end.
     let Ok(_lock) = worker.folder.take_turn().await else { return true };
     let is_taken = worker.folder.list::<()>(&keys).is_ok_and(|others| !others.is_empty());

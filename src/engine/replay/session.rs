@@ -159,8 +159,8 @@ pub(super) struct SessionState {
     pub(super) target: Box<dyn ReplayTarget>,
     pub(super) rooms: RoomMap<Room>,
     pub(super) claims: RoomMap<Claim>,
-    /// The rooms for which the page has sent a ticket that is not valid.
-    forged: HashSet<RoomKey>,
+    /// The rooms for which the client has sent a ticket that is not valid, with their verdicts.
+    refused: RoomMap<Incomplete>,
     is_partial: bool,
     /// The hashes of the client's ids, as senders and as rooms.
     pub(super) own_ids: HashSet<u64>,
@@ -241,7 +241,8 @@ impl SessionState {
         cx: &Context<'_>,
     ) -> Self {
         let ResumeRequest { version, was, groups, is_partial, .. } = request;
-        let (mut claims, mut forged) = (RoomMap::default(), HashSet::default());
+        let mut claims = RoomMap::default();
+        let mut refused = RoomMap::default();
         for (index, group) in groups.into_iter().enumerate() {
             let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
             let range = ReplayRange {
@@ -253,7 +254,10 @@ impl SessionState {
             for (room, text) in group.tickets {
                 let key = key_of(ns, room.as_deref());
                 let Some(ticket) = Ticket::read(cx.keys, &text, ns.path(), room.as_deref()) else {
-                    forged.insert(key);
+                    // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
+                    let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
+                    let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
+                    refused.insert(key, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
                     continue;
                 };
                 let issuer = group.position.map_or(ticket.issuer, |position| position.origin);
@@ -285,7 +289,7 @@ impl SessionState {
             target,
             rooms: RoomMap::default(),
             claims,
-            forged,
+            refused,
             is_partial,
             own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
             early: Vec::new(),
@@ -330,7 +334,7 @@ impl SessionState {
         let mut room = Room { joined: cx.now, ..Room::new(name.clone(), since) };
         if !self.version.has_controls() {
             room.stage = Stage::Live;
-        } else if self.claims.contains_key(&key) || self.forged.contains(&key) || self.is_partial {
+        } else if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
         } else {
             room.has_ticket = true;
@@ -377,7 +381,8 @@ impl SessionState {
             return Ok(true);
         }
         let is_new = !std::mem::replace(&mut room.has_ticket, true);
-        let reason = (is_new && (self.forged.remove(&key) || self.is_partial)).then_some(Incomplete::Invalid);
+        let missing = self.is_partial.then_some(Incomplete::Invalid);
+        let reason = if is_new { self.refused.remove(&key).or(missing) } else { None };
         let reason = reason.or(room.skipped.take());
         let ticket = cx.ticket(self.version, &self.ns, room);
         if is_new {
@@ -431,8 +436,10 @@ impl SessionState {
     pub(super) fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
-        let is_notified =
-            had_ticket | self.claims.remove(&key).is_some() | self.forged.remove(&key) | self.is_partial;
+        let is_notified = had_ticket
+            | self.claims.remove(&key).is_some()
+            | self.refused.remove(&key).is_some()
+            | self.is_partial;
         if is_notified {
             self.control.set_ticket(name, None);
         }
@@ -450,9 +457,8 @@ impl SessionState {
     pub(super) fn expire_claims(&mut self, now_ms: u64, cx: &Context<'_>) {
         for (key, room) in &mut self.rooms {
             if matches!(room.stage, Stage::Unredeemed(until_ms) if until_ms <= now_ms) {
-                self.forged.remove(key);
-                room.skipped =
-                    Some(self.claims.remove(key).map_or(Incomplete::Invalid, |_| Incomplete::Expired));
+                let unclaimed = self.refused.remove(key).unwrap_or(Incomplete::Invalid);
+                room.skipped = Some(self.claims.remove(key).map_or(unclaimed, |_| Incomplete::Expired));
                 (room.stage, room.has_ticket) = (Stage::Due, true);
                 self.control.set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room)));
                 self.need = self.need.max(Some(Need::Position));

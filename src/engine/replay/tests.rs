@@ -244,6 +244,21 @@ fn the_namespace_is_replayed_at_the_connect_and_not_again() {
 }
 
 #[test]
+fn a_ticket_of_an_earlier_cluster_is_lost_and_gives_no_replay() {
+    let server = Server::new();
+    let ticket = Ticket { issuer: InstanceId([9; 6]), since: Since::Stamp(Stamp(1)) };
+    let old_key = hmac::Key::new(hmac::HMAC_SHA256, b"the secret before the restart");
+    let tickets = json!([["old", ticket.sign(&[old_key], "/", Some("old"))], ["malformed", "text"]]);
+    let request = ResumeRequest::read(&json!({ "v": 2, "tickets": tickets }));
+    let target = Box::new(Arc::clone(&server.buffer));
+    let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
+    assert!(session.claims.is_empty());
+    let verdicts =
+        ["old", "malformed"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, &server.cx()));
+    assert_eq!(verdicts, [Err(Incomplete::Lost), Err(Incomplete::Invalid)]);
+}
+
+#[test]
 fn a_ticket_for_another_room_is_invalid_and_a_first_join_is_complete() {
     let server = Server::new();
     let mut session = server.reconnect(json!({}));

@@ -48,6 +48,12 @@ impl Ticket {
         })
     }
 
+    /// The server that a well-formed ticket names. Nothing proves that it has made the ticket.
+    pub(super) fn claimed_issuer(text: &str) -> Option<InstanceId> {
+        let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
+        bytes.first_chunk().copied().map(InstanceId)
+    }
+
     fn signed(self) -> Vec<u8> {
         let time = match self.since {
             Since::Stamp(stamp) => stamp.0.to_be_bytes(),

@@ -2,6 +2,7 @@
 
 import type { Displacement } from "./displacement";
 import type { AnyServer } from "./forwarding/index";
+import { warn } from "./log";
 import type { NativeNode } from "./native";
 import type { Packets } from "./packets";
 import { Reader } from "./records";
@@ -148,7 +149,7 @@ export class Incoming {
       case "seeds":
         return node.lookUpSeeds();
       case "overflow":
-        process.emitWarning(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
+        warn(`roomcast lost ${head.lost} messages of other servers: the event loop was blocked for too long`);
         return node.happened({ event: "lost", id: node.id, messages: head.lost, outgoing: false });
       default:
         return node.receivers.get(head.receiver)?.serve(head, payload);

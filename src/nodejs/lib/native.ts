@@ -52,6 +52,11 @@ export interface NativeDetour {
   end(): void;
 }
 
+export interface NativeLog {
+  take(memory: Buffer): number;
+  close(): void;
+}
+
 export interface NativeNode {
   id(): string;
   address(): string;
@@ -72,6 +77,8 @@ export interface NativeNode {
   hasOlder(): boolean;
   uploadWarning(bytes: number): string | null;
   endWakeUps(): void;
+  hasSettings(): boolean;
+  reportPort(port: string): void;
   setListening(isListening: boolean): void;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
   whyNotReady(): string | null;
@@ -89,6 +96,7 @@ export interface NativeNode {
 
 interface Native {
   NativeNode: { start(options: string, isEmitter: boolean, wake: () => void): NativeNode };
+  NativeLog: { open(wake: () => void): NativeLog };
   readBytes(text: string): number | null;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;

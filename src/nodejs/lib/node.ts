@@ -7,17 +7,20 @@ import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
 import { Departure } from "./departure";
 import { Displacement } from "./displacement";
+import { readEnvironment } from "./environment";
 import { type FlushOptions, Flushes } from "./flush";
 import { Incoming, type Receiver } from "./incoming";
 import { reportListening } from "./listening";
+import { openLog, readLog, reportAtExit, warn } from "./log";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
 import { lastPause, watchPauses } from "./patience";
+import { reportPorts } from "./ports";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
 import { Uploads } from "./uploads";
 import { Warnings } from "./warnings";
-import { type WorkerSlot, findWorkerSlot } from "./workers";
+import { type WorkerSlot, findWorkerSlot, warnOfOtherInstances } from "./workers";
 import { clearInterval, performance, setInterval, sleep } from "./timers";
 
 const debug = debugModule("roomcast");
@@ -143,6 +146,8 @@ export class Node extends EventEmitter {
   /** The options for the emitter of `departure`. None if this node must not start one. */
   private emitterOptions: NodeOptions | undefined;
   private readonly workerSlot: WorkerSlot | undefined;
+  private readonly reportsPorts: boolean;
+  private readonly closeLog: () => void;
 
   /**
    * Starts it, and waits until it has met the other servers: some milliseconds, or half a second where none answers. Throws when it cannot
@@ -161,7 +166,7 @@ export class Node extends EventEmitter {
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
-    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, findWorkers = true, seeds, ...others } = sizes;
+    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, findWorkers = true, logger, seeds, ...others } = sizes;
     const rest = typeof seeds === "function" ? { ...others, hasSeedFunction: true } : { ...others, seeds };
     this.seedFunction = typeof seeds === "function" ? seeds : undefined;
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
@@ -171,8 +176,18 @@ export class Node extends EventEmitter {
     // The emitter of a worker that has left needs the secret that the workers have generated.
     const workerKey = this.workerSlot?.key ?? serverKey;
     const settings = { ...rest, moreSeeds, workerKeys: workerKey ? [workerKey] : [], queueBytes, keepMissed, missedBytes, verbose: debug.enabled };
-    this.engine = start(settings, isEmitter, () => self.deref()?.read());
+    this.closeLog = openLog(logger, debug.enabled);
+    try {
+      this.engine = start({ ...settings, variables: readEnvironment() }, isEmitter, () => self.deref()?.read());
+    } catch (error) {
+      this.closeLog();
+      throw error;
+    }
     this.workerSlot?.take();
+    this.reportsPorts = this.workerSlot?.hasOwnPort === false && sizes.findWorkers === undefined;
+    if (findWorkers && !isEmitter && !this.engine.hasSettings()) {
+      warnOfOtherInstances();
+    }
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
@@ -284,6 +299,7 @@ export class Node extends EventEmitter {
     await this.wait((id) => this.engine.drain(id));
     running.delete(this);
     watchProcess();
+    this.closeLog();
     this.endWakeUpsIfIdle();
   }
 
@@ -308,13 +324,14 @@ export class Node extends EventEmitter {
       this.isLinked = this.engine.linkNow(exitMs);
       if (!this.isLinked) {
         // It is too late for a warning.
-        console.error("roomcast: what the emitter has emitted is lost, because the process ended before a server was found");
+        reportAtExit("roomcast: what the emitter has emitted is lost, because the process ended before a server was found");
       }
     }
     this.outgoing.flush();
     this.engine.stopNow(exitMs, hasFailed);
     // An emitter that this starts joins `running`, and so exits next.
     this.departure.flush();
+    readLog();
   }
 
   /** @internal Waits until this emitter is linked to the servers. Throws when there are none within 10 s. */
@@ -352,7 +369,7 @@ export class Node extends EventEmitter {
   private async findServers(): Promise<void> {
     while (!this.isLinked && !this.drained) {
       await this.linked(false).catch((error) => {
-        process.emitWarning(`the emitter keeps what it emits, because ${error.message}`);
+        warn(`the emitter keeps what it emits, because ${error.message}`);
       });
     }
   }
@@ -384,6 +401,9 @@ export class Node extends EventEmitter {
     this.receivers.set(receiver.number, receiver);
     if (namespace === "/" && !this.isEmitter) {
       reportListening(receiver.nsp.server, this.engine);
+      if (this.reportsPorts) {
+        reportPorts(receiver.nsp.server, this.engine);
+      }
     }
     return native;
   }
@@ -460,7 +480,7 @@ export class Node extends EventEmitter {
     // Whoever floods this server does not flood its log, too.
     if ((this.unreadable & (this.unreadable - 1)) === 0) {
       const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-      process.emitWarning(`roomcast dropped a message (${this.unreadable} so far): ${text}`);
+      warn(`roomcast dropped a message (${this.unreadable} so far): ${text}`);
     }
   }
 

@@ -1,5 +1,6 @@
 // The settings of a server, and what is wrong with them.
 
+import { type Logger, warn } from "./log";
 import { getNative } from "./native";
 import type { SeedFunction } from "./seeds";
 
@@ -111,10 +112,16 @@ export interface RoomcastOptions {
   anyServer?: boolean | undefined;
   /**
    * Whether the workers of one application under PM2 or `node:cluster` find each other. Without `listen`, `seeds` and `secret`, they form a
-   * cluster on loopback. With them, they can all have the same id and ports.
+   * cluster on loopback. With them, they can all have the same id and ports. An explicit `true` hides the warning about workers that listen on
+   * different ports.
    * @default true
    */
   findWorkers?: boolean | undefined;
+  /**
+   * Takes the warnings, errors and cluster changes, for example a logger of pino or winston. A process has one log, so the newest logger gets all.
+   * @default warnings and errors go to standard error
+   */
+  logger?: Logger | undefined;
 }
 
 /** The settings that a server or emitter accepts: `RoomcastOptions`, in which the seeds can also be a function. */
@@ -140,6 +147,7 @@ const BYTES: Kind = [WHOLE[0], WHOLE[1], (text) => getNative().readBytes(text)];
 const DATA: Kind = ["a whole number from 0 to 16384", (value) => WHOLE[1](value) && value <= 16384, BYTES[2]];
 const FUNCTION: Kind = ["a function", (value) => typeof value === "function"];
 const SEEDS: Kind = [`${TEXTS[0]}, or a function that returns one`, (value) => TEXTS[1](value) || FUNCTION[1](value), TEXTS[2]];
+const LOGGER: Kind = ["an object with the methods warn and error", (value) => FUNCTION[1](value?.warn) && FUNCTION[1](value.error)];
 const BOOLEAN: Kind = ["a boolean", (value) => typeof value === "boolean", readJson];
 
 const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
@@ -163,6 +171,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   maxNamespaces: WHOLE,
   anyServer: BOOLEAN,
   findWorkers: BOOLEAN,
+  logger: LOGGER,
 };
 
 /** Unknown options that a warning has named. */
@@ -175,12 +184,12 @@ export function readOptions(options: NodeOptions): NodeOptions {
   }
   refuseRedis(options);
   const [known, unknown] = [true, false].map((isKnown) => Object.entries(options).filter(([name]) => Object.hasOwn(OPTIONS, name) === isKnown));
-  warnOfUnknown(unknown.map(([name]) => name));
+  warnOfUnknown(unknown.map(([name]) => name), options.logger);
   const read = known.map(([name, given]) => {
     const [expected, isValid, read] = OPTIONS[name as keyof RoomcastOptions];
     const value = read && typeof given === "string" ? read(given) : given;
     if (value !== undefined && !isValid(value)) {
-      const shown = name === "secret" || name === "alsoAccept" ? `a value of type ${typeof given}` : show(given);
+      const shown = name === "secret" || name === "alsoAccept" || name === "logger" ? `a value of type ${typeof given}` : show(given);
       throw new TypeError(`invalid option ${name}: expected ${expected}, not ${shown}`);
     }
     return [name, value];
@@ -196,14 +205,14 @@ export function refuseRedis(options: object): void {
 }
 
 /** Warns once of each unknown option. They are no errors, because they can belong to a larger configuration. */
-function warnOfUnknown(names: string[]): void {
+function warnOfUnknown(names: string[], logger?: Logger): void {
   const told = names.filter((name) => !warned.has(name)).map((name) => {
     warned.add(name);
     const meant = getNative().closestName(name, Object.keys(OPTIONS));
     return meant ? `${name} (did you mean ${meant}?)` : name;
   });
   if (told.length > 0) {
-    process.emitWarning(`roomcast ignores unknown options: ${told.join(", ")}`);
+    warn(`roomcast ignores unknown options: ${told.join(", ")}`, logger);
   }
 }
 

@@ -1,5 +1,6 @@
 // Compares the size of the messages that clients may send with the limits of the cluster.
 
+import { warn } from "./log";
 import type { NativeNode } from "./native";
 
 /** The options of Engine.IO come from Socket.IO, or from an engine that the application binds later. */
@@ -26,7 +27,7 @@ export class Uploads {
     this.checked.set(server, bytes);
     const warning = this.engine.uploadWarning(bytes);
     if (warning !== null) {
-      process.emitWarning(`roomcast: ${warning}`);
+      warn(`roomcast: ${warning}`);
     }
   }
 }

@@ -1,5 +1,7 @@
 // Warnings that clients can cause as often as they like.
 
+import { warn } from "./log";
+
 /** A warning of one kind comes at most so often, in milliseconds. */
 const PAUSE_MS = 60_000;
 
@@ -16,7 +18,7 @@ export class Warnings {
       last.more += 1;
       return;
     }
-    process.emitWarning(last?.more ? `${text} (and ${last.more} more like it)` : text);
+    warn(last?.more ? `${text} (and ${last.more} more like it)` : text);
     this.kinds.set(kind, { at: now, more: 0 });
   }
 }

@@ -1,10 +1,13 @@
 // Names the application of a PM2 or `node:cluster` worker. The engine joins the workers that have the same name.
 
 import cluster from "node:cluster";
+import { warn } from "./log";
 
 /** A worker's place for one of its servers. The first server of each worker joins the first of the others, and so on. */
 export interface WorkerSlot {
   key: string;
+  /** Whether the process manager says that each worker has its own port. */
+  hasOwnPort: boolean;
   /** Marks the slot as taken, once its server has started. */
   take(): void;
   free(): void;
@@ -12,24 +15,57 @@ export interface WorkerSlot {
 
 /** Shared by all copies of this package in the process. */
 const TAKEN = Symbol.for("roomcast.workerSlots");
+/** The script with which PM2 runs an instance in fork mode. */
+const PM2_FORK = /[\\/]ProcessContainerFork\w*\.js$/;
+
+let hasWarned = false;
 
 /** The first free slot for a server of this cluster. `undefined` if the process is no worker. */
 export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "roomcast"): WorkerSlot | undefined {
-  if (!cluster.isWorker) {
+  if (!cluster.isWorker && !isForkInstance()) {
     return undefined;
   }
   const taken = ((process as { [TAKEN]?: Set<string> })[TAKEN] ??= new Set());
+  const hasOwnPort = isForkInstance() ? hasOtherInstances() : process.env.exec_mode === "cluster_mode" && Boolean(process.env.increment_var);
   for (let ordinal = 0; ; ordinal++) {
     const key = JSON.stringify(["nodejs", ...application(), clusterName.toLowerCase(), ordinal]);
     if (!taken.has(key)) {
-      return { key, take: () => taken.add(key), free: () => taken.delete(key) };
+      return { key, hasOwnPort, take: () => taken.add(key), free: () => taken.delete(key) };
     }
   }
+}
+
+/**
+ * For a server without settings. Warns if PM2 runs several instances, but another program stands between, such as `npm start` or the application's
+ * own primary. Their processes are not joined, because that program may start unrelated ones with the same variables.
+ */
+export function warnOfOtherInstances(): void {
+  if (process.env.exec_mode === "fork_mode" && hasOtherInstances() && !isForkInstance() && !hasWarned) {
+    hasWarned = true;
+    warn(
+      "roomcast cannot find the other instances of this PM2 application, so broadcasts reach only some clients: let PM2 run the script itself, " +
+        "or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
+    );
+  }
+}
+
+/** Whether PM2 itself has started this process in fork mode. The variables are no evidence, because child processes inherit them. */
+function isForkInstance(): boolean {
+  return !cluster.isWorker && process.env.exec_mode === "fork_mode" && PM2_FORK.test(process.argv[1] ?? "");
+}
+
+/** `pm2 scale` does not change `instances`. */
+function hasOtherInstances(): boolean {
+  const { instances = "1", instance_var: name = "NODE_APP_INSTANCE" } = process.env;
+  return instances !== "1" || Number(process.env[name]) > 0;
 }
 
 function application(): unknown[] {
   const [, script, ...args] = process.argv;
   // PM2's daemon is the primary of all its applications, and a reload can change their arguments.
-  const { exec_mode: mode, namespace, name } = process.env;
+  const { exec_mode: mode, namespace, name, pm_exec_path: path } = process.env;
+  if (isForkInstance()) {
+    return [process.ppid, path, [namespace, name]];
+  }
   return [process.ppid, script, mode === "cluster_mode" ? [namespace, name] : args];
 }

@@ -1,10 +1,13 @@
 // The settings that the manual recommends as remedies have environment variables, which Node.js servers read.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { Worker } from "node:worker_threads";
 import { keepUp } from "../dist/client.js";
 import { Node, rejoin } from "../dist/index.js";
-import { startConnecting, startServer, until } from "./cluster.mjs";
+import { SECRET, startConnecting, startServer, until } from "./cluster.mjs";
 import { withVariables } from "./fixtures/variables.mjs";
 
 test("the error for an invalid value names the variable and its format", () => {
@@ -56,4 +59,22 @@ test("ROOMCAST_MAX_FRAME_BYTES raises the size limit for messages", { timeout: 2
   t.after(() => Promise.all([first.io.close(), second.io.close()]));
   await until("the servers are linked", () => second.node.members().length === 2);
   assert.throws(() => second.io.emit("file", Buffer.alloc(19 << 20)), new RegExp(`${18 << 20}`));
+});
+
+test("a worker thread's variables count, beside those of the process", { timeout: 250_000 }, async (t) => {
+  const seed = new Node({ listen: "127.0.0.1:0", secret: SECRET, cluster: "inherited" });
+  t.after(() => seed.drain());
+  const code = `
+    const { Node } = require(${JSON.stringify(fileURLToPath(new URL("../dist/index.js", import.meta.url)))});
+    process.env = { ...process.env, ROOMCAST_ID: 7, MALFORMED: "\\ud800", MISSING: undefined };
+    const node = new Node();
+    require("node:worker_threads").parentPort.postMessage([node.id, node.options.queueBytes]);
+    setInterval(() => {}, 1000);`;
+  const env = { ROOMCAST_LISTEN: "127.0.0.1:0", ROOMCAST_SECRET: SECRET, ROOMCAST_SEEDS: seed.address, ROOMCAST_QUEUE_BYTES: "1MiB" };
+  process.env.ROOMCAST_CLUSTER = "inherited";
+  t.after(() => delete process.env.ROOMCAST_CLUSTER);
+  const thread = new Worker(code, { eval: true, env });
+  t.after(() => thread.terminate());
+  assert.deepEqual(await once(thread, "message"), [["7", 1 << 20]]);
+  await until("the thread has joined", () => seed.members().some(({ id }) => id === "7"));
 });

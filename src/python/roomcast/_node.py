@@ -3,6 +3,7 @@
 import itertools
 import json
 import logging
+import os
 import socket
 import threading
 from collections import deque
@@ -59,7 +60,8 @@ class Node:
         self._numbers = itertools.count(1)
         self._lines: deque[tuple[int, str, BaseException | None]] = deque(maxlen=MAX_LOG_LINES)
         self._logging = threading.Lock()
-        text = json.dumps({**options, "verbose": logger.isEnabledFor(logging.DEBUG)})
+        verbose = logger.isEnabledFor(logging.DEBUG)
+        text = json.dumps({**options, "variables": _variables(), "verbose": verbose})
         woken, wake = socket.socketpair()
         woken.setblocking(False)
         wake.setblocking(False)
@@ -154,3 +156,12 @@ class Node:
 
     def _log(self, header: _messages.Log, payload: bytes) -> None:
         self.log(getattr(logging, header["level"]), payload.decode())
+
+
+def _variables() -> dict[str, str]:
+    """A program may have replaced `os.environ`. The engine takes only well-formed text."""
+
+    def well_formed(text: object) -> str:
+        return str(text).encode(errors="surrogatepass").decode(errors="replace")
+
+    return {well_formed(name): well_formed(value) for name, value in os.environ.copy().items()}

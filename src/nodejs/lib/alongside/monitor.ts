@@ -1,6 +1,7 @@
 // Periodically compares the membership of both clusters. This is how roomcast servers discover each other through the legacy cluster. A
 // warning needs two consecutive observations: by then a restarting server is back, and a stopping one has left both clusters.
 
+import { warn } from "../log";
 import type { Node } from "../node";
 import type { DualServer } from "./legacy-roles";
 import { clearTimeout, setTimeout } from "../timers";
@@ -58,7 +59,7 @@ export class ClusterMonitor {
       const warning = census && warningFor(census.legacy, census.dual.length, linked);
       times = warning === lastWarning ? times + 1 : 1;
       if (warning && times === 2) {
-        process.emitWarning(warning);
+        warn(warning);
       }
       this.schedule(Math.min(intervalMs * 4, MAX_INTERVAL_MS), warning, intervalMs < MAX_INTERVAL_MS ? 0 : times);
     }, intervalMs).unref();
