@@ -34,7 +34,8 @@ const CHECK_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct FlushError {
-    /// The servers that have not confirmed the messages. This server is listed if it could not send them, or has left the cluster.
+    /// The servers that have not confirmed the messages. This server is listed if it could not send them, is still starting, or
+    /// has left the cluster.
     pub missing: Vec<Missing>,
 }
 
@@ -51,6 +52,8 @@ pub(crate) struct Flushes {
     replay: Arc<Replay>,
     is_displaced: watch::Receiver<bool>,
     departure: OnceLock<Departure>,
+    /// Whether this server is new, and has yet to find the servers that may be running.
+    is_starting: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 /// How this server has left the cluster.
@@ -86,7 +89,12 @@ impl Flushes {
             replay: Arc::clone(replay),
             is_displaced,
             departure: OnceLock::new(),
+            is_starting: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn watch_start(&self, is_starting: impl Fn() -> bool + Send + Sync + 'static) {
+        let _ = self.is_starting.set(Box::new(is_starting));
     }
 
     /// Flushes the messages before this call, even if the future is polled later. Cancel safe.
@@ -137,11 +145,16 @@ impl Flushes {
             let mut progress = std::pin::pin!(router.flush_progress.notified());
             progress.as_mut().enable();
             // Before the check for losses, because a gap is reported before the acknowledgement that passes it.
-            let awaited = self.awaited(goal);
+            let is_too_early = self.is_too_early(goal);
+            let awaited = if is_too_early { Some(Vec::new()) } else { self.awaited(goal) };
             self.check_losses(goal)?;
             let Some(awaited) = awaited else { return Ok(()) };
             if is_overdue {
-                return Err(timed_out(&awaited));
+                return Err(if is_too_early {
+                    self.own_error(MissingReason::Starting)
+                } else {
+                    timed_out(&awaited)
+                });
             }
             tokio::select! {
                 biased;
@@ -150,6 +163,22 @@ impl Flushes {
                 () = sleep(CHECK_PAUSE) => {}
             }
         }
+    }
+
+    /// A restarted server whose seeds are down is alone until the others dial it. It must not conclude that no replica exists.
+    #[cfg(feature = "events")]
+    fn is_too_early(&self, goal: &Goal) -> bool {
+        let is_starting = self.departure.get().is_none() && self.is_starting.get().is_some_and(|it| it());
+        is_starting && goal.batch.is_some_and(|batch| self.replay.has_unconfirmed(batch))
+    }
+
+    #[cfg(not(feature = "events"))]
+    fn is_too_early(&self, _: &Goal) -> bool {
+        false
+    }
+
+    fn own_error(&self, reason: MissingReason) -> FlushError {
+        FlushError { missing: vec![Missing { node: self.router().id.clone(), reason }] }
     }
 
     /// The peers that a flush waits for. `None` if it is complete. Asks those that are not being asked yet.
@@ -178,11 +207,11 @@ impl Flushes {
     }
 
     /// Whether a suspect peer's clients get the messages from another log, or are told, if this server fails before the peer is back.
+    /// A peer that was never linked may have no log, and does not know this server.
     #[cfg(feature = "events")]
     fn can_catch_up(&self, peer: &Peer) -> bool {
-        let lacks_replay = peer.extensions().is_some() && !peer.has_log();
         let is_replica = |other: &Arc<Peer>| other.is_replica() && other.is_responsive();
-        self.replay.is_enabled() && !lacks_replay && self.router().peers().iter().any(is_replica)
+        self.replay.is_enabled() && peer.has_log() && self.router().peers().iter().any(is_replica)
     }
 
     #[cfg(not(feature = "events"))]
@@ -198,8 +227,7 @@ impl Flushes {
             Some(Departure::Stopped) => true,
         };
         if has_left {
-            let own = Missing { node: router.id.clone(), reason: MissingReason::Left };
-            return Err(FlushError { missing: vec![own] });
+            return Err(self.own_error(MissingReason::Left));
         }
         let mut losses = router.unflushed.lock();
         let servers = losses.after(goal.reported_losses);

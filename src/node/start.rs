@@ -110,6 +110,10 @@ impl NodeBuilder {
         let is_first = !is_emitter && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
         let (progress_tx, readiness) =
             watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
+        let progress = readiness.clone();
+        engine
+            .flushes
+            .watch_start(move || matches!(*progress.borrow(), Readiness::Looking | Readiness::Bootstrap));
         let deps = Deps {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),

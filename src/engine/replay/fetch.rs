@@ -218,6 +218,9 @@ impl State {
         // The rule for crashes depends on the order of the ends.
         records.sort_by_key(|record| record.ended.map(|(_, stamp)| stamp));
         for record in records.into_iter().filter(|record| record.id != self.own) {
+            let settled = self.rounds.settled();
+            let is_recent_end = record.ended.is_some() && settled > Stamp::ZERO && record.gone > settled;
+            self.ledger.unseen_ends += u64::from(is_recent_end && !self.ledger.contains(record.id));
             self.ledger.merge(record, now);
         }
         // That server issues positions that omit the messages of a running server.

@@ -106,6 +106,8 @@ pub(super) struct Ledger {
     pub(super) version: u64,
     /// Counts the ends after which messages of the instance may be missing on some servers.
     pub(super) crashes: u64,
+    /// Counts the instances that have started and ended between two complete rounds, without a link to this server.
+    pub(super) unseen_ends: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
     last_end: Stamp,
     /// The latest [`Horizon::single_copy_until`] of any other instance.

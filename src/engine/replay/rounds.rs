@@ -110,6 +110,7 @@ struct LastRound {
 #[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Causes {
     crashes: u64,
+    unseen_ends: u64,
     refetches: u64,
 }
 
@@ -251,7 +252,11 @@ impl Rounds {
         let mut responders: Vec<InstanceId> = now.ledger.alive().collect();
         responders.sort_unstable();
         let responders = Arc::<[InstanceId]>::from(responders);
-        let causes = Causes { crashes: now.ledger.crashes, refetches: self.refetches };
+        let causes = Causes {
+            crashes: now.ledger.crashes,
+            unseen_ends: now.ledger.unseen_ends,
+            refetches: self.refetches,
+        };
         let round = Round {
             began_ms: now.ms,
             responders: Arc::clone(&responders),
@@ -266,7 +271,7 @@ impl Rounds {
         self.open.insert(id, round);
         let refetch = if causes.refetches > self.repaired.refetches {
             Refetch::Emitters
-        } else if causes.crashes > self.repaired.crashes {
+        } else if causes.crashes > self.repaired.crashes || causes.unseen_ends > self.repaired.unseen_ends {
             Refetch::Newest
         } else {
             Refetch::Nothing
@@ -276,7 +281,9 @@ impl Rounds {
 
     fn end(&mut self, id: RoundId, round: Round, ledger: &Ledger) -> Output {
         let has_newcomer = ledger.alive().any(|id| round.responders.binary_search(&id).is_err());
-        if has_newcomer || !round.outstanding.is_empty() {
+        // Only other logs have the messages of an unseen server, and no position may pass them before they are fetched.
+        let has_unseen_end = ledger.unseen_ends > round.causes.unseen_ends;
+        if has_newcomer || has_unseen_end || !round.outstanding.is_empty() {
             self.checkpoint.take_if(|_| round.is_checkpoint);
             self.requested_ms = Some(0);
             return Output::Void(id);

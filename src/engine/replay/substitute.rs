@@ -38,6 +38,10 @@ impl Replay {
         self.is_enabled().then(|| self.state.lock().replicas.close_batch())
     }
 
+    pub(in crate::engine) fn has_unconfirmed(&self, batch: u64) -> bool {
+        self.state.lock().replicas.unconfirmed(batch).next().is_some()
+    }
+
     /// The servers that have to respond before a batch is safe. `None` if it is. Begins a remedy if one is needed and possible.
     pub(in crate::engine) fn awaited_replicas(self: &Arc<Self>, batch: u64) -> Option<Vec<Arc<Peer>>> {
         let state = &mut *self.state.lock();

@@ -269,10 +269,12 @@ impl Router {
     }
 
     /// The kind of replica that a flush needs. A suspect server counts, because it may trust that it has a copy of this host's messages.
+    /// So does one that was never linked, because it may have a log.
     #[cfg(feature = "events")]
     pub(crate) fn required_replica(&self) -> Replica {
         let peers = self.peers.load();
-        let with_logs = peers.iter().flatten().filter(|peer| peer.keeps_log() && peer.may_have_clients());
+        let may_keep_log = |peer: &Peer| peer.keeps_log() || peer.extensions().is_none();
+        let with_logs = peers.iter().flatten().filter(|peer| may_keep_log(peer) && peer.may_have_clients());
         with_logs.map(|peer| self.distance(peer)).max().unwrap_or_default()
     }
 

@@ -41,6 +41,9 @@ pub enum MissingReason {
     /// The server could not execute the request. Its log has the reason.
     #[error("it failed")]
     Failed,
+    /// Only in a flush: this server is new, and still looks for the others.
+    #[error("it has not found its cluster yet")]
+    Starting,
 }
 
 /// A server whose responses to a request are missing or incomplete.

@@ -3,6 +3,7 @@ import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside/index";
 import { closeInOrder } from "./closing";
 import type { FlushOptions } from "./flush";
+import { warn } from "./log";
 import { Node } from "./node";
 import type { NodeOptions } from "./options";
 
@@ -10,6 +11,7 @@ export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinRea
 export { Emitter, type BroadcastOperator, type DefaultEventsMap, type LostMessages } from "./emitter";
 export type { FlushError, FlushOptions } from "./flush";
 export { type InformOptions, informPresence } from "./presence/index";
+export type { Logger } from "./log";
 export { Node };
 export type { Member } from "./node";
 export type { NodeOptions, RoomcastOptions } from "./options";
@@ -56,7 +58,7 @@ export function createAdapter(options: NodeOptions | Node = {}): AdapterConstruc
   }
   const isOwn = !(options instanceof Node);
   if (!isOwn && arguments.length > 1) {
-    process.emitWarning("createAdapter ignores options beside a node: give them to `new Node({ ... })`");
+    warn("createAdapter ignores options beside a node: give them to `new Node({ ... })`");
   }
   const node = isOwn ? new Node(options) : options;
   // Called with `new`, so it is no arrow function.
@@ -132,7 +134,7 @@ function prepare(io: any, node: Node): void {
   // Until version 4.6, `opts` comes after the adapter.
   process.nextTick(() => {
     if (!io.serverSideEmitWithAck && io.opts?.connectionStateRecovery) {
-      process.emitWarning("connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer");
+      warn("connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer");
     }
   });
 }

@@ -10,6 +10,7 @@ import { Cluster } from "../dist/testing/index.js";
 import { SECRET, listen, metrics, startClient, startCluster, startServer, until } from "./cluster.mjs";
 import { withVariables } from "./fixtures/variables.mjs";
 import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
+import { stablePort } from "./ports.mjs";
 
 const PATIENT = { timeout: 60_000 };
 
@@ -35,6 +36,23 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
       await cluster.kill(0);
       await until("it has arrived", () => got.length === 1);
     }));
+
+  test("with replay, it waits while a restarted server has not been found", async (t) => {
+    const keepMissed = true;
+    const { io, node } = await startServer([`127.0.0.1:${await stablePort()}`], { roomcast: { keepMissed } });
+    t.after(() => io.close());
+    await flush(io, PATIENT);
+    io.emit("said", 1);
+    const error = await flush(io, { timeout: 100 }).catch((error) => error);
+    // On a stalled machine, the search may be over.
+    if (error || node.whyNotReady() !== null) {
+      assert.deepEqual(error.missing, [node.id]);
+      assert.match(error.message, /it has not found its cluster yet/);
+    }
+    const other = await startServer([node.address], { roomcast: { keepMissed } });
+    t.after(() => other.io.close());
+    await flush(io, PATIENT);
+  });
 
   test("it names a server that is cut off, and succeeds when that is back", () =>
     withCluster(3, false, async (cluster) => {

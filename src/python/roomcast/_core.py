@@ -1,6 +1,7 @@
 """Starts and stops a manager's server: reports facts to its `Lifecycle`, and takes the steps."""
 
 import contextlib
+import copy
 import os
 import socket
 import sys
@@ -62,7 +63,7 @@ class Core:
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
-        # For a flush that follows a drain in which messages were lost.
+        # After a drain that has lost messages, all flushes fail until the next start.
         self._drain_error: LostError | None = None
         self._retry_until = 0.0
         self._is_booted = False
@@ -161,9 +162,8 @@ class Core:
         lost = await self.job.flush(timeout)
         if server and server.is_ready and not server.is_closed:
             await server.flush(timeout)
-        error, self._drain_error = self._drain_error, None
-        if error:
-            raise error
+        if error := self._drain_error:
+            raise copy.copy(error)
         if lost:
             raise LostError(f"{lost} messages for servers were lost")
 
@@ -354,6 +354,7 @@ class Core:
             self._keys = application.server_keys = application.keys(addresses, is_server=True)
         same_id = {"id": self._moved_id} if self._moved_id else {}
         self._moved_id = None
+        self._drain_error = None
         node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **same_id)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
         _web.hook()

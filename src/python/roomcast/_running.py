@@ -132,6 +132,7 @@ class Server(Running):
         node.handlers["overflow"] = self._on_overflow
         super().__init__(node, codec, self._upload_bytes)
         self.namespaces.internals = internals
+        self.watches = Watches(self.namespaces)
 
     async def flush(self, timeout: float) -> None:
         """Waits until the messages so far no longer depend on this server."""
@@ -144,7 +145,6 @@ class Server(Running):
             lost = LostError(str(error))
             lost.missing = request.missing
             raise lost from None
-        self.watches = Watches(self.namespaces)
 
     def begin_serving(self, pushes: dict[tuple[str, str], dict[str, object]]) -> None:
         """Call it once, after the start, with the node's lock."""

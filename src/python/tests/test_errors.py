@@ -234,3 +234,12 @@ def test_the_command_runs_as_a_module():
     assert run("--version").stdout.split() == ["roomcast", roomcast.__version__]
     refused = run("unknown")
     assert (refused.returncode, "unknown" in refused.stderr) == (2, True)
+
+
+def test_the_variables_of_a_replaced_environ_count(monkeypatch):
+    variables = {**os.environ, "ROOMCAST_DRAIN_TIMEOUT": "soon", "MALFORMED": "\udcff"}
+    monkeypatch.setattr(os, "environ", variables)
+    manager = roomcast.Manager(listen="127.0.0.1:0")
+    socketio.Server(async_mode="threading", client_manager=manager)
+    with pytest.raises(roomcast.StartError, match='invalid ROOMCAST_DRAIN_TIMEOUT="soon"'):
+        manager.start()

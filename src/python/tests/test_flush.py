@@ -17,6 +17,18 @@ def test_flush_names_a_stalled_replica_and_succeeds_when_it_is_back(mode):
     assert first.do("say_and_flush", 60) is None
 
 
+def test_all_flushes_fail_after_a_drain_that_has_lost_messages():
+    cluster = Cluster("asgi")
+    leaving = cluster.attach(cluster.launch("asgi", ROOMCAST_DRAIN_TIMEOUT="1s"))
+    stalled = cluster.servers[0]
+    assert leaving.do("say_and_flush", 60) is None
+    stalled.signal(signal.SIGSTOP)
+    try:
+        assert leaving.do("say_stop_and_flush", 2) == [["s0"], ["s0"]]
+    finally:
+        stalled.signal(signal.SIGCONT)
+
+
 def test_a_client_is_told_of_a_message_in_another_format():
     cluster = Cluster("asgi")
     [server] = cluster.servers

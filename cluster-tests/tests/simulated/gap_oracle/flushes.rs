@@ -187,6 +187,29 @@ fn a_sibling_is_no_replica_for_a_flush_while_the_only_other_host_is_silent() {
     });
 }
 
+/// Cuts the server of client 0 off, and emits from a server that starts meanwhile. Returns the silence, the new server and the message.
+async fn say_unseen(world: &mut World<'_>) -> (usize, usize, usize) {
+    reconnect(world, 0).await;
+    world.rate = 0;
+    let silence = world.isolate(world.server_of(0).unwrap()).await;
+    let new = world.unused()[0];
+    world.start(new, 0).await;
+    (silence, new, world.say(new, Some(LOBBY), Source::Adapter))
+}
+
+#[test]
+fn a_client_gets_the_flushed_message_of_a_server_that_its_own_has_never_seen() {
+    directed(async |world| {
+        let (silence, new, id) = say_unseen(world).await;
+        while flush(world, new).await.0.is_err() {}
+        world.kill(new).await;
+        world.run(3 * SECOND).await;
+        world.resume(silence).await;
+        world.run(30 * SECOND).await;
+        assert!(has_all(world, &[id]) || world.clients[0].witness.reasons().contains(&"lost"));
+    });
+}
+
 #[test]
 fn a_loss_fails_one_flush() {
     lose_queue(false);

@@ -1,5 +1,7 @@
 // The warning for setups in which requests cannot be forwarded.
 
+import { warn } from "../log";
+
 /** The problems that have been reported, by subject. They are fixed texts, so each set stays small. */
 const reported = new WeakMap<object, Set<string>>();
 
@@ -10,7 +12,7 @@ export function warnSticky(subject: object, problem: string): void {
     return;
   }
   reported.set(subject, problems.add(problem));
-  process.emitWarning(
+  warn(
     `roomcast cannot forward ${problem}: long-polling needs sticky sessions in the load balancer. ` +
       "The option anyServer: false of createAdapter hides this warning",
   );

@@ -116,6 +116,19 @@ async def say_and_flush(timeout):
         return error.missing
 
 
+async def say_stop_and_flush(count):
+    """Returns the servers that each flush names."""
+    await say("lobby", [1])
+    await done(manager.stop())
+    missing = []
+    for _ in range(count):
+        try:
+            await done(manager.flush(5))
+        except roomcast.LostError as error:
+            missing.append(error.missing)
+    return missing
+
+
 async def say_numbers(room, texts):
     await say(room, [float(text) for text in texts])
 
