@@ -65,6 +65,17 @@ pub(super) enum Message<'a, 'h> {
         address: std::net::IpAddr,
         port: u16,
     },
+    /// Another server forwards a connection, which the binding must accept by this number.
+    PipeConnection {
+        connection: u64,
+        address: std::net::IpAddr,
+        port: u16,
+    },
+    /// The binding can continue to read from a pipe, or to write to it.
+    Pipe {
+        pipe: u64,
+        readiness: Readiness,
+    },
     /// A part of the response to a forwarded request.
     Detour {
         detour: u32,
@@ -124,6 +135,13 @@ pub(super) enum Ack {
     Own(u64),
     /// A request of another server.
     Request(u64),
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Readiness {
+    Readable,
+    Writable,
 }
 
 /// The progress of a forwarded request. Bodies and WebSocket messages are the payload.

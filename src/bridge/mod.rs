@@ -26,8 +26,9 @@ mod workers;
 
 pub use self::clients::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
-pub use self::forwarding::accept::{is_elsewhere, name_session, take_requests};
+pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session, take_requests};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
+pub use self::forwarding::pipes::Pipe;
 pub use self::forwarding::sockets::Connection;
 pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::host::{Host, Launch, Role};

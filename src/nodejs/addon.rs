@@ -1,6 +1,7 @@
 //! The N-API addon of the npm package `roomcast`: starts a cluster server inside Node.js, and passes messages between its tasks and the
 //! JavaScript thread.
 
+mod native_pipe;
 mod native_watch;
 
 use std::net::SocketAddr;

@@ -1,17 +1,23 @@
 //! Accepts requests that other servers forward for sessions on this server.
 //!
 //! The binding gets each forwarded connection as an operating system socket, so all of Node.js's socket handling applies. A task splices the
-//! other end of that socket to the stream from the forwarding server.
+//! other end of that socket to the stream from the forwarding server. Where the binding cannot take sockets, it gets a [`Pipe`] instead.
 
-use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
+
+use super::pipes::Pipe;
 use super::sockets::pair;
+use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
-use crate::engine::forwarding::splice;
+use crate::engine::forwarding::{Stream, splice};
 use crate::node::Node;
+
+/// How many connections may wait for a binding whose event loop is blocked. Further ones are reset.
+const MAX_UNACCEPTED: usize = 16_384;
 
 /// The suffix for the client-facing session id, which encodes this server as the owner.
 pub fn name_session(node: &Node, id: &str) -> String {
@@ -41,7 +47,6 @@ pub fn take_requests(node: &Node, queue: Arc<Queue>) {
                         &[],
                     );
                 }
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => stream.refuse(),
                 Err(error) => {
                     tracing::warn!(%error, "refused a request that another server forwarded");
                     stream.refuse();
@@ -49,4 +54,78 @@ pub fn take_requests(node: &Node, queue: Arc<Queue>) {
             }
         }
     });
+}
+
+/// Holds forwarded connections until the binding accepts them. Their data stays within the QUIC flow control window meanwhile.
+pub struct PipeListener {
+    /// Weak, because a stream would keep the UDP socket of a stopped server open.
+    unaccepted: Weak<Mutex<Unaccepted<Stream>>>,
+    queue: Arc<Queue>,
+}
+
+impl PipeListener {
+    /// Queues a message for each forwarded connection, with its number and the client's address. Must be called in the server's runtime.
+    pub fn start(node: &Node, queue: Arc<Queue>) -> Self {
+        let unaccepted = Arc::new(Mutex::new(Unaccepted::new()));
+        let listener = Self { unaccepted: Arc::downgrade(&unaccepted), queue: Arc::clone(&queue) };
+        let mut streams = node.forwarder().listen();
+        tasks::spawn(async move {
+            while let Some((stream, client)) = streams.recv().await {
+                let Some(connection) = unaccepted.lock().insert(stream) else {
+                    tracing::debug!("reset a forwarded connection, because too many wait for the event loop");
+                    continue;
+                };
+                let message =
+                    Message::PipeConnection { connection, address: client.ip(), port: client.port() };
+                queue.put(&message, &[]);
+            }
+        });
+        listener
+    }
+
+    /// Splices a connection to a new pipe, whose signals contain `number`. `None` if the server has stopped. Must be called in the server's
+    /// runtime.
+    pub fn accept(&self, connection: u64, number: u64) -> Option<Pipe> {
+        let stream = self.unaccepted.upgrade()?.lock().streams.remove(&connection)?;
+        let (near, pipe) = Pipe::pair(number, &self.queue);
+        tasks::spawn(async move { _ = splice(stream, near).await });
+        Some(pipe)
+    }
+}
+
+struct Unaccepted<S> {
+    streams: HashMap<u64, S>,
+    last: u64,
+}
+
+impl<S> Unaccepted<S> {
+    fn new() -> Self {
+        Self { streams: HashMap::default(), last: 0 }
+    }
+
+    /// Returns the number of the stream. At the limit, drops it.
+    fn insert(&mut self, stream: S) -> Option<u64> {
+        if self.streams.len() >= MAX_UNACCEPTED {
+            return None;
+        }
+        self.last += 1;
+        self.streams.insert(self.last, stream);
+        Some(self.last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_beyond_the_limit_are_dropped_until_one_is_accepted() {
+        let stream = Arc::new(());
+        let mut unaccepted = Unaccepted::new();
+        let kept = (0..MAX_UNACCEPTED + 3).filter_map(|_| unaccepted.insert(Arc::clone(&stream))).count();
+        assert_eq!(kept, MAX_UNACCEPTED);
+        assert_eq!(Arc::strong_count(&stream), MAX_UNACCEPTED + 1);
+        unaccepted.streams.remove(&1);
+        assert_eq!(unaccepted.insert(stream), Some(MAX_UNACCEPTED as u64 + 1));
+    }
 }

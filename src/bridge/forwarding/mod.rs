@@ -1,10 +1,11 @@
 //! Forwards client requests and WebSockets from Node.js to the server that owns their session.
 //!
-//! The binding receives responses as queue messages, one chunk at a time. WebSocket data bypasses the binding: a task splices the client's
-//! connection to the stream to the owner.
+//! The binding receives responses as queue messages, one chunk at a time. For a WebSocket, a task splices the stream to the owner to the
+//! client's connection, so its data bypasses the binding. If the task cannot take over that connection, a socket pair or a pipe stands in.
 
 pub(super) mod accept;
 pub(super) mod exchanges;
+pub(super) mod pipes;
 pub(super) mod sockets;
 
 use std::borrow::Cow;
@@ -19,11 +20,13 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName};
 use axum::response::Response;
 use serde_json::{Map, Value, from_str, json};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
+use tokio_util::either::Either;
 
+use self::pipes::Pipe;
 use self::sockets::{Connection, Socket, open, pair};
 use super::messages::{Message, ResponsePart};
 use super::{Queue, Result};
@@ -33,11 +36,14 @@ use crate::engine::router::Router;
 use crate::node::Node;
 use crate::peers::peer::count;
 
+/// The task's connection to the client of a WebSocket.
+type Client = Either<Socket, DuplexStream>;
+
 /// A request or WebSocket that is being forwarded to the session's owner. Dropping it aborts the forwarding.
 pub struct ForwardedRequest {
     wants_more: Arc<Notify>,
     /// For a WebSocket upgrade: hands the task the client's connection, and the bytes that the client sent after its request.
-    client_sender: Option<oneshot::Sender<(Socket, Vec<u8>)>>,
+    client_sender: Option<oneshot::Sender<(Client, Vec<u8>)>>,
     task: AbortHandle,
 }
 
@@ -70,8 +76,18 @@ impl ForwardedRequest {
             None => pair().map(|(near, far)| (near, Some(far)))?,
         };
         // Fails if the WebSocket has ended.
-        client_sender.map(|client_sender| client_sender.send((socket, early)));
+        client_sender.map(|client_sender| client_sender.send((Either::Left(socket), early)));
         Ok(other)
+    }
+
+    /// Like [`connect`](Self::connect), but returns a pipe for the client's data. Its signals contain `number`.
+    pub fn connect_pipe(&mut self, number: u64, queue: &Arc<Queue>, early: Vec<u8>) -> Pipe {
+        let (near, pipe) = Pipe::pair(number, queue);
+        if let Some(client_sender) = self.client_sender.take() {
+            // Fails if the WebSocket has ended. The binding then reads EOF.
+            let _ = client_sender.send((Either::Right(near), early));
+        }
+        pipe
     }
 }
 
@@ -167,7 +183,7 @@ pub fn forward_upgrade(
     origin: RequestOrigin,
 ) -> ForwardedRequest {
     let forwarder = node.map(|node| Arc::clone(node.forwarder()));
-    let (client_sender, client) = oneshot::channel::<(Socket, Vec<u8>)>();
+    let (client_sender, client) = oneshot::channel::<(Client, Vec<u8>)>();
     let task = tasks::spawn(async move {
         let upgrade = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;

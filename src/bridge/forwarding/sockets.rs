@@ -1,5 +1,5 @@
 //! Operating system sockets that carry data between a client or the binding and the forwarding tasks. Not available on Windows, where
-//! Node.js only accepts sockets that it has opened itself.
+//! Node.js only accepts sockets that it has opened itself: it uses [`pipes`](super::pipes) there.
 
 use std::io;
 #[cfg(unix)]
@@ -37,12 +37,5 @@ pub(super) fn pair() -> io::Result<(Socket, i32)> {
 
 #[cfg(not(unix))]
 pub(super) fn pair() -> io::Result<(Socket, i32)> {
-    static WARNED: std::sync::Once = std::sync::Once::new();
-    WARNED.call_once(|| {
-        tracing::warn!(
-            "refused a client that reached a server which does not own its session. In Node.js on Windows, several servers \
-             behind one address need sticky sessions, or clients that only use WebSockets"
-        );
-    });
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -44,7 +44,7 @@ interface IncomingHost {
   readonly receivers: ReadonlyMap<number, Receiver>;
   /** The pending requests, by id. */
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
-  readonly anyServer: Pick<AnyServer, "forwarder" | "accept"> | undefined;
+  readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe"> | undefined;
   readonly displacement: Displacement;
   /** Completes a pending request. */
   end(id: number, missing: string[], error?: string): void;
@@ -145,6 +145,10 @@ export class Incoming {
         return node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
       case "connection":
         return node.anyServer?.accept(head.socket, head.address, head.port);
+      case "pipeConnection":
+        return node.anyServer?.acceptPipe(head.connection, head.address, head.port);
+      case "pipe":
+        return node.anyServer?.pipes.signal(head.pipe, head.readiness);
       case "seeds":
         return node.lookUpSeeds();
       case "overflow":

@@ -52,6 +52,17 @@ export interface NativeDetour {
   end(): void;
 }
 
+export interface NativePipe {
+  read(memory: Buffer): number | null;
+  write(data: Buffer): number;
+  shutDown(): void;
+  close(): void;
+}
+
+export interface NativePipeListener {
+  accept(connection: number, number: number): NativePipe | null;
+}
+
 export interface NativeNode {
   id(): string;
   address(): string;
@@ -63,6 +74,8 @@ export interface NativeNode {
   ask(number: number, id: string, address: string, port: number, head: string, body: Buffer): NativeDetour;
   askUpgrade(number: number, id: string, address: string, port: number, request: Buffer): NativeDetour;
   takeRequests(): void;
+  listenWithPipes(): NativePipeListener | null;
+  connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;
   countUnreadable(): void;
   backlogLimit(): number;

@@ -181,7 +181,7 @@ export class Node extends EventEmitter {
     if (!isEmitter) {
       watchPauses();
     }
-    this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine) : undefined;
+    this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine, () => this.endWakeUpsIfIdle()) : undefined;
     this.backlogs = new Backlogs(this.engine, callUser);
     this.uploads = new Uploads(this.engine);
     this.id = this.engine.id();
@@ -289,7 +289,7 @@ export class Node extends EventEmitter {
 
   /** Frees the handle with which the engine wakes the event loop, once nothing can arrive any more. Test runners report it as open. */
   private endWakeUpsIfIdle(): void {
-    const isIdle = !running.has(this) && this.receivers.size === 0 && this.questions.size === 0 && !this.anyServer?.forwarder.pending.size;
+    const isIdle = !running.has(this) && this.receivers.size === 0 && this.questions.size === 0 && (this.anyServer?.isIdle ?? true);
     if (isIdle) {
       this.engine.endWakeUps();
     }

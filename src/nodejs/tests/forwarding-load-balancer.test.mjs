@@ -9,6 +9,7 @@ import { connect as connectTcp } from "node:net";
 import { after, before, describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Server } from "socket.io";
+import { platform } from "../dist/forwarding/pipes.js";
 import { Node, createAdapter } from "../dist/index.js";
 import { ADDRESS, balance } from "./balancer.mjs";
 import { makeCertificate } from "./certificate.mjs";
@@ -283,8 +284,11 @@ test("a server with a blocked event loop keeps forwarding WebSocket traffic", { 
   const [home, other] = await startServers([{}, {}]);
   const transportOptions = { websocket: { port: new URL(other.url).port } };
   const [, client] = await startClients(home.url, 2, { transportOptions });
-  other.child.send("block");
-  assert.deepEqual(await once(other.child, "message"), ["blocks", undefined]);
+  // Without descriptors, the engine cannot take over the client's connection.
+  if (platform.hasDescriptors) {
+    other.child.send("block");
+    assert.deepEqual(await once(other.child, "message"), ["blocks", undefined]);
+  }
   for (const data of ["a", "b".repeat(1_000_000)]) {
     assert.equal(await client.emitWithAck("echo", data), data);
   }

@@ -3,9 +3,10 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
+import type { Duplex } from "node:stream";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
-import { warnSticky } from "./sticky-warning";
+import { type Pipes, platform } from "./pipes";
 import { setTimeout } from "../timers";
 
 /** How long a client may stall on the remaining data after its WebSocket has ended, in milliseconds. */
@@ -40,7 +41,10 @@ export class Forwarder {
   /** The handlers of response parts, by request id. */
   readonly pending = new Map<number, (response: ResponsePart, part: Buffer) => void>();
 
-  constructor(private readonly native: NativeNode) {}
+  constructor(
+    private readonly native: NativeNode,
+    private readonly pipes: Pipes,
+  ) {}
 
   /** Forwards a long-polling request. Calls `beforeResponse` right before the response head is written. */
   forwardRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, beforeResponse: () => void, refuse: () => void): Forward {
@@ -127,7 +131,7 @@ export class Forwarder {
     this.pending.set(requestId, ({ more, failed }) => {
       if (more) {
         socket.off("end", leave);
-        splice(socket, native, leave);
+        this.splice(socket, native, leave);
       } else if (failed) {
         socket.off("end", leave).off("close", leave);
         end();
@@ -145,6 +149,26 @@ export class Forwarder {
     return { destroy: leave };
   }
 
+  /** Splices a client connection to the WebSocket that the owner has opened for it. */
+  private splice(socket: Connection, native: NativeDetour, leave: () => void): void {
+    // engine.io does the same for its own WebSockets.
+    socket.setTimeout?.(0);
+    socket.setNoDelay?.();
+    const early: Buffer = socket.read() ?? Buffer.alloc(0);
+    const upstream: Duplex | undefined = platform.hasDescriptors
+      ? connectDescriptor(socket, native, early, leave)
+      : this.pipes.open((number) => this.native.connectPipe(native, number, early));
+    if (!upstream) {
+      return;
+    }
+    // After the client has disconnected, the engine still forwards the data that it has sent.
+    socket.off("close", leave);
+    upstream.on("error", () => {});
+    socket.pipe(upstream).pipe(socket, { end: false });
+    socket.on("close", () => upstream.destroy());
+    upstream.on("close", () => socket.end(() => socket.destroy()));
+  }
+
   /** Request ids have 32 bits in the engine. */
   private nextId(): number {
     this.lastId = (this.lastId % 0xffff_ffff) + 1;
@@ -158,21 +182,15 @@ export class Forwarder {
   }
 }
 
-/** Splices a client connection to the WebSocket that the owner has opened for it. */
-function splice(socket: Connection, native: NativeDetour, leave: () => void): void {
-  // engine.io does the same for its own WebSockets.
-  socket.setTimeout?.(0);
-  socket.setNoDelay?.();
+/** Hands a client connection to the engine. If the engine cannot take it over, returns a socket for its data. */
+function connectDescriptor(socket: Connection, native: NativeDetour, early: Buffer, leave: () => void): Socket | undefined {
   const handle = findHandle(socket);
   let upstreamFd: number | null;
   try {
-    upstreamFd = native.connect(handle?.fd, socket.read() ?? Buffer.alloc(0));
+    upstreamFd = native.connect(handle?.fd, early);
   } catch {
-    // This process has too many open files, or it runs on Windows. The engine reports the request as failed.
-    if (process.platform === "win32") {
-      warnSticky(process, "WebSockets on Windows");
-    }
-    return;
+    // This process has too many open files. The engine reports the request as failed.
+    return undefined;
   }
   if (handle) {
     // The engine now owns the connection. To the HTTP server and the application, the socket stays open as long as the WebSocket.
@@ -182,16 +200,7 @@ function splice(socket: Connection, native: NativeDetour, leave: () => void): vo
     // Another engine.io server on the same HTTP server ends sockets to which nothing was written.
     Object.defineProperty(socket, "bytesWritten", { value: 1 });
   }
-  if (upstreamFd === null) {
-    return;
-  }
-  // After the client has disconnected, the engine still forwards the data that it has sent.
-  socket.off("close", leave);
-  const upstream = openSocket(upstreamFd);
-  upstream.on("error", () => {});
-  socket.pipe(upstream).pipe(socket, { end: false });
-  socket.on("close", () => upstream.destroy());
-  upstream.on("close", () => socket.end(() => socket.destroy()));
+  return upstreamFd === null ? undefined : openSocket(upstreamFd);
 }
 
 /** Ends the connection of a client once it has stopped reading. */

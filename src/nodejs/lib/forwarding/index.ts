@@ -3,11 +3,13 @@
 // forwarded, and `forwarder.ts` sends them.
 
 import { type IncomingMessage, type Server, createServer } from "node:http";
+import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
-import type { NativeNode } from "../native";
+import type { NativeNode, NativePipeListener } from "../native";
 import { type EngineIo, type Handlers, sessionId } from "./engine-io";
 import { Forwarder, openSocket } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
+import { type PipeSocket, Pipes, platform } from "./pipes";
 import { warnSticky } from "./sticky-warning";
 
 export { forwardsOf, endUpgrades } from "./interceptor";
@@ -33,9 +35,16 @@ export class AnyServer implements InterceptorHost {
   /** Parses forwarded requests. It listens on no port. */
   private readonly server = createServer({ maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 });
   readonly forwarder: Forwarder;
+  readonly pipes: Pipes;
+  private pipeListener: NativePipeListener | null = null;
 
-  constructor(readonly native: NativeNode) {
-    this.forwarder = new Forwarder(native);
+  /** Calls `onIdle` when `isIdle` may have become true without a record from the engine. */
+  constructor(
+    readonly native: NativeNode,
+    onIdle: () => void,
+  ) {
+    this.pipes = new Pipes(onIdle);
+    this.forwarder = new Forwarder(native, this.pipes);
     // These requests are never forwarded a second time.
     this.server.on("request", (req, res) => {
       if ("deno" in process.versions) {
@@ -50,6 +59,11 @@ export class AnyServer implements InterceptorHost {
       req.socket.ref();
       this.findHandlers(req).handleUpgrade(req, socket, head);
     });
+  }
+
+  /** Whether nothing waits for a record from the engine. */
+  get isIdle(): boolean {
+    return this.forwarder.pending.size === 0 && this.pipes.isIdle;
   }
 
   /** Adds a Socket.IO server. Its engine.io server may be bound later. */
@@ -72,7 +86,24 @@ export class AnyServer implements InterceptorHost {
 
   /** Accepts a connection that another server forwards, with the address of the client. */
   accept(fd: number, remoteAddress: string, remotePort: number): void {
-    const socket = openSocket(fd);
+    this.serve(openSocket(fd), remoteAddress, remotePort);
+  }
+
+  /** Like `accept`, for a connection that waits in the engine. */
+  acceptPipe(connection: number, remoteAddress: string, remotePort: number): void {
+    const socket = this.pipes.open((number) => this.pipeListener?.accept(connection, number));
+    if (socket) {
+      this.serve(socket, remoteAddress, remotePort);
+    }
+  }
+
+  /** The suffix of a session id that names this node. Only the client sees it. */
+  nameSession(id: string): string {
+    // Encoded as Rust servers read it.
+    return this.native.nameSession(encodeURIComponent(id));
+  }
+
+  private serve(socket: Socket | PipeSocket, remoteAddress: string, remotePort: number): void {
     const client = { remoteAddress, remotePort, remoteFamily: remoteAddress.includes(":") ? "IPv6" : "IPv4" };
     Object.entries(client).forEach(([name, value]) => Object.defineProperty(socket, name, { value }));
     // The other server pools this connection for its next request. While idle, it does not keep this process alive.
@@ -80,10 +111,12 @@ export class AnyServer implements InterceptorHost {
     this.server.emit("connection", socket);
   }
 
-  /** The suffix of a session id that names this node. Only the client sees it. */
-  nameSession(id: string): string {
-    // Encoded as Rust servers read it.
-    return this.native.nameSession(encodeURIComponent(id));
+  private listen(): void {
+    if (platform.hasDescriptors) {
+      this.native.takeRequests();
+    } else {
+      this.pipeListener = this.native.listenWithPipes();
+    }
   }
 
   private findHandlers(req: IncomingMessage): Handlers {
@@ -111,7 +144,7 @@ export class AnyServer implements InterceptorHost {
       warnSticky(engine, "upgrades to WebTransport");
     }
     if (!this.fallback) {
-      this.native.takeRequests();
+      this.listen();
     }
     this.fallback = interceptors.get(engine) ?? new EngineIoInterceptor(engine, this, httpServer);
     this.fallback.anyServer = this;
