@@ -2,6 +2,7 @@
 //! JavaScript thread.
 
 mod native_log;
+mod native_pipe;
 mod native_watch;
 
 use std::net::SocketAddr;

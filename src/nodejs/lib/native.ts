@@ -57,6 +57,17 @@ export interface NativeLog {
   close(): void;
 }
 
+export interface NativePipe {
+  read(memory: Buffer): number | null;
+  write(data: Buffer): number;
+  shutDown(): void;
+  close(): void;
+}
+
+export interface NativePipeListener {
+  accept(connection: number, number: number): NativePipe | null;
+}
+
 export interface NativeNode {
   id(): string;
   address(): string;
@@ -68,6 +79,8 @@ export interface NativeNode {
   ask(number: number, id: string, address: string, port: number, head: string, body: Buffer): NativeDetour;
   askUpgrade(number: number, id: string, address: string, port: number, request: Buffer): NativeDetour;
   takeRequests(): void;
+  listenWithPipes(): NativePipeListener | null;
+  connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;
   countUnreadable(): void;
   backlogLimit(): number;
