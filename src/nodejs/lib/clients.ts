@@ -2,10 +2,10 @@
 
 import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
-import { clientsOf, refuseClients } from "./connections";
+import { awaitLastPolls, clientsOf, refuseClients } from "./connections";
 import { forwardsOf, endUpgrades } from "./forwarding/index";
 import { callUser } from "./node";
-import { sleep } from "./timers";
+import { performance, sleep } from "./timers";
 
 /** What chooses clients in Socket.IO: a server, a namespace, or what `io.to("room")` returns. */
 export interface Selection {
@@ -118,6 +118,7 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   if (!io.engine) {
     return;
   }
+  const latest = performance.now() + timeoutMs + 1000;
   refuseClients(io);
   await endUpgrades(io);
   const clients: { close(): void }[] = clientsOf(io.engine);
@@ -133,4 +134,5 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
       await sleep(intervalMs);
     }
   }
+  await awaitLastPolls(io.engine, latest);
 }

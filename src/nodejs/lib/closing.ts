@@ -4,6 +4,8 @@ import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
 import { type Engine, QuietConnections } from "./quiet-connections";
+import { repelClients, takeOverClients } from "./sticky";
+import { StickyRequests } from "./sticky-requests";
 import { nextTurn, sleep } from "./timers";
 
 /** How often a closing HTTP server is checked for open connections, in milliseconds. */
@@ -16,9 +18,16 @@ const POLL_MS = 10;
 export function closeInOrder(io: any, node: Node): void {
   const close = io.close.bind(io);
   const quiet = new QuietConnections();
-  onAttached(io, (httpServer, engine) => quiet.watch(httpServer, engine as Engine | undefined));
+  const sticky = new StickyRequests();
+  onAttached(io, (httpServer, engine) => {
+    quiet.watch(httpServer, engine as Engine | undefined);
+    sticky.watch(httpServer as Server, engine);
+    // After the code that sets up the server.
+    process.nextTick(() => takeOverClients(io.engine));
+  });
   io.close = async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
+    repelClients(io.engine);
     // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<any>(io._nsps.values());
     let end = () => {};
@@ -28,7 +37,7 @@ export function closeInOrder(io: any, node: Node): void {
     }
     let onAdaptersClosed = () => {};
     const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
-    const requests = finishRequests(io.httpServer);
+    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure["timeoutMs"])]).then(() => {});
     quiet.endUntil(requests);
     const departed = node.departure.close(adapters, requests).finally(end);
     const closed = new Promise<void>((resolve, reject) => {

@@ -1,17 +1,30 @@
 // Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
 
+import cluster from "node:cluster";
+import { attractClients, repelClients } from "./sticky";
+import { performance, sleep } from "./timers";
+
 /** The values of `allowRequest` that refuse all clients, and the engines that apply them to accepted WebSockets. */
 const refusals = new WeakSet<object>();
 const guarded = new WeakSet<object>();
 /** The WebSocket close code "try again later". */
 const TRY_AGAIN = 1013;
 const REASON = "the server is closing";
+/** The longest wait for long-polling clients to fetch the end of their session, and how often it is checked, in milliseconds. */
+const LAST_POLL_MS = 1000;
+const CHECK_MS = 10;
 
 /** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
 export function refuseClients({ engine, httpServer }: any): () => void {
   const { allowRequest } = engine.opts;
+  const restore = (): void => {
+    engine.opts.allowRequest = allowRequest;
+    if (!refusals.has(allowRequest)) {
+      attractClients(engine);
+    }
+  };
   if (!refusals.has(allowRequest)) {
-    httpServer?.prependOnceListener("listening", () => (engine.opts.allowRequest = allowRequest));
+    httpServer?.prependOnceListener("listening", restore);
   }
   const refuse = (req: any, callback: unknown): unknown => {
     if (typeof callback !== "function") {
@@ -38,12 +51,26 @@ export function refuseClients({ engine, httpServer }: any): () => void {
   engine.opts.allowRequest = refuse;
   refusals.add(refuse);
   guardWebSockets(engine);
+  repelClients(engine);
   return () => {
     // Otherwise a later call refuses clients for its own reason.
     if (engine.opts.allowRequest === refuse) {
-      engine.opts.allowRequest = allowRequest;
+      restore();
     }
   };
+}
+
+/**
+ * In a worker, waits until the closed sessions have ended, but not beyond `latest` on the clock of `performance`. A long-polling client that is between
+ * two polls is about to send another. If the primary of `node:cluster` passes that connection on just as the last worker closes the port, it neither
+ * serves nor closes it, and the client notices only at its ping timeout.
+ */
+export async function awaitLastPolls(engine: any, latest: number): Promise<void> {
+  const end = Math.min(performance.now() + LAST_POLL_MS, latest);
+  const isPolling = ({ transport }: any): boolean => transport?.name === "polling";
+  while (cluster.isWorker && performance.now() < end && clientsOf(engine).some(isPolling)) {
+    await sleep(CHECK_MS);
+  }
 }
 
 /** A framework that accepts WebSockets itself passes them to `onWebSocket`, which does not ask `allowRequest`. */
