@@ -14,6 +14,7 @@ export { Node };
 export type { Member } from "./node";
 export type { NodeOptions, RoomcastOptions } from "./options";
 export type { SeedFunction } from "./seeds";
+export { closeOnSignal, type ShutdownOptions } from "./signals";
 export type { Present, PresenceChange, PresenceKey, PresentClient } from "./presence/index";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence/index";
 

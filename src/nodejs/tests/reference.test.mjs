@@ -21,6 +21,7 @@ const UNITS = { bytes: 1, KiB: 1 << 10, MiB: 1 << 20, ms: 1, s: 1000, min: 60_00
 const OPTIONS = [
   ["", "NodeOptions", "dist/node.js"],
   ["closeInSlices.", "Slices", "dist/clients.js"],
+  ["closeOnSignal.", "ShutdownOptions", "dist/signals.js"],
   ["rejoin.", "RejoinOptions"],
   ["flush.", "FlushOptions"],
   ["watchPresence.", "PresenceOptions"],
@@ -67,6 +68,10 @@ test("the documented defaults of options are those of the code", async () => {
     for (const [name, value] of constantDefaults(file)) {
       actual.set(prefix + name, value);
     }
+  }
+  // `closeOnSignal` passes these on.
+  for (const [name, value] of constantDefaults("dist/clients.js")) {
+    actual.set(`closeOnSignal.${name}`, value);
   }
   for (const [name, row] of options()) {
     if (actual.has(name)) {

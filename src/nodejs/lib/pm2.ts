@@ -1,0 +1,23 @@
+// The settings of PM2 that decide whether a graceful shutdown can finish. PM2 passes an application's settings as variables.
+
+import cluster from "node:cluster";
+
+/** Whether PM2 has started this very process. Its children inherit the variables. */
+export function isUnderPm2(): boolean {
+  const { pm_id: id, exec_mode: mode } = process.env;
+  return id !== undefined && process.send !== undefined && cluster.isWorker === (mode === "cluster_mode");
+}
+
+/** Warns if PM2 would kill this process before it has shut down. The process cannot report that when it happens. */
+export function checkPm2(): void {
+  if (!isUnderPm2()) {
+    return;
+  }
+  const { env, platform } = process;
+  if (!Number(env.kill_timeout) && !Number(env.PM2_KILL_TIMEOUT)) {
+    process.emitWarning("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000");
+  }
+  if (platform === "win32" && env.shutdown_with_message !== "true" && !env.PM2_KILL_USE_MESSAGE) {
+    process.emitWarning("on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message");
+  }
+}
