@@ -14,7 +14,7 @@
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
-import { closeInSlices, createAdapter, rejoin } from "roomcast";
+import { closeOnSignal, createAdapter, rejoin } from "roomcast";
 import { Server } from "socket.io";
 
 const PAGE = `<!doctype html><meta charset="utf-8"><title>Chat</title>
@@ -53,11 +53,5 @@ io.on("connection", async (socket) => {
 const port = Number(process.env.PORT ?? 3001);
 http.listen(port, () => console.log(`http://localhost:${port}`));
 
-for (const signal of ["SIGINT", "SIGTERM"]) {
-  process.once(signal, async () => {
-    // Not ready any more. Clients move to other servers a few at a time, and one of these takes over the replay log.
-    await closeInSlices(io);
-    await io.close();
-    process.exit();
-  });
-}
+// On SIGTERM or SIGINT, clients move to other servers a few at a time, and one of these takes over the replay log.
+closeOnSignal(io);

@@ -55,12 +55,12 @@ class Project {
   }
 }
 
-test("the README's first example connects two workers without settings", OPTIONS, async (t) => {
+test("the README's first example connects two workers without settings, and shuts down", OPTIONS, async (t) => {
   const port = await stablePort();
   let server = replace(block("README.md", "node:cluster"), "3000", port);
   server = replace(server, "i < 4", "i < 2");
   server = replace(server, 'socket.on("say"', 'socket.on("pid", (ack) => ack(process.pid)).on("say"');
-  new Project(t, { "server.mjs": server }).start("node server.mjs");
+  const primary = new Project(t, { "server.mjs": server }).start("node server.mjs");
 
   const byWorker = new Map();
   await until("each worker has a client", async () => {
@@ -72,6 +72,9 @@ test("the README's first example connects two workers without settings", OPTIONS
   const [ann, bob] = byWorker.values();
   await sayUntilHeard(ann, bob, "from Ann");
   await sayUntilHeard(bob, ann, "from Bob");
+
+  assert.equal(await primary.end("SIGTERM", false), 0);
+  assert.doesNotMatch(primary.output, /closeOnSignal/);
 });
 
 test("the tutorial's servers and client have replay and presence", OPTIONS, async (t) => {
@@ -79,7 +82,7 @@ test("the tutorial's servers and client have replay and presence", OPTIONS, asyn
   const withPorts = await mapPorts(["3001", "3002", "3003", "7001", "7002", "7003", "9001"]);
   const [, client] = /<<'END'\n(.*)END\n/s.exec(printed("cat > client.mjs"));
   const project = new Project(t, {
-    "server.mjs": withPorts(printed("keepMissed")) + printed("informPresence") + block("docs/shutdown.md", "closeInSlices"),
+    "server.mjs": withPorts(printed("keepMissed")) + printed("informPresence") + block("docs/shutdown.md", "closeOnSignal(io)"),
     "client.mjs": client + printed("keepUp(socket)", '"roomcast/client"') + printed("listPresence"),
   });
   run("sh", ["-c", replace(printed("randomBytes"), "node ", '"$0" '), process.execPath], project.folder);
@@ -112,24 +115,27 @@ test("the npm README's presence example groups clients by user", OPTIONS, async 
   await client.prints("lobby Map(1) { 'ann' => 2 }");
 });
 
-for (const { signal, hasOwnNode } of [
-  { signal: "SIGINT", hasOwnNode: false },
-  { signal: "SIGTERM", hasOwnNode: true },
+for (const { signal, hasOwnNode, hasOwnHandler } of [
+  { signal: "SIGTERM", hasOwnNode: false, hasOwnHandler: false },
+  { signal: "SIGINT", hasOwnNode: false, hasOwnHandler: true },
+  { signal: "SIGTERM", hasOwnNode: true, hasOwnHandler: true },
 ]) {
-  test(`the shutdown code delivers the last emits on ${signal}, with ${hasOwnNode ? "its own" : "the adapter's"} node`, OPTIONS, async (t) => {
+  const code = hasOwnHandler ? "the shutdown handler" : "the npm README's example";
+  test(`${code} delivers the last emits on ${signal}, with ${hasOwnNode ? "its own" : "the adapter's"} node`, OPTIONS, async (t) => {
     const remaining = await startServer();
     const { client: bob } = await startClient(remaining, "/", { timeout: 60_000 });
     t.after(() => {
       bob.close();
       return remaining.io.close();
     });
-    let shutdown = block("docs/shutdown.md", "closeInSlices");
+    let shutdown = hasOwnHandler ? block("docs/shutdown.md", "closeInSlices") : "";
     if (hasOwnNode) {
       const diff = block("docs/shutdown.md", "setTimeout");
       shutdown = replace(shutdown, diff.replace(/^\+.*\n/gm, "").replace(/^ /gm, ""), diff.replace(/^[+ ]/gm, ""));
     }
     const port = await stablePort();
-    const start = replace(block("src/nodejs/README.md", hasOwnNode ? "new Node" : 'io.emit("said"'), "3000", port);
+    let start = replace(block("src/nodejs/README.md", hasOwnNode ? "new Node" : 'io.emit("said"'), "3000", port);
+    if (hasOwnHandler) start = start.replace("closeOnSignal(io);", "");
     const handlers = `
       io.removeAllListeners("connection");
       io.on("connection", (socket) => socket.on("say", (text) => io.emit("said", text)).on("disconnect", () => io.emit("gone", socket.id)));
@@ -148,11 +154,12 @@ for (const { signal, hasOwnNode } of [
   });
 }
 
-for (const { signal, toGroup } of [
-  { signal: "SIGINT", toGroup: true },
-  { signal: "SIGTERM", toGroup: false },
+for (const { signal, toGroup, call } of [
+  { signal: "SIGINT", toGroup: true, call: "closeOnSignal(io)" },
+  { signal: "SIGINT", toGroup: true, call: "closeInSlices(io)" },
+  { signal: "SIGTERM", toGroup: false, call: "closeOnSignal(io)" },
 ]) {
-  test(`a worker of node:cluster finishes its request after ${signal} to the ${toGroup ? "process group" : "primary"}`, OPTIONS, async (t) => {
+  test(`a worker with ${call} finishes its request after ${signal} to the ${toGroup ? "process group" : "primary"}`, OPTIONS, async (t) => {
     const remaining = await startServer();
     const { client: bob } = await startClient(remaining, "/", { timeout: 60_000 });
     t.after(() => {
@@ -173,8 +180,8 @@ for (const { signal, toGroup } of [
       setInterval(() => http.listening || console.log("port is closed"), 100);
     `;
     const project = new Project(t, {
-      "primary.mjs": `${block("docs/shutdown.md", "cluster.workers")} cluster.setupPrimary({ exec: "worker.mjs" }); cluster.fork();`,
-      "worker.mjs": worker + block("docs/shutdown.md", "closeInSlices").replaceAll(".once(", ".on("),
+      "primary.mjs": `${block("docs/shutdown.md", "closeOnSignal(cluster)")} cluster.setupPrimary({ exec: "worker.mjs" }); cluster.fork();`,
+      "worker.mjs": worker + block("docs/shutdown.md", call).replaceAll(".once(", ".on("),
     });
     const server = project.start(`ROOMCAST_SECRET=${SECRET} ROOMCAST_LISTEN=127.0.0.1:0 ROOMCAST_SEEDS=${remaining.node.address} node primary.mjs`);
     await sayUntilHeard(await connect(t, port), bob, "linked");
