@@ -1,11 +1,11 @@
 //! Reads server settings from environment variables. `env.md` documents them, and is also the list used to detect misspelled names.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
 use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, duration, list, plain};
+use crate::base::variables::Variables;
 use crate::node::application::probe::AppProbe;
 use crate::node::builder::IdSource;
 #[cfg(feature = "status")]
@@ -42,27 +42,10 @@ const READ_ELSEWHERE: [&str; 7] = [
     "ROOMCAST_SLOW",
 ];
 
-/// The variables of a program. Those of a binding replace those of the process: a runtime may keep its own.
-#[derive(Default, serde::Deserialize)]
-pub(crate) struct Variables(BTreeMap<String, String>);
-
 impl Variables {
-    /// A value that is not UTF-8 is kept with replacement characters, so that an error can show it.
-    fn get(&self, name: &str) -> Option<String> {
-        let inherited = || Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-        self.own(name).map(str::to_owned).or_else(inherited)
-    }
-
-    fn own(&self, name: &str) -> Option<&str> {
-        let is_same = |own: &str| own == name || cfg!(windows) && own.eq_ignore_ascii_case(name);
-        self.0.iter().find(|(own, _)| is_same(own)).map(|(_, value)| value.as_str())
-    }
-
     fn unknown(&self) -> Vec<String> {
-        let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        let names: BTreeSet<_> = inherited.chain(self.0.keys().cloned()).collect();
-        let names = names.iter().filter(|name| name.starts_with("ROOMCAST_"));
-        names.filter_map(|name| unknown(name, &self.get(name)?)).collect()
+        let names = self.names().into_iter().filter(|name| name.starts_with("ROOMCAST_"));
+        names.filter_map(|name| unknown(&name, &self.get(&name)?)).collect()
     }
 
     /// The limit of a binding's queue, which exists before its builder does.
@@ -71,15 +54,6 @@ impl Variables {
         let mut bytes = 64 << 20;
         SIZE.read(&|name| setting(name, |name| self.get(name)), "ROOMCAST_QUEUE_BYTES", &mut bytes)?;
         Ok(bytes)
-    }
-
-    /// The temporary folder. A path that is not UTF-8 is intact only in the process.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn temp_dir(&self) -> std::path::PathBuf {
-        let own =
-            if cfg!(windows) { self.own("TMP").or_else(|| self.own("TEMP")) } else { self.own("TMPDIR") };
-        let own = own.filter(|path| !path.is_empty() && !path.contains(char::REPLACEMENT_CHARACTER));
-        own.map_or_else(std::env::temp_dir, Into::into)
     }
 }
 

@@ -10,3 +10,4 @@ pub(crate) mod tasks;
 #[cfg(feature = "status")]
 pub(crate) mod tcp_port;
 pub mod trace;
+pub(crate) mod variables;

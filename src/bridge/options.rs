@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::{Queue, Result};
-use crate::env::Variables;
+use crate::base::variables::Variables;
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::quic::tls::ClusterSecret;

@@ -249,7 +249,8 @@ fn a_ticket_of_an_earlier_cluster_is_lost_and_gives_no_replay() {
     let ticket = Ticket { issuer: InstanceId([9; 6]), since: Since::Stamp(Stamp(1)) };
     let old_key = hmac::Key::new(hmac::HMAC_SHA256, b"the secret before the restart");
     let tickets = json!([["old", ticket.sign(&[old_key], "/", Some("old"))], ["malformed", "text"]]);
-    let request = ResumeRequest::read(&json!({ "v": 2, "tickets": tickets }));
+    let request =
+        ResumeRequest::read(&json!({ "v": 2, "tickets": tickets, "groups": [{ "rooms": 2, "seen": {} }] }));
     let target = Box::new(Arc::clone(&server.buffer));
     let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
     assert!(session.claims.is_empty());

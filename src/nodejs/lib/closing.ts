@@ -37,7 +37,7 @@ export function closeInOrder(io: any, node: Node): void {
     }
     let onAdaptersClosed = () => {};
     const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
-    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure["timeoutMs"])]).then(() => {});
+    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure.timeoutMs)]).then(() => {});
     quiet.endUntil(requests);
     const departed = node.departure.close(adapters, requests).finally(end);
     const closed = new Promise<void>((resolve, reject) => {

@@ -40,7 +40,7 @@ export class Departure<Host extends DepartureHost> {
 
   constructor(
     private readonly node: Host,
-    private readonly timeoutMs: number,
+    readonly timeoutMs: number,
   ) {}
 
   /** Whether an `io.close()` is pending. */

@@ -1,6 +1,7 @@
 // The settings of PM2 that decide whether a graceful shutdown can finish. PM2 passes an application's settings as variables.
 
 import cluster from "node:cluster";
+import { warn } from "./log";
 
 /** Whether PM2 has started this very process. Its children inherit the variables. */
 export function isUnderPm2(): boolean {
@@ -15,9 +16,9 @@ export function checkPm2(): void {
   }
   const { env, platform } = process;
   if (!Number(env.kill_timeout) && !Number(env.PM2_KILL_TIMEOUT)) {
-    process.emitWarning("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000");
+    warn("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000");
   }
   if (platform === "win32" && env.shutdown_with_message !== "true" && !env.PM2_KILL_USE_MESSAGE) {
-    process.emitWarning("on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message");
+    warn("on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message");
   }
 }

@@ -3,6 +3,7 @@
 import cluster from "node:cluster";
 import { constants } from "node:os";
 import { inspect } from "node:util";
+import { reportAtExit, warn } from "./log";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
 import { nextTurn, performance, setTimeout, sleep } from "./timers";
@@ -148,13 +149,13 @@ class Shutdown {
     if (!process.connected && !cluster.worker?.exitedAfterDisconnect) {
       this.isExiting = true;
       // It is too late for a warning.
-      console.error("roomcast: this worker exits without a graceful shutdown, because its primary has ended: call `closeOnSignal(cluster)` there");
+      reportAtExit("roomcast: this worker exits without a graceful shutdown, because its primary has ended: call `closeOnSignal(cluster)` there");
     }
   }
 
   private onExit(): void {
     if (!this.isExiting && this.step !== AFTER_CLOSE) {
-      console.error(
+      reportAtExit(
         `roomcast: the process exited while the graceful shutdown was waiting for ${this.step?.name}: ` +
           "if another signal handler calls process.exit(), move its work to afterClose",
       );
@@ -163,6 +164,6 @@ class Shutdown {
 
   private warn(text: string): void {
     this.hasWarned = true;
-    process.emitWarning(text);
+    warn(text);
   }
 }

@@ -86,7 +86,7 @@ async function closeServer(io: SocketIoServer): Promise<void> {
     return new Promise((resolve, reject) => void Promise.resolve(io.close(() => resolve())).catch(reject));
   }
   // `io.close()` does not drain a node that the application has created, and an endless request must not prevent the handover of its replay log.
-  const timer = setTimeout(() => node.departure.isDue || void node.drain(), Math.min(node.departure["timeoutMs"], LONGEST_MS));
+  const timer = setTimeout(() => node.departure.isDue || void node.drain(), Math.min(node.departure.timeoutMs, LONGEST_MS));
   try {
     await io.close();
   } finally {

@@ -2,6 +2,7 @@
 // it would report that it has closed while they are still in use.
 
 import type { Server, ServerResponse } from "node:http";
+import { warn } from "./log";
 import { isSticky } from "./sticky";
 import { performance, sleep } from "./timers";
 
@@ -29,7 +30,7 @@ export class StickyRequests {
     const responses = [...this.running];
     while (responses.some((response) => this.running.has(response))) {
       if (performance.now() >= end) {
-        return process.emitWarning("io.close() no longer waits for running HTTP requests: end them before it, or raise ROOMCAST_DRAIN_TIMEOUT");
+        return warn("io.close() no longer waits for running HTTP requests: end them before it, or raise ROOMCAST_DRAIN_TIMEOUT");
       }
       await sleep(POLL_MS);
     }

@@ -5,6 +5,7 @@
 
 import cluster from "node:cluster";
 import type { EventEmitter } from "node:events";
+import { warn } from "./log";
 import { performance, sleep } from "./timers";
 
 /** The placeholders that cover the usual difference between workers. Each is a message to the primary. */
@@ -43,7 +44,7 @@ export function repelClients(engine: Engine | undefined): void {
     }
     if (steps === MAX_STEPS) {
       engine.off("connection_error", onRefused);
-      return process.emitWarning(
+      return warn(
         "@socket.io/sticky keeps sending new clients to this worker, which is closing and refuses them: " +
           'use loadBalancingMethod "least-connection", and keep another worker running',
       );

@@ -1,0 +1,36 @@
+//! The environment variables of a program.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+/// The variables that a binding has passed, and otherwise those of the process. A language's runtime may keep its own.
+#[derive(Default, Deserialize)]
+pub(crate) struct Variables(BTreeMap<String, String>);
+
+impl Variables {
+    /// A value that is not UTF-8 is kept with replacement characters, so that an error can show it.
+    pub(crate) fn get(&self, name: &str) -> Option<String> {
+        let inherited = || Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+        self.own(name).map(str::to_owned).or_else(inherited)
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        inherited.chain(self.0.keys().cloned()).collect()
+    }
+
+    /// The temporary folder. A path that is not UTF-8 is intact only in the process.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn temp_dir(&self) -> std::path::PathBuf {
+        let own =
+            if cfg!(windows) { self.own("TMP").or_else(|| self.own("TEMP")) } else { self.own("TMPDIR") };
+        let own = own.filter(|path| !path.is_empty() && !path.contains(char::REPLACEMENT_CHARACTER));
+        own.map_or_else(std::env::temp_dir, Into::into)
+    }
+
+    fn own(&self, name: &str) -> Option<&str> {
+        let is_same = |own: &str| own == name || cfg!(windows) && own.eq_ignore_ascii_case(name);
+        self.0.iter().find(|(own, _)| is_same(own)).map(|(_, value)| value.as_str())
+    }
+}
