@@ -4,7 +4,7 @@
 // before the process is killed. From then until `io.close()` returns, messages go through a temporary emitter.
 
 import type { Warnings } from "./warnings";
-import { clearTimeout, setTimeout } from "./timers";
+import { clearTimeout, nextTurn, setTimeout } from "./timers";
 
 /** The longest delay that a timer accepts, in milliseconds. */
 const LONGEST_MS = 2 ** 31 - 1;
@@ -76,6 +76,10 @@ export class Departure<Host extends DepartureHost> {
     }
     if (!this.isClosing) {
       this.stopEmitter();
+    }
+    if (this.hasLost) {
+      // Node.js prints warnings in a later tick, and the application may exit next.
+      await nextTurn();
     }
   }
 

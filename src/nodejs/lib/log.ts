@@ -1,5 +1,6 @@
 // The log of this package and of the engine. There is one for the process, because the engine's lines do not belong to one node.
 
+import { appendFileSync } from "node:fs";
 import { type NativeLog, getNative } from "./native";
 import { Reader } from "./records";
 
@@ -25,6 +26,7 @@ const users: LogUser[] = [];
 /** The newest logger of the running nodes. It stays after the last one has stopped. */
 let current: Logger | undefined;
 let engineLog: { native: NativeLog; reader: Reader } | undefined;
+let isExiting = false;
 
 /** @internal Keeps the log open for a node, until the returned function is called. */
 export function openLog(logger: Logger | undefined, isVerbose: boolean): () => void {
@@ -53,16 +55,17 @@ export function readLog(log = engineLog): void {
 
 /** @internal Passes a warning of this package to the logger, or else emits it as a process warning. */
 export function warn(text: string, logger = current): void {
-  if (!tryLogger(logger, "warn", text)) {
-    process.emitWarning(text);
-  }
+  toLogger(logger, "warn", text, () => (isExiting ? toStderr(text) : process.emitWarning(text)));
 }
 
-/** @internal Reports an error while the process exits, when it is too late for a process warning. */
+/** @internal The process exits, so later lines must be written at once. */
+export function noteExit(): void {
+  isExiting = true;
+}
+
+/** @internal Reports an error without a later turn of the event loop, because the process may exit before that. */
 export function reportAtExit(text: string): void {
-  if (!tryLogger(current, "error", text)) {
-    console.error(text);
-  }
+  toLogger(current, "error", text, () => (isExiting ? toStderr(text) : console.error(text)));
 }
 
 function update(): void {
@@ -83,18 +86,32 @@ function update(): void {
 
 function write(level: Level, line: string): void {
   const isShown = level === "error" || level === "warn" || users.some(({ isVerbose }) => isVerbose);
-  if (!tryLogger(current, level, `roomcast: ${line}`) && isShown) {
-    // Unlike `process.stderr.write`, a console ignores a closed pipe or a full disk.
-    new console.Console(process.stderr).error("%s %s roomcast: %s", new Date().toISOString(), level.toUpperCase().padStart(5), line);
+  const stamped = (): string => `${new Date().toISOString()} ${level.toUpperCase().padStart(5)} roomcast: ${line}`;
+  toLogger(current, level, `roomcast: ${line}`, () => isShown && toStderr(stamped()));
+}
+
+/** Calls `otherwise` if there is no logger, or if it fails. A broken logger must not end the process. */
+function toLogger(logger: Logger | undefined, level: Level, text: string, otherwise: () => unknown): void {
+  try {
+    const result = logger ? logger[level]?.(text) : otherwise();
+    if (result instanceof Promise) {
+      result.catch(otherwise);
+    }
+  } catch {
+    otherwise();
   }
 }
 
-/** Returns false if there is no logger, or if it has thrown. A broken logger must not interrupt the delivery of messages. */
-function tryLogger(logger: Logger | undefined, level: Level, text: string): boolean {
-  try {
-    logger?.[level]?.(text);
-    return logger !== undefined;
-  } catch {
-    return false;
+function toStderr(line: string): void {
+  const { pm_err_log_path: path } = process.env;
+  if (isExiting && path && Object.hasOwn(process.stderr, "write")) {
+    try {
+      // PM2's own `write` is asynchronous.
+      return appendFileSync(path, `${line}\n`);
+    } catch {
+      // The line goes to standard error.
+    }
   }
+  // Unlike `process.stderr.write`, a console ignores a closed pipe or a full disk.
+  new console.Console(process.stderr).error("%s", line);
 }

@@ -7,11 +7,11 @@ import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
 import { Departure } from "./departure";
 import { Displacement } from "./displacement";
-import { readEnvironment } from "./environment";
+import { readEnvironment, watchLateVariables } from "./environment";
 import { type FlushOptions, Flushes } from "./flush";
 import { Incoming, type Receiver } from "./incoming";
 import { reportListening } from "./listening";
-import { openLog, readLog, reportAtExit, warn } from "./log";
+import { noteExit, openLog, readLog, reportAtExit, warn } from "./log";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
@@ -79,7 +79,10 @@ let exitMs = 5000;
 const willExit = () => (exitMs = 10_000);
 /** Success, and the codes of an application that has handled SIGHUP, SIGINT or SIGTERM. */
 const NORMAL_EXITS = [0, 129, 130, 143];
-const exits = (code: number) => running.forEach((node) => node.exit(!NORMAL_EXITS.includes(Number(code))));
+const exits = (code: number) => {
+  noteExit();
+  running.forEach((node) => node.exit(!NORMAL_EXITS.includes(Number(code))));
+};
 
 /** Listens for the end of the process while servers run. Test runners load this module again for each test. */
 function watchProcess(): void {
@@ -185,8 +188,11 @@ export class Node extends EventEmitter {
     }
     this.workerSlot?.take();
     this.reportsPorts = this.workerSlot?.hasOwnPort === false && sizes.findWorkers === undefined;
-    if (findWorkers && !isEmitter && !this.engine.hasSettings()) {
-      warnOfOtherInstances();
+    if (!isEmitter && !this.engine.hasSettings()) {
+      watchLateVariables();
+      if (findWorkers) {
+        warnOfOtherInstances();
+      }
     }
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());

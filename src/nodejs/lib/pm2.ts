@@ -11,12 +11,13 @@ export function isUnderPm2(): boolean {
 
 /** Warns if PM2 would kill this process before it has shut down. The process cannot report that when it happens. */
 export function checkPm2(): void {
-  if (!isUnderPm2()) {
+  // Also behind another program, such as npm. The workers of the application's own primary would repeat its warning.
+  if (process.env.pm_id === undefined || (cluster.isWorker && !isUnderPm2())) {
     return;
   }
   const { env, platform } = process;
   if (!Number(env.kill_timeout) && !Number(env.PM2_KILL_TIMEOUT)) {
-    warn("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000");
+    warn("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000, or set kill_timeout in its ecosystem file");
   }
   if (platform === "win32" && env.shutdown_with_message !== "true" && !env.PM2_KILL_USE_MESSAGE) {
     warn("on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message");

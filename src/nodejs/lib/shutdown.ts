@@ -4,6 +4,7 @@ import cluster from "node:cluster";
 import { constants } from "node:os";
 import { inspect } from "node:util";
 import { reportAtExit, warn } from "./log";
+import { checkParent } from "./parent";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
 import { nextTurn, performance, setTimeout, sleep } from "./timers";
@@ -62,6 +63,7 @@ class Shutdown {
       process.prependListener("disconnect", () => this.onPrimaryGone());
     }
     checkPm2();
+    checkParent();
   }
 
   private onSignal(signal: "SIGTERM" | "SIGINT"): void {
@@ -136,7 +138,7 @@ class Shutdown {
     this.isExiting = true;
     // Node.js prints warnings in a later tick.
     await nextTurn();
-    if (this.hasWarned) {
+    if (this.hasWarned || isUnderPm2()) {
       // PM2 writes its log files asynchronously.
       await Promise.race([new Promise((resolve) => process.stderr.write("", resolve)), sleep(LOG_MS)]);
     }

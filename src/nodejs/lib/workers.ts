@@ -26,7 +26,7 @@ export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "ro
     return undefined;
   }
   const taken = ((process as { [TAKEN]?: Set<string> })[TAKEN] ??= new Set());
-  const hasOwnPort = isForkInstance() ? hasOtherInstances() : process.env.exec_mode === "cluster_mode" && Boolean(process.env.increment_var);
+  const hasOwnPort = isForkInstance() || (isClusterInstance() && Boolean(process.env.increment_var));
   for (let ordinal = 0; ; ordinal++) {
     const key = JSON.stringify(["nodejs", ...application(), clusterName.toLowerCase(), ordinal]);
     if (!taken.has(key)) {
@@ -36,28 +36,29 @@ export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "ro
 }
 
 /**
- * For a server without settings. Warns if PM2 runs several instances, but another program stands between, such as `npm start` or the application's
- * own primary. Their processes are not joined, because that program may start unrelated ones with the same variables.
+ * For a server without settings. Warns if PM2 runs other instances that are not joined, because they may be unrelated: those behind another program,
+ * such as `npm start` or the application's own primary, and those of `pm2 scale` in fork mode, which look like those of `pm2 start --force`.
  */
 export function warnOfOtherInstances(): void {
-  if (process.env.exec_mode === "fork_mode" && hasOtherInstances() && !isForkInstance() && !hasWarned) {
+  const { exec_mode: mode, instances = "1", instance_var: variable = "NODE_APP_INSTANCE" } = process.env;
+  const hasOthers = mode !== undefined && (instances !== "1" || Number(process.env[variable]) > 0);
+  if (hasOthers && !isForkInstance() && !isClusterInstance() && !hasWarned) {
     hasWarned = true;
     warn(
-      "roomcast cannot find the other instances of this PM2 application, so broadcasts reach only some clients: let PM2 run the script itself, " +
-        "or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
+      "roomcast cannot find the other instances of this PM2 application, so broadcasts reach only some clients: let PM2 run the script itself, with " +
+        "its option instances, or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
     );
   }
 }
 
-/** Whether PM2 itself has started this process in fork mode. The variables are no evidence, because child processes inherit them. */
+/** Whether PM2 itself has started this process as one of several in fork mode. The variables are no evidence, because child processes inherit them. */
 function isForkInstance(): boolean {
-  return !cluster.isWorker && process.env.exec_mode === "fork_mode" && PM2_FORK.test(process.argv[1] ?? "");
+  const { exec_mode: mode, instances = "1" } = process.env;
+  return !cluster.isWorker && mode === "fork_mode" && instances !== "1" && PM2_FORK.test(process.argv[1] ?? "");
 }
 
-/** `pm2 scale` does not change `instances`. */
-function hasOtherInstances(): boolean {
-  const { instances = "1", instance_var: name = "NODE_APP_INSTANCE" } = process.env;
-  return instances !== "1" || Number(process.env[name]) > 0;
+function isClusterInstance(): boolean {
+  return cluster.isWorker && process.env.exec_mode === "cluster_mode";
 }
 
 function application(): unknown[] {
@@ -65,7 +66,7 @@ function application(): unknown[] {
   // PM2's daemon is the primary of all its applications, and a reload can change their arguments.
   const { exec_mode: mode, namespace, name, pm_exec_path: path } = process.env;
   if (isForkInstance()) {
-    return [process.ppid, path, [namespace, name]];
+    return [process.ppid, path, [namespace, name, args]];
   }
   return [process.ppid, script, mode === "cluster_mode" ? [namespace, name] : args];
 }

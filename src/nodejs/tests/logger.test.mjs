@@ -2,6 +2,9 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -62,6 +65,7 @@ for (const [name, code] of [
 for (const [name, logger] of [
   ["without a logger", "undefined"],
   ["if the logger throws", "{ warn() { throw new Error('closed'); }, error() {} }"],
+  ["if the logger rejects", "{ async warn() { throw new Error('closed'); }, error() {} }"],
 ]) {
   test(`${name}, warnings go to standard error`, async () => {
     const { stderr } = await run(`new Node({ listen, logger: ${logger} });`);
@@ -69,6 +73,19 @@ for (const [name, logger] of [
     assert.match(stderr, /^\S+ {2}WARN roomcast[^\n]*\n$/);
   });
 }
+
+test("variables that are loaded too late cause a warning", async () => {
+  const { stderr } = await run(`new Node(); process.env.ROOMCAST_SECRET = "${SECRET}"; setTimeout(() => {}, 100);`);
+  assert.match(stderr, /started without ROOMCAST_SECRET, .*before you call createAdapter/);
+});
+
+test("at the exit, lines bypass the asynchronous stream of PM2", async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), "roomcast-log-"));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const file = join(folder, "error.log");
+  await run(`process.env.pm_err_log_path = ${JSON.stringify(file)}; process.stderr.write = () => true; new Node({ listen }); process.exit();`);
+  assert.match(readFileSync(file, "utf8"), UNKNOWN);
+});
 
 test("the log returns to standard error when the thread with the logger has ended", async () => {
   const thread = `new (require(${JSON.stringify(PACKAGE)}).Node)({ listen: "127.0.0.1:0", logger: ${PRINTING} }); setInterval(() => {}, 1000);

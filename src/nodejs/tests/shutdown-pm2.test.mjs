@@ -1,4 +1,4 @@
-// `closeOnSignal` under PM2. Only `ROOMCAST_SLOW=1` runs these tests, because they install PM2.
+// `closeOnSignal` and the discovery of instances under PM2. Only `ROOMCAST_SLOW=1` runs these tests, because they install PM2.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -17,7 +17,7 @@ const PATIENT = ["--kill-timeout", "60000", "--listen-timeout", "60000"];
 
 // `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
-  describe("closeOnSignal under PM2", () => {
+  describe("under PM2", () => {
     const tools = mkdtempSync(join(tmpdir(), "roomcast-pm2-"));
     before(() => run("npm", ["install", "--prefix", tools, "--prefer-offline", "--no-audit", "--no-fund", "--ignore-scripts", PM2], tools));
     after(() => rmSync(tools, { recursive: true }));
@@ -36,6 +36,7 @@ if (process.env.ROOMCAST_SLOW === "1") {
       mkdirSync(home);
       writeFileSync(join(home, "touch"), "");
       const env = { PATH: process.env.PATH, TMPDIR: folder, PM2_HOME: home, PM2_DISABLE_VERSION_CHECK: "true", PM2_DISCRETE_MODE: "true" };
+      env.npm_config_update_notifier = "false";
       const pm2 = (...args) => promisify(execFile)(process.execPath, [join(tools, "node_modules/pm2/bin/pm2"), ...args], { cwd: folder, env });
       t.after(async () => {
         await pm2("kill");
@@ -43,7 +44,8 @@ if (process.env.ROOMCAST_SLOW === "1") {
       });
       const read = (file) => (existsSync(join(folder, file)) ? readFileSync(join(folder, file), "utf8") : "");
       await pm2("start", "main.mjs", "--error", "errors", "--merge-logs", ...flags);
-      return { port, pm2, read, pids: (file) => read(file).split("\n").slice(0, -1).map(Number).sort() };
+      const write = (file, text) => writeFileSync(join(folder, file), text);
+      return { port, pm2, read, write, pids: (file) => read(file).split("\n").slice(0, -1).map(Number).sort() };
     }
 
     for (const [command, servers, flags] of [
@@ -68,6 +70,31 @@ if (process.env.ROOMCAST_SLOW === "1") {
         clients.forEach((client) => client.close());
       });
     }
+
+    test("declared instances in fork mode join each other, and others warn", async (t) => {
+      const { pm2, read, write } = await start(t, PATIENT);
+      write("member.mjs", `
+        import { writeFileSync } from "node:fs";
+        import { Node } from "roomcast";
+        const node = new Node();
+        setInterval(() => writeFileSync(process.env.name + "-" + process.env.NODE_APP_INSTANCE, String(node.members().length)), 100);`);
+      write("package.json", JSON.stringify({ scripts: { start: "node member.mjs" } }));
+      const apps = [
+        { name: "chat", script: "member.mjs", instances: 2, exec_mode: "fork" },
+        { name: "npm", script: "npm", args: "start", instances: 2 },
+      ];
+      write("apps.json", JSON.stringify({ apps: apps.map((app) => ({ ...app, error_file: `${app.name}.log`, merge_logs: true })) }));
+      await pm2("start", "apps.json");
+      await pm2("start", "member.mjs", "--name", "tenant");
+      await pm2("start", "member.mjs", "--name", "tenant", "--force", "--error", "tenant.log", "--merge-logs");
+      const sizes = () => ["chat", "npm", "tenant"].flatMap((name) => [read(`${name}-0`), read(`${name}-1`)]).join();
+      await until("only the declared instances have joined", () => sizes() === "2,2,1,1,1,1");
+      // In cluster mode, the children of npm write to the daemon's log.
+      for (const log of ["pm2/pm2.log", "tenant.log"]) {
+        await until(`${log} has the warning`, () => read(log).includes("cannot find the other instances"));
+      }
+      assert.equal(read("chat.log"), "");
+    });
 
     test("the default kill timeout is reported", async (t) => {
       const { read } = await start(t, ["-i", "1"]);
