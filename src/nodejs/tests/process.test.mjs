@@ -77,7 +77,7 @@ test("options may be typed as the variables are, and a larger configuration is n
   // The constructors block, which a slow machine warns about.
   const others = () => warnings.filter((warning) => !warning.startsWith("the event loop was blocked"));
   await until("the warning", () => others().length > 0);
-  assert.deepEqual(others(), ["roomcast ignores unknown options: port, sedes (did you mean seeds?), log"]);
+  assert.deepEqual(others(), ["roomcast ignores unknown options: port, sedes (did you mean seeds?), log (did you mean logger?)"]);
   await Promise.all([...servers, node].map((node) => node.drain()));
 });
 
