@@ -24,7 +24,9 @@ def test_all_flushes_fail_after_a_drain_that_has_lost_messages():
     assert leaving.do("say_and_flush", 60) is None
     stalled.signal(signal.SIGSTOP)
     try:
-        assert leaving.do("say_stop_and_flush", 2) == [["s0"], ["s0"]]
+        leaving.control.begin_call("do", "say_stop_and_flush", 2)
+        until(lambda: "missing:" in leaving.output)
+        assert "missing: [['s0'], ['s0']]" in leaving.output
     finally:
         stalled.signal(signal.SIGCONT)
 

@@ -53,7 +53,7 @@ def test_the_first_example_connects_two_workers_without_settings(tmp_path):
 
 
 def test_the_tutorial_has_replay_and_presence(tmp_path):
-    source = "\n".join(blocks("docs/tutorial.md"))
+    source = "\n".join(blocks("docs/tutorial.md")).replace('"posts.jsonl"', repr(str(tmp_path / "posts.jsonl")))
     (tmp_path / "secret").write_text("5f" * 32 + "\n")
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     env = {"ROOMCAST_SECRET_FILE": tmp_path / "secret", "ROOMCAST_SEEDS": ",".join(addresses), "ROOMCAST_MISSED_TIME": "5m"}

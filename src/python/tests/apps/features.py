@@ -117,7 +117,7 @@ async def say_and_flush(timeout):
 
 
 async def say_stop_and_flush(count):
-    """Returns the servers that each flush names."""
+    """Prints the servers that each flush names, because the stop closes all clients."""
     await say("lobby", [1])
     await done(manager.stop())
     missing = []
@@ -126,7 +126,7 @@ async def say_stop_and_flush(count):
             await done(manager.flush(5))
         except roomcast.LostError as error:
             missing.append(error.missing)
-    return missing
+    print("missing:", missing, flush=True)
 
 
 async def say_numbers(room, texts):
