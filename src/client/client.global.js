@@ -411,6 +411,8 @@ class DecoderGuard {
         this.parts = 0;
         this.skipped = 0;
         const { decoder } = manager;
+        if (!decoder)
+            return;
         const add = decoder.add.bind(decoder);
         decoder.on("decoded", () => this.reset());
         decoder.add = (part) => {
@@ -445,7 +447,7 @@ class DecoderGuard {
         if (message && parts <= message.attachments + 1 && this.sockets.has(message.nsp)) {
             console.warn(`keepUp: skipped a message in the namespace ${message.nsp} that the parser refuses (${error})`);
             if (parts > 1)
-                manager.decoder.destroy();
+                manager.decoder?.destroy();
             this.skipped = message.attachments + 1 - parts;
             return manager.ondecoded({ type: EVENT, nsp: message.nsp, data: message.data });
         }

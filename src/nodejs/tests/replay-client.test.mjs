@@ -584,3 +584,9 @@ test("the client loads with require, as an ES module without imports, and from a
   await until(() => events.length > 0);
   assert.deepEqual(events, [["rejoined", "v2", "ticket-v2", true]]);
 });
+
+test("keepUp accepts a client without a decoder, like that of the chat page", () => {
+  const socket = officialClient("http://127.0.0.1:1", { autoConnect: false, forceNew: true });
+  delete socket.io.decoder;
+  assert.equal(keepUp(socket), socket);
+});

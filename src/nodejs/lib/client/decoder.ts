@@ -21,7 +21,8 @@ const SEARCH_LENGTH = 512;
 export interface DecodingManager {
   engine?: { close(): unknown };
   opts: { parser?: unknown };
-  decoder: { add(part: unknown): any; destroy(): void; on(event: string, listener: () => void): unknown };
+  /** A client that stands in for the official one may have none. */
+  decoder?: { add(part: unknown): any; destroy(): void; on(event: string, listener: () => void): unknown };
   [GUARD]?: DecoderGuard;
   ondecoded(packet: { type: number; nsp: string; data: EventData }): void;
   onclose(reason: string, error: unknown): void;
@@ -54,6 +55,7 @@ export class DecoderGuard {
 
   constructor(private readonly manager: DecodingManager) {
     const { decoder } = manager;
+    if (!decoder) return;
     const add = decoder.add.bind(decoder);
     decoder.on("decoded", () => this.reset());
     decoder.add = (part) => {
@@ -88,7 +90,7 @@ export class DecoderGuard {
     if (message && parts <= message.attachments + 1 && this.sockets.has(message.nsp)) {
       console.warn(`keepUp: skipped a message in the namespace ${message.nsp} that the parser refuses (${error})`);
       // The decoder still holds the earlier parts.
-      if (parts > 1) manager.decoder.destroy();
+      if (parts > 1) manager.decoder?.destroy();
       this.skipped = message.attachments + 1 - parts;
       // The manager queues decoded packets, so the placeholder keeps the place of the message.
       return manager.ondecoded({ type: EVENT, nsp: message.nsp, data: message.data });
