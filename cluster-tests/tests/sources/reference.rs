@@ -40,6 +40,8 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Clients in a presence list", "engine/presence/watches.rs", "MAX_CLIENTS"),
     ("Rooms in `watch_rooms()`", "engine/presence/room_watch.rs", "MAX_ROOMS"),
     ("Ports in a range", "base/parse.rs", "MAX_PORTS"),
+    ("Unanswered first dials", "gossip/table/dialer.rs", "MAX_SWEEP_DIALS"),
+    ("Time to try all seed addresses", "gossip/table/sweep.rs", "MAX_SWEEP_MS"),
     ("Addresses of one seed name", "gossip/discovery.rs", "MAX_ADDRESSES"),
     ("Time for an emitter", "ingress/emitter.rs", "CONNECT_TIMEOUT"),
     ("Connections to the status port", "status/accept.rs", "MAX_CONNECTIONS"),
