@@ -22,7 +22,8 @@ const FLUSHES: [(&str, &str); 3] =
 async fn acknowledged_posts_survive_the_crash_of_a_server_in_each_language() {
     let Some(tutorial) = Tutorial::new("acknowledged", true) else { return };
     let kills = if support::runs_slow_tests() { 50 } else { 3 };
-    let result = tutorial.play(&tutorial.all_languages(), kills).await;
+    let Some(servers) = tutorial.all_languages() else { return };
+    let result = tutorial.play(&servers, kills).await;
     assert!(result["kills"] == kills && result["missingUntold"] == 0, "{result}");
     assert_ne!(result["incomplete"], kills * 4, "no verdict is complete: {result}");
 }
@@ -31,7 +32,8 @@ async fn acknowledged_posts_survive_the_crash_of_a_server_in_each_language() {
 async fn without_the_flush_acknowledged_posts_are_lost_unnoticed() {
     let Some(()) = processes::slow() else { return };
     let Some(tutorial) = Tutorial::new("unflushed", false) else { return };
-    let result = tutorial.play(&tutorial.all_languages(), 100).await;
+    let Some(servers) = tutorial.all_languages() else { return };
+    let result = tutorial.play(&servers, 100).await;
     assert_ne!(result["missingUntold"], 0, "{result}");
 }
 
@@ -51,7 +53,8 @@ async fn the_tutorials_client_retries_and_reloads() {
     let Some(tutorial) = Tutorial::new("posts-client", true) else { return };
     let script = block(PAGE, "sh", "posts.mjs <<'END'");
     let script = script.split_once("<<'END'\n").unwrap().1.split_once("END\n").unwrap().0;
-    for server in tutorial.all_languages() {
+    let Some(servers) = tutorial.all_languages() else { return };
+    for server in servers {
         let folder = tutorial.folder.join("nodejs-0");
         fs::write(folder.join("posts.mjs"), script).unwrap();
         let client = || {
@@ -93,7 +96,6 @@ struct Tutorial {
     folder: PathBuf,
     ip: IpAddr,
     node: PathBuf,
-    python: PathBuf,
     flushes: bool,
 }
 
@@ -102,11 +104,13 @@ impl Tutorial {
     fn new(name: &str, flushes: bool) -> Option<Self> {
         processes::node()?;
         let node = prepare::npm_package()?;
-        Some(Self { python: prepare::python()?, node, folder: folder(name), ip: own_ip(), flushes })
+        Some(Self { node, folder: folder(name), ip: own_ip(), flushes })
     }
 
-    fn all_languages(&self) -> [Value; 3] {
-        [self.nodejs(0, PACKAGE.as_ref(), true), self.python(1), self.rust(2)]
+    /// `None` if the test must be skipped.
+    fn all_languages(&self) -> Option<[Value; 3]> {
+        let python = prepare::python()?;
+        Some([self.nodejs(0, PACKAGE.as_ref(), true), self.python(1, &python), self.rust(2)])
     }
 
     fn nodejs(&self, index: u16, package: &Path, takes_posts: bool) -> Value {
@@ -128,10 +132,10 @@ impl Tutorial {
         server
     }
 
-    fn python(&self, index: u16) -> Value {
+    fn python(&self, index: u16, python: &Path) -> Value {
         fs::write(self.folder.join("server.py"), self.edited(blocks(PAGE, "python").join("\n"))).unwrap();
         let port = (3001 + index).to_string();
-        let command = json!([self.python, "-m", "uvicorn", "server:app", "--host", self.ip, "--port", port]);
+        let command = json!([python, "-m", "uvicorn", "server:app", "--host", self.ip, "--port", port]);
         self.server(index, &self.folder, command)
     }
 
