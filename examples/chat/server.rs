@@ -26,7 +26,7 @@ use socketioxide::socket::Sid;
 use socketioxide::{ParserError, SocketIo};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::BoxError;
 use crate::rooms::Rooms;
@@ -58,7 +58,7 @@ pub(crate) struct Server {
     pub(crate) http: SocketAddr,
     /// The address of the status endpoint.
     pub(crate) admin: SocketAddr,
-    _status: StatusServer,
+    status: StatusServer,
     io: SocketIo<Adapter>,
     connections: Connections,
     /// Tasks that push member and room lists to clients. They are stopped before Socket.IO.
@@ -174,7 +174,7 @@ impl Server {
                 tracing::error!(%error, "no longer serving clients");
             }
         });
-        Ok(Self { node, http, admin, _status: status, io, connections, telling, tasks })
+        Ok(Self { node, http, admin, status, io, connections, telling, tasks })
     }
 
     /// Disconnects clients, flushes the messages queued for other servers, and stops.
@@ -188,6 +188,14 @@ impl Server {
         self.node.drain().await;
         self.node.stop().await;
         self.tasks.shutdown().await;
+        // The endpoint's task frees the port shortly after the drop, and a restart needs that port.
+        drop(self.status);
+        let freed = async {
+            while TcpListener::bind(self.admin).await.is_err() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, freed).await;
     }
 }
 
