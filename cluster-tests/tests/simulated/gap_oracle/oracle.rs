@@ -172,8 +172,7 @@ impl Witness {
                 // There is no order across rooms from different `rejoin` calls.
                 (Excuse::LateToTwoRooms, said.also.is_some()),
                 (Excuse::LateAfterGiveUp, history.silences.iter().any(is_given_up)),
-                // A flush promises that its messages survive, but not their order when they come from several logs.
-                (Excuse::LateAfterCrash, history.excuse_undelivered(said).is_some()),
+                (Excuse::LateAfterCrash, history.excuse_unsent(said).is_some()),
             ])
         };
         if id < *newest && !self.on_arrival.accepts(excuse()) {
@@ -339,12 +338,7 @@ impl History {
 
     /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case, unless it was flushed.
     fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
-        self.excuse_undelivered(said).filter(|_| said.flushed.is_none())
-    }
-
-    /// Why a server may have crashed before it had sent a message to every server.
-    fn excuse_undelivered(&self, said: &Said) -> Option<Excuse> {
-        let crash = self.crashes.get(&said.process)?;
+        let crash = self.crashes.get(&said.process).filter(|_| said.flushed.is_none())?;
         let is_cut_off =
             self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
         tally::first([
