@@ -71,8 +71,11 @@ struct FieldGroup {
 }
 
 impl ResumeRequest {
-    /// A malformed field makes a request without tickets, whose replays are all [`Invalid`](Incomplete::Invalid).
+    /// Reads an object, or its JSON in a string: the `auth` of some clients holds only strings. A malformed field makes a request without
+    /// tickets, whose replays are all [`Invalid`](Incomplete::Invalid).
     pub(crate) fn read(field: &serde_json::Value) -> Self {
+        let decoded = field.as_str().and_then(|text| serde_json::from_str(text).ok());
+        let field = decoded.as_ref().unwrap_or(field);
         let is_current = field["v"].as_u64().is_some_and(|version| version >= Version::Current as u64);
         let version = if is_current { Version::Current } else { Version::Legacy };
         let malformed =
@@ -238,10 +241,20 @@ mod tests {
     }
 
     #[test]
+    fn the_field_may_be_json_in_a_string() {
+        let field = json!({ "v": 2, "was": ["id"], "tickets": [["a", "x"]], "groups": [{ "rooms": 1 }] });
+        let request = ResumeRequest::read(&field.to_string().into());
+        assert!(request.version == Version::Current && !request.is_malformed);
+        assert_eq!(request.was, ["id"]);
+        assert_eq!(request.groups[0].tickets, [(Some("a".into()), "x".into())]);
+    }
+
+    #[test]
     fn a_malformed_field_keeps_its_version() {
         let seen: BTreeMap<_, _> = (0..=MAX_ORIGINS).map(|number| (format!("AAAA{number:04}"), 1)).collect();
         let fields = [
             (json!("text"), Version::Legacy),
+            (json!(r#"{ "v": 2, "was": 1 }"#), Version::Current),
             (json!([]), Version::Legacy),
             (json!({ "seen": { "AAAAAAAA": 1e20 } }), Version::Legacy),
             (json!({ "seen": seen }), Version::Legacy),
