@@ -29,6 +29,7 @@ pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watc
 pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session, take_requests};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
 pub use self::forwarding::pipes::Pipe;
+pub use self::forwarding::polls::{UndecidedPoll, begin_polls, is_repeated_poll};
 pub use self::forwarding::sockets::Connection;
 pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::host::{Host, Launch, Role};
@@ -44,7 +45,6 @@ pub use self::reports::{
 pub use self::system::runtime;
 #[cfg(unix)]
 pub use crate::base::forks::release_in_child;
-pub use crate::engine::forwarding::polls::DuplicatePollDetector;
 
 /// The error is a message for the binding's caller.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

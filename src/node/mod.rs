@@ -517,7 +517,7 @@ mod tests {
             let node = builder.seeds([other.local_addr()]).start().await.unwrap();
             listen = node.local_addr();
             node.ready().await;
-            node.forwarder().open(other.forwarder().owner(), None).await.unwrap();
+            node.forwarder().open(other.forwarder().owner(), Default::default()).await.unwrap();
             node.stop().await;
             std::net::UdpSocket::bind(listen).unwrap();
         }

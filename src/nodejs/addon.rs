@@ -228,6 +228,23 @@ impl NativeNode {
         self.node().map_or_else(|_| String::new(), |node| bridge::name_session(&node, &id))
     }
 
+    /// Records the parameter `t` of a long-polling handshake.
+    #[napi]
+    pub fn begin_polls(&self, session: String, token: String) {
+        if let Ok(node) = self.node() {
+            bridge::begin_polls(&node, &session, &token);
+        }
+    }
+
+    /// Whether a poll repeats the previous one. If that is not known yet, returns `null`, and the request `id` fails if it does.
+    #[napi]
+    pub fn is_repeated_poll(&self, id: f64, session: String, token: String) -> Result<Option<bool>> {
+        let Some(node) = self.host.until_left() else { return Ok(Some(false)) };
+        let _runtime = runtime()?.enter();
+        let checked = bridge::is_repeated_poll(&node, &session, &token);
+        Ok(checked.map_err(|poll| poll.decide(id as u64, Arc::clone(&self.host.queue))).ok())
+    }
+
     /// Whether a session id encodes another server as its owner.
     #[napi]
     pub fn is_elsewhere(&self, id: String) -> bool {

@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -29,6 +30,7 @@ use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::messages::{Message, Step};
 use crate::bridge::{Queue, Result};
+use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
 use crate::engine::router::Router;
 use crate::node::Node;
@@ -70,6 +72,7 @@ pub struct Exchanges {
 enum FromBinding {
     Response(u16, Headers, Bytes),
     Message(Frame),
+    Written,
 }
 
 struct Handle {
@@ -155,8 +158,16 @@ impl Exchanges {
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 exchange.tell(head, &[]);
                 exchange.relay(inbox, hyper::upgrade::on(&mut response), Role::Client).await;
-            } else if let Ok(body) = to_bytes(response.into_body(), MAX_DOWNLOAD_BYTES).await {
-                exchange.tell(head, &body);
+                return;
+            }
+            let receipt = Receipt::take(&mut response);
+            let Ok(body) = to_bytes(response.into_body(), MAX_DOWNLOAD_BYTES).await else { return };
+            exchange.tell(head, &body);
+            drop(body);
+            if let Some(receipt) = receipt
+                && let Ok(Some(FromBinding::Written)) = timeout(STALL_TIME, inbox.recv()).await
+            {
+                receipt.confirm();
             }
         });
         Ok(number)
@@ -166,6 +177,13 @@ impl Exchanges {
     pub fn respond(&self, number: u64, status: u16, headers: Headers, body: Bytes) {
         if let Some(handle) = self.open.lock().get(&number) {
             let _ = handle.sender.send(FromBinding::Response(status, headers, body));
+        }
+    }
+
+    /// The binding has written the owner's response to its client.
+    pub fn confirm(&self, number: u64) {
+        if let Some(handle) = self.open.lock().get(&number) {
+            let _ = handle.sender.send(FromBinding::Written);
         }
     }
 
@@ -282,16 +300,25 @@ impl Exchange {
                     self.tell(Step::Writable, &[]);
                 }
             }
-            timeout(STALL_TIME, sink.close()).await.ok()
+            timeout(STALL_TIME, sink.flush()).await.ok()
         };
-        let mut receive = std::pin::pin!(receive);
         tokio::select! {
-            _ = &mut receive => {}
-            // Dropping the stream now would reset it, and discard what the other server has not read yet.
-            closed = send => if closed.is_some() {
-                let _ = timeout(STALL_TIME, receive).await;
+            _ = receive => return,
+            flushed = send => if flushed.is_none() {
+                return;
             },
         }
+        let Ok(mut websocket) = sink.reunite(source) else { return };
+        let close = async {
+            // The Java client ignores a close frame, and the other server may pass it on.
+            match role {
+                Role::Server => websocket.get_mut().shutdown().await.ok(),
+                Role::Client => websocket.close(None).await.ok(),
+            };
+            // Dropping the stream now would reset it, and discard what the other server has not read yet.
+            tokio::io::copy(websocket.get_mut(), &mut tokio::io::sink()).await
+        };
+        let _ = timeout(STALL_TIME, close).await;
     }
 
     /// Waits for credit from the binding. Returns false if it has ended the exchange, and `None` if it stalls.

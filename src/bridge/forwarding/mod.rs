@@ -6,6 +6,7 @@
 pub(super) mod accept;
 pub(super) mod exchanges;
 pub(super) mod pipes;
+pub(super) mod polls;
 pub(super) mod sockets;
 
 use std::borrow::Cow;
@@ -31,6 +32,7 @@ use self::sockets::{Connection, Socket, open, pair};
 use super::messages::{Message, ResponsePart};
 use super::{Queue, Result};
 use crate::base::tasks;
+use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
 use crate::node::Node;
@@ -54,7 +56,7 @@ impl Drop for ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// Requests the next chunk of a long response.
+    /// Requests the next chunk of a long response. After the last chunk, reports that the response has been written.
     pub fn more(&self) {
         self.wants_more.notify_one();
     }
@@ -222,11 +224,12 @@ pub fn forward_upgrade(
 
 /// Streams a response to the binding with backpressure: each further chunk waits for `wants_more`.
 async fn send_response(
-    response: Response,
+    mut response: Response,
     origin: &RequestOrigin,
     wants_more: &Notify,
     router: &Weak<Router>,
 ) -> Result<()> {
+    let receipt = Receipt::take(&mut response);
     let (head, mut body) = response.into_parts();
     let mut head = Some(head);
     loop {
@@ -242,6 +245,11 @@ async fn send_response(
         };
         origin.send(header, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
         if is_last {
+            if let Some(receipt) = receipt
+                && timeout(STALL_TIME, wants_more.notified()).await.is_ok()
+            {
+                receipt.confirm();
+            }
             return Ok(());
         }
         timeout(STALL_TIME, wants_more.notified()).await.inspect_err(|_| count_stalled(router))?;

@@ -19,7 +19,9 @@ use tokio::time::sleep;
 use tower_layer::Layer;
 
 use super::backlogs::{Sessions, close_request};
-use super::polls::DuplicatePollDetector;
+use super::polls::PollCheck;
+use super::receipts::confirm_when_written;
+use super::requests::{is_poll, parameter};
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::backlog::Backlogs;
@@ -34,7 +36,6 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 #[derive(Clone)]
 pub struct AnyServer {
     forwarder: Arc<Forwarder>,
-    polls: Arc<DuplicatePollDetector>,
     sessions: Arc<Sessions>,
     is_displaced: watch::Receiver<bool>,
 }
@@ -66,7 +67,6 @@ impl AnyServer {
     ) -> Self {
         Self {
             forwarder: Arc::clone(forwarder),
-            polls: Arc::default(),
             sessions: Arc::new(Sessions::new(Arc::clone(backlogs))),
             is_displaced,
         }
@@ -86,13 +86,13 @@ impl AnyServer {
             // Other servers only forward requests that this one owns, so no request is forwarded twice.
             Some((session, owner)) if owner == self.forwarder.owner() => {
                 let is_poll = is_poll(&request);
-                let token = parameter(query, "t").filter(|_| is_poll);
-                let is_repeated = token.is_some_and(|token| self.polls.is_repeated(session, token));
+                let token = parameter(query, "t").unwrap_or_default();
+                let check = if is_poll { self.forwarder.polls.check(id, token) } else { PollCheck::New };
                 let session = session.to_owned();
                 if let Some(uri) = with_session(request.uri(), id, &session) {
                     *request.uri_mut() = uri;
                 }
-                if !is_repeated {
+                if !check.is_repeated().await {
                     return self.sessions.serve(session, is_poll, request, next).await;
                 }
                 // The client must notice that it has lost messages, so its session is closed as if it had sent a close packet.
@@ -157,7 +157,8 @@ impl AnyServer {
         request.extensions_mut().insert(Arc::clone(&backlog));
         let response = next.clone().run(request).await;
         let begin = |id: &str| {
-            self.polls.begin(id, parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default());
+            let token = parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default();
+            self.forwarder.polls.begin(&self.forwarder.name(id), token);
             self.sessions.begin_polling(id, &backlog, head, next);
         };
         self.name_session(response, begin).await
@@ -195,7 +196,7 @@ impl AnyServer {
             let router = Arc::downgrade(&self.forwarder.router);
             tasks::spawn(join(upgrade, upgrade_of(&mut response), router));
         }
-        Ok(response)
+        Ok(confirm_when_written(response))
     }
 }
 
@@ -217,17 +218,6 @@ async fn detached(
         _ = sender.send(response);
     });
     receiver.await.unwrap_or_else(|_| Err("this server is shutting down".into()))
-}
-
-/// Whether a request is a long-polling handshake or a poll.
-fn is_poll(request: &Request) -> bool {
-    let query = request.uri().query().unwrap_or_default();
-    request.method() == Method::GET && parameter(query, "transport") == Some("polling")
-}
-
-/// The value of a query parameter, parsed as in engineioxide.
-fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
-    query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// The same URI with the plain session id that engineioxide knows.
@@ -351,7 +341,7 @@ mod tests {
             let id = a.forwarder().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
             let method = ["GET", "POST"][number / 2 % 2];
             let request = format!(
-                "{method} /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
+                "{method} /?EIO=4&transport=polling&t=a{number}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
             );
             let (mut tcp, mut response) = (TcpStream::connect(addr).await.unwrap(), String::new());
             tcp.write_all(request.as_bytes()).await.unwrap();
@@ -412,6 +402,37 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(*received.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
+    }
+
+    #[tokio::test]
+    async fn a_poll_without_a_token_closes_the_session_if_the_previous_response_was_not_passed_on() {
+        let [a, b] = two().await;
+        let closes = Arc::new(parking_lot::Mutex::new(0));
+        let counter = Arc::clone(&closes);
+        let app = Router::new().fallback(async move |uri: Uri, body: String| {
+            *counter.lock() += usize::from(body == "1");
+            ([(CONNECTION, if uri.path() == "/last" { "close" } else { "keep-alive" })], "6")
+        });
+        let (on_a, _) = serve(&a, app).await;
+        let (on_b, _) = serve(&b, Router::new()).await;
+        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
+        let uri = |path: &str| format!("{path}?EIO=4&transport=polling&sid={id}");
+        let poll = async |addr: SocketAddr, path: &str| {
+            let request = format!("GET {} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n", uri(path));
+            let mut tcp = TcpStream::connect(addr).await.unwrap();
+            tcp.write_all(request.as_bytes()).await.unwrap();
+            tcp.read_to_string(&mut String::new()).await.unwrap();
+        };
+        for (addr, path) in [(on_b, "/"), (on_b, "/"), (on_a, "/"), (on_b, "/last"), (on_a, "/")] {
+            poll(addr, path).await;
+        }
+        assert_eq!(*closes.lock(), 0);
+
+        let request = Request::get(uri("/")).body(Body::empty()).unwrap();
+        let held = any_server(&b).forward(a.forwarder().owner(), id.clone(), request).await.unwrap();
+        poll(on_a, "/").await;
+        assert_eq!(*closes.lock(), 1);
+        drop(held);
     }
 
     #[tokio::test]

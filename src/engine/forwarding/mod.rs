@@ -9,10 +9,11 @@
 mod backlogs;
 #[cfg(feature = "status")]
 pub(crate) mod layer;
-#[cfg(feature = "status")]
 pub(crate) mod polls;
 #[cfg(feature = "status")]
 pub(crate) mod pool;
+#[cfg(feature = "status")]
+pub(crate) mod receipts;
 #[cfg(feature = "status")]
 mod requests;
 #[cfg(feature = "status")]
@@ -34,12 +35,13 @@ use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::polls::DuplicatePollDetector;
 #[cfg(feature = "status")]
 use self::pool::ConnectionPool;
 #[cfg(feature = "status")]
 pub(crate) use self::requests::CLOSE;
 use self::session_id::SessionIds;
-pub(crate) use self::stream::Stream;
+pub(crate) use self::stream::{Preamble, Stream};
 #[cfg(feature = "status")]
 pub(crate) use self::stream::{STALL_TIME, splice};
 use self::upgrades::Upgrades;
@@ -95,6 +97,7 @@ pub(crate) struct Forwarder {
     /// Whether this server has left the cluster, and accepts no more streams.
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
+    pub(crate) polls: Arc<DuplicatePollDetector>,
     #[cfg(feature = "status")]
     pub(crate) handlers: running::RunningHandlers,
     #[cfg(feature = "status")]
@@ -123,6 +126,7 @@ impl Forwarder {
             handlers: running::RunningHandlers::default(),
             has_left,
             upgrades: Upgrades::default(),
+            polls: Arc::default(),
             #[cfg(feature = "status")]
             pool: Arc::default(),
             has_warned,
@@ -155,19 +159,15 @@ impl Forwarder {
         }
     }
 
-    /// Opens a stream to another server, for a client with this address.
+    /// Opens a stream to another server.
     ///
     /// # Errors
     /// [`ForwardError`], immediately if the server is known to be gone.
-    pub(crate) async fn open(
-        &self,
-        owner: InstanceId,
-        client: Option<SocketAddr>,
-    ) -> Result<Stream, ForwardError> {
+    pub(crate) async fn open(&self, owner: InstanceId, preamble: Preamble) -> Result<Stream, ForwardError> {
         let opened = match self.peer(owner) {
             Some(peer) => tokio::select! {
                 biased;
-                opened = self.try_open(&peer, client) => opened,
+                opened = self.try_open(&peer, preamble) => opened,
                 error = self.give_up(&peer) => Err(error),
             },
             None => Err(ForwardError::Gone),
@@ -177,13 +177,13 @@ impl Forwarder {
         opened
     }
 
-    async fn try_open(&self, peer: &Arc<Peer>, client: Option<SocketAddr>) -> Result<Stream, ForwardError> {
+    async fn try_open(&self, peer: &Arc<Peer>, preamble: Preamble) -> Result<Stream, ForwardError> {
         let permit =
             Arc::clone(&peer.forwarding_permits).try_acquire_owned().map_err(|_| ForwardError::Full)?;
         let conn = self.connection(peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
         let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
-        Ok(Stream::begin(stream, client, permit).await.map_err(lost)?)
+        Ok(Stream::begin(stream, preamble, permit).await.map_err(lost)?)
     }
 
     /// Returns when a request has waited long enough for its stream. It measures active time, so a stall of this server does not count.
@@ -313,8 +313,9 @@ impl Forwarder {
             tokio::select! {
                 stream = established.conn.accept_bi() => match stream {
                     Ok(stream) => {
-                        let acceptors = self.acceptors();
-                        streams.spawn(timeout(DISPATCH_TIMEOUT, dispatch(stream, established.conn.remote_address(), acceptors)));
+                        let server = established.conn.remote_address();
+                        let dispatched = dispatch(stream, server, self.acceptors(), Arc::clone(&self.polls));
+                        streams.spawn(timeout(DISPATCH_TIMEOUT, dispatched));
                     }
                     Err(_) => return,
                 },
@@ -346,8 +347,13 @@ impl Forwarder {
 
 /// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed
 /// is shutting down, and only resets it.
-async fn dispatch(stream: (SendStream, RecvStream), server: SocketAddr, acceptors: Vec<Acceptor>) {
-    let Ok((stream, client)) = Stream::accept(stream).await else { return };
+async fn dispatch(
+    stream: (SendStream, RecvStream),
+    server: SocketAddr,
+    acceptors: Vec<Acceptor>,
+    polls: Arc<DuplicatePollDetector>,
+) {
+    let Ok((stream, client)) = Stream::accept(stream, &polls).await else { return };
     if acceptors.is_empty() {
         stream.refuse();
     } else if let Some(acceptor) = acceptors.iter().find(|acceptor| !acceptor.is_closed()) {

@@ -16,9 +16,10 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Forwarder;
-use super::Stream;
+use super::polls::{SessionKey, is_unique};
 use super::pool::PoolKey;
+use super::receipts::Receipt;
+use super::{Forwarder, Preamble, Stream};
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::peers::peer::count;
@@ -31,7 +32,8 @@ const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connec
 pub(crate) const CLOSE: &str = "1";
 
 impl Forwarder {
-    /// Forwards a request from the client with this address to `owner`, and returns the response.
+    /// Forwards a request from the client with this address to `owner`, and returns the response. The caller must confirm the
+    /// response's [`Receipt`], if it has one.
     pub(crate) async fn forward(
         &self,
         owner: InstanceId,
@@ -39,6 +41,8 @@ impl Forwarder {
         client: Option<SocketAddr>,
         mut request: Request,
     ) -> Result<Response, String> {
+        let token = parameter(request.uri().query().unwrap_or_default(), "t").unwrap_or_default();
+        let receipt = (is_poll(&request) && !is_unique(token)).then(|| SessionKey::of(&id));
         let key = (id, client.map(|client| client.ip()), request.method().clone());
         as_http1(&mut request);
         if request.headers().contains_key(UPGRADE) && !self.upgrades.begin() {
@@ -55,7 +59,8 @@ impl Forwarder {
             Err(error) => return Err(error.to_string()),
         };
         let request = Request::from_parts(head, body);
-        let (connection, response) = self.send_request(owner, client, &key, request).await?;
+        let (connection, response) =
+            self.send_request(owner, Preamble { client, receipt }, &key, request).await?;
         if let Some(error) = broken {
             return Err(error);
         }
@@ -67,16 +72,18 @@ impl Forwarder {
             self.failed();
             error.to_string()
         })?;
-        self.pool.keep(key, connection);
+        if receipt.is_none() {
+            self.pool.keep(key, connection);
+        }
         remove_connection_headers(&mut head.headers);
         Ok(Response::from_parts(head, body))
     }
 
-    /// Sends a request over a pooled connection, or else over a new one.
+    /// Sends a request over a pooled connection, or else over a new one. A poll with a receipt always has a new one.
     async fn send_request(
         &self,
         owner: InstanceId,
-        client: Option<SocketAddr>,
+        preamble: Preamble,
         key: &PoolKey,
         mut request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
@@ -84,7 +91,9 @@ impl Forwarder {
             self.unanswered(error.source().and_then(|cause| cause.downcast_ref()));
             error.to_string()
         };
-        if let Some(mut connection) = self.pool.take(key) {
+        if preamble.receipt.is_none()
+            && let Some(mut connection) = self.pool.take(key)
+        {
             match connection.try_send_request(request).await {
                 Ok(response) => {
                     count(&self.router.counters.forwarded, 1);
@@ -97,12 +106,28 @@ impl Forwarder {
                 },
             }
         }
-        let stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
+        let stream = self.open(owner, preamble).await.map_err(|error| error.to_string())?;
         let (mut connection, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-        // This task ends when `connection` is dropped. If the client disconnects before the response, this function is cancelled, which
+        // The driver ends when `connection` is dropped. If the client disconnects before the response, this function is cancelled, which
         // drops it.
-        tasks::spawn(async move { _ = driver.with_upgrades().await });
-        let response = connection.send_request(request).await.map_err(failed)?;
+        let receipt = if preamble.receipt.is_some() {
+            let (receipt, is_confirmed) = Receipt::new();
+            tasks::spawn(async move {
+                if let Ok(mut parts) = driver.without_shutdown().await
+                    && is_confirmed.await
+                {
+                    _ = parts.io.inner_mut().shutdown().await;
+                }
+            });
+            Some(receipt)
+        } else {
+            tasks::spawn(async move { _ = driver.with_upgrades().await });
+            None
+        };
+        let mut response = connection.send_request(request).await.map_err(failed)?;
+        if let Some(receipt) = receipt {
+            response.extensions_mut().insert(receipt);
+        }
         Ok((connection, response.map(Body::new)))
     }
 
@@ -113,7 +138,8 @@ impl Forwarder {
         client: Option<SocketAddr>,
         request: &[u8],
     ) -> Result<(Stream, Vec<u8>), String> {
-        let mut stream = self.open(owner, client).await.map_err(|error| error.to_string())?;
+        let preamble = Preamble { client, receipt: None };
+        let mut stream = self.open(owner, preamble).await.map_err(|error| error.to_string())?;
         let mut response = Vec::with_capacity(4096);
         let exchange = async {
             stream.write_all(request).await?;
@@ -145,6 +171,17 @@ impl Forwarder {
             });
         }
     }
+}
+
+/// Whether a request is a long-polling handshake or a poll.
+pub(super) fn is_poll(request: &Request) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    request.method() == Method::GET && parameter(query, "transport") == Some("polling")
+}
+
+/// The value of a query parameter, parsed as in engineioxide.
+pub(super) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Buffers a small body, so that it is written together with the headers. hyper writes the headers immediately if the body is not ready.

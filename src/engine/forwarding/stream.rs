@@ -3,14 +3,17 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quinn::{ReadError, RecvStream, VarInt, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, split};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
+use super::polls::{DuplicatePollDetector, Progress, SessionKey};
+use crate::base::tasks;
 use crate::quic::stream::OutStream;
 
 /// After one direction of a connection has closed, how long the other direction may take to close.
@@ -20,12 +23,15 @@ const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
 /// The error code of a refused stream. One that is merely cut, as by a server that shuts down, has the code 0.
 const REFUSED: VarInt = VarInt::from_u32(1);
+/// In the preamble, a session key follows this byte.
+const HAS_RECEIPT: u8 = 1;
 
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
 pub(crate) struct Stream {
     send: OutStream,
-    recv: RecvStream,
+    /// `None` only while the stream is dropped.
+    recv: Option<Incoming>,
     /// Set when an HTTP server uses the stream. Such a server closes a connection by dropping it, and written data must still be sent, as
     /// with TCP.
     pub(crate) is_served: bool,
@@ -33,40 +39,88 @@ pub(crate) struct Stream {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
+/// The receiving half of a stream.
+#[derive(Debug)]
+struct Incoming {
+    stream: RecvStream,
+    /// Set on the owner if the end of this half is the receipt for a poll's response.
+    poll: Option<watch::Sender<Progress>>,
+}
+
+/// What a stream begins with. `docs/protocol.md` has the format.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Preamble {
+    pub(crate) client: Option<SocketAddr>,
+    /// Set if the stream carries one poll of this session, whose response will be confirmed.
+    pub(crate) receipt: Option<SessionKey>,
+}
+
+impl Preamble {
+    fn encode(self) -> Vec<u8> {
+        let client = self.client.map(|client| client.to_string()).unwrap_or_default();
+        // The text of an address has at most 58 bytes.
+        let mut bytes = vec![0, client.len() as u8];
+        bytes.extend_from_slice(client.as_bytes());
+        if let Some(SessionKey(key)) = self.receipt {
+            bytes.push(HAS_RECEIPT);
+            bytes.extend_from_slice(&key.to_le_bytes());
+        }
+        bytes[0] = (bytes.len() - 1) as u8;
+        bytes
+    }
+
+    /// Reads the bytes after the length. Later versions may append fields.
+    fn decode(bytes: &[u8]) -> Self {
+        let parts =
+            bytes.split_first().and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
+        let Some((client, rest)) = parts else { return Self::default() };
+        let key = rest.strip_prefix(&[HAS_RECEIPT]).and_then(<[u8]>::first_chunk);
+        Self {
+            client: std::str::from_utf8(client).ok().and_then(|client| client.parse().ok()),
+            receipt: key.map(|key| SessionKey(u64::from_le_bytes(*key))),
+        }
+    }
+}
+
 impl Stream {
-    /// Begins a stream by sending its header. The first byte is the length of the rest. The client address follows as text, prefixed with
-    /// one length byte, which is 0 if the address is unknown. Later versions may append fields.
+    /// Begins a stream by sending its preamble.
     pub(super) async fn begin(
-        (send, recv): (quinn::SendStream, RecvStream),
-        client: Option<SocketAddr>,
+        halves: (quinn::SendStream, RecvStream),
+        preamble: Preamble,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        let mut stream = Self { send: send.into(), recv, is_served: false, _permit: Some(permit) };
-        let client = client.map(|client| client.to_string()).unwrap_or_default();
-        // The text of an address has at most 58 bytes.
-        let mut header = vec![client.len() as u8 + 1, client.len() as u8];
-        header.extend_from_slice(client.as_bytes());
-        AsyncWriteExt::write_all(&mut stream, &header).await?;
+        let mut stream = Self::new(halves, Some(permit));
+        AsyncWriteExt::write_all(&mut stream, &preamble.encode()).await?;
         Ok(stream)
     }
 
-    /// Reads the header of an incoming stream, which contains the client address.
+    /// Reads the preamble of an incoming stream, and returns the client address in it.
     pub(super) async fn accept(
-        (send, recv): (quinn::SendStream, RecvStream),
+        halves: (quinn::SendStream, RecvStream),
+        polls: &DuplicatePollDetector,
     ) -> io::Result<(Self, Option<SocketAddr>)> {
-        let mut stream = Self { send: send.into(), recv, is_served: false, _permit: None };
+        let mut stream = Self::new(halves, None);
         let length = stream.read_u8().await?;
-        let mut header = vec![0; usize::from(length)];
-        AsyncReadExt::read_exact(&mut stream, &mut header).await?;
-        let client = header.split_first().and_then(|(length, rest)| rest.get(..usize::from(*length)));
-        let client = client.and_then(|client| std::str::from_utf8(client).ok());
-        Ok((stream, client.and_then(|client| client.parse().ok())))
+        let mut bytes = vec![0; usize::from(length)];
+        AsyncReadExt::read_exact(&mut stream, &mut bytes).await?;
+        let Preamble { client, receipt } = Preamble::decode(&bytes);
+        stream.incoming().poll = receipt.map(|session| polls.expect_receipt(session));
+        Ok((stream, client))
+    }
+
+    fn new((send, stream): (quinn::SendStream, RecvStream), permit: Option<OwnedSemaphorePermit>) -> Self {
+        let recv = Some(Incoming { stream, poll: None });
+        Self { send: send.into(), recv, is_served: false, _permit: permit }
+    }
+
+    fn incoming(&mut self) -> &mut Incoming {
+        self.recv.as_mut().expect("only `drop` takes it")
     }
 
     /// Tells the forwarding server that this server cannot serve the stream. The caller logs why.
     pub(crate) fn refuse(mut self) {
         // Both fail if the other server has already closed the stream.
-        let _ = self.recv.stop(REFUSED);
+        let _ = self.incoming().stream.stop(REFUSED);
         let _ = self.send.reset(REFUSED);
     }
 
@@ -84,6 +138,38 @@ impl Drop for Stream {
         if self.is_served {
             let _ = self.send.finish();
         }
+        // An HTTP server may close the connection right after its response, before the receipt can have arrived.
+        if let Some(mut incoming) = self.recv.take().filter(Incoming::awaits_receipt)
+            && let Ok(runtime) = Handle::try_current()
+        {
+            tasks::spawn_on(&runtime, async move { _ = timeout(STALL_TIME, incoming.read(&mut [0])).await });
+        }
+    }
+}
+
+impl Incoming {
+    fn awaits_receipt(&self) -> bool {
+        self.poll.as_ref().is_some_and(|poll| *poll.borrow() == Progress::Responded)
+    }
+}
+
+impl AsyncRead for Incoming {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let capacity = buf.remaining();
+        let result = ready!(AsyncRead::poll_read(Pin::new(&mut self.stream), cx, buf));
+        // Nothing was read at the end of the stream, or after an error.
+        if capacity > 0
+            && buf.remaining() == capacity
+            && let Some(poll) = self.poll.take()
+            && result.is_ok()
+        {
+            poll.send_replace(Progress::Confirmed);
+        }
+        Poll::Ready(result)
     }
 }
 
@@ -93,12 +179,15 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        AsyncRead::poll_read(Pin::new(&mut self.recv), cx, buf)
+        Pin::new(self.incoming()).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(poll) = &self.incoming().poll {
+            poll.send_replace(Progress::Responded);
+        }
         AsyncWrite::poll_write(Pin::new(&mut *self.send), cx, buf)
     }
 
@@ -176,6 +265,22 @@ mod tests {
         let begin = Instant::now();
         assert!(!splice(client, server).await.unwrap());
         assert_eq!(begin.elapsed(), STALL_TIME);
+    }
+
+    #[test]
+    fn a_preamble_names_the_client_and_the_session_of_a_receipt() {
+        let client = "10.0.0.1:80".parse().ok();
+        let plain = Preamble { client, receipt: None };
+        assert_eq!(plain.encode(), b"\x0c\x0b10.0.0.1:80");
+        let poll = Preamble { client: None, receipt: Some(SessionKey::of("")) };
+        assert_eq!(poll.encode(), b"\x0a\x00\x01\xc2\x94\xd3\x38\x05\x80\x06\x2d");
+        for preamble in [plain, poll, Preamble { client, ..poll }, Preamble::default()] {
+            let longer = [&preamble.encode()[1..], b"\x07later"].concat();
+            assert_eq!(Preamble::decode(&longer), preamble);
+        }
+        for truncated in [&b""[..], b"\x05a", b"\x00\x01short"] {
+            assert_eq!(Preamble::decode(truncated), Preamble::default());
+        }
     }
 
     #[test]

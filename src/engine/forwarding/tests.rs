@@ -33,7 +33,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     let client: Option<SocketAddr> = Some("[2001:db8::7]:65535".parse().unwrap());
     let mut streams = a.forwarder().listen();
     for client in [client, None] {
-        let mut near = b.forwarder().open(owner, client).await.unwrap();
+        let mut near = b.forwarder().open(owner, Preamble { client, receipt: None }).await.unwrap();
         let (mut far, from) = streams.recv().await.unwrap();
         assert_eq!(from, client.unwrap_or(b.local_addr()));
         let sent: Vec<u8> = (0..3_000_000).map(|i| i as u8).collect();
@@ -53,11 +53,11 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     }
 
     // Either side drops the stream.
-    let mut near = b.forwarder().open(owner, None).await.unwrap();
+    let mut near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     drop(streams.recv().await.unwrap());
     assert!(near.read_u8().await.is_err());
     drop(near);
-    let mut near = b.forwarder().open(owner, None).await.unwrap();
+    let mut near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     let (mut far, _) = streams.recv().await.unwrap();
     far.is_served = true;
     far.write_all(b"last words").await.unwrap();
@@ -66,14 +66,14 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     near.read_to_string(&mut got).await.unwrap();
     assert_eq!(got, "last words");
     drop(near);
-    let near = b.forwarder().open(owner, None).await.unwrap();
+    let near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     let (mut far, _) = streams.recv().await.unwrap();
     drop(near);
     assert!(far.read_u8().await.is_err());
 
     // Without a listener, a new stream is reset.
     drop(streams);
-    let mut near = b.forwarder().open(owner, None).await.unwrap();
+    let mut near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     assert!(near.read_u8().await.is_err());
     let peer = &b.engine().router.peers()[0];
     drop(near);
@@ -81,17 +81,17 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
 
     // The limit, a server that is leaving, and one that is gone.
     let permits = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
-    assert_eq!(b.forwarder().open(owner, None).await.unwrap_err(), ForwardError::Full);
+    assert_eq!(b.forwarder().open(owner, Preamble::default()).await.unwrap_err(), ForwardError::Full);
     drop(permits);
     let _streams = a.forwarder().listen();
-    let mut near = b.forwarder().open(owner, None).await.unwrap();
+    let mut near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     a.drain().await;
     assert!(near.read_u8().await.is_err(), "it ends when its server leaves");
     a.stop().await;
     while b.engine().router.peers().iter().any(|peer| peer.state() != LinkState::Gone) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(b.forwarder().open(owner, None).await.unwrap_err(), ForwardError::Gone);
+    assert_eq!(b.forwarder().open(owner, Preamble::default()).await.unwrap_err(), ForwardError::Gone);
     let counters = &b.engine().router.counters;
     assert_eq!(counters.forwarded.load(Ordering::Relaxed), 7);
     assert_eq!(counters.forwarding_failures.load(Ordering::Relaxed), 2);
@@ -100,7 +100,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
 #[tokio::test]
 async fn a_stream_that_is_cut_does_not_count_as_refused() {
     let [a, b] = two().await;
-    let open = async || b.forwarder().open(a.forwarder().owner(), None).await.unwrap();
+    let open = async || b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
     let is_refused = async |mut stream: Stream| {
         let read = stream.read_u8().await.unwrap_err();
         let write = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
@@ -125,7 +125,7 @@ async fn a_stream_ends_when_its_server_restarts() {
     let old = builder("a").seeds([b.local_addr()]).start().await.unwrap();
     tokio::join!(old.ready(), b.ready());
     let mut streams = old.forwarder().listen();
-    let mut near = b.forwarder().open(old.forwarder().owner(), None).await.unwrap();
+    let mut near = b.forwarder().open(old.forwarder().owner(), Preamble::default()).await.unwrap();
     let _far = streams.recv().await.unwrap();
     let _new = builder("a").seeds([b.local_addr()]).start().await.unwrap();
     let ended = timeout(Duration::from_secs(30), near.read_u8()).await;
@@ -144,7 +144,7 @@ async fn a_stream_dials_the_address_of_the_link() {
     b.ready().await;
     assert_eq!(b.engine().router.peers()[0].advertise, old);
     let mut streams = a.forwarder().listen();
-    let _near = b.forwarder().open(a.forwarder().owner(), None).await.unwrap();
+    let _near = b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
     assert!(streams.recv().await.is_some());
 }
 
@@ -155,13 +155,13 @@ async fn slow_clients_block_neither_the_link_nor_other_clients() {
     let (owner, mut streams) = (a.forwarder().owner(), a.forwarder().listen());
     let mut slow = Vec::new();
     for _ in 0..100 {
-        let near = b.forwarder().open(owner, None).await.unwrap();
+        let near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
         let (mut far, _) = streams.recv().await.unwrap();
         let full = async { while far.write(&[0; 16 * 1024]).await.is_ok() {} };
         assert!(timeout(Duration::from_millis(20), full).await.is_err(), "it has to wait for the client");
         slow.push((near, far));
     }
-    let mut near = b.forwarder().open(owner, None).await.unwrap();
+    let mut near = b.forwarder().open(owner, Preamble::default()).await.unwrap();
     let (mut far, _) = streams.recv().await.unwrap();
     let sent = vec![7; 1_000_000];
     let mut got = vec![0; sent.len()];
@@ -190,7 +190,7 @@ async fn no_stream_is_opened_to_an_older_server() {
     let peer = b.engine().router.add_peer(|slot| Peer::new(id, Incarnation(1), slot, addr, 1));
     peer.pretend_older();
     peer.pretend_link();
-    assert_eq!(b.forwarder().open(owner, None).await.unwrap_err(), ForwardError::Gone);
+    assert_eq!(b.forwarder().open(owner, Preamble::default()).await.unwrap_err(), ForwardError::Gone);
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn simulate(test: impl AsyncFnOnce(Network, [Node; 2])) {
 /// Opens a stream, and waits until the owner has accepted it.
 async fn request(forwarder: &Node, owner: &Node) -> Result<(), ForwardError> {
     let mut streams = owner.forwarder().listen();
-    let _near = forwarder.forwarder().open(owner.forwarder().owner(), None).await?;
+    let _near = forwarder.forwarder().open(owner.forwarder().owner(), Preamble::default()).await?;
     streams.recv().await.unwrap();
     Ok(())
 }

@@ -4,6 +4,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "./client";
 import { clientsOf, refuseClients } from "./connections";
 import { endUpgrades } from "./forwarding/index";
+import { hangUp } from "./hang-up";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
@@ -554,7 +555,7 @@ function checkName(event: unknown): void {
 function sendAway(engine: any): void {
   for (const client of clientsOf(engine)) {
     // With `true`, as later: otherwise a waiting request keeps the process running for 30 s.
-    const close = () => callUser(() => client.close(true));
+    const close = () => callUser(() => hangUp(client, true));
     if (client.writeBuffer.length === 0) {
       close();
     } else {

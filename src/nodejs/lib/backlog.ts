@@ -3,6 +3,7 @@
 // engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
 // a flush or during an upgrade, so only such connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
+import { type Session, hangUp } from "./hang-up";
 import type { NativeNode } from "./native";
 import { performance, setTimeout } from "./timers";
 
@@ -42,6 +43,7 @@ interface Connection {
   transport: { name: string; writable: boolean; socket?: WebSocket; res?: Response };
   close(discard: boolean): unknown;
   on(event: "upgrading", listener: () => void): unknown;
+  once: Session["once"];
 }
 
 /** A WebSocket of `ws`, or of another library. */
@@ -230,7 +232,7 @@ export class Backlogs {
     // Older versions of engine.io would wait until the buffer is written, and `ws` until the client has read it.
     connection.writeBuffer.length = 0;
     this.callUser(() => {
-      connection.close(true);
+      hangUp(connection, true);
       socket?.terminate?.();
       if (isOpen(response)) {
         response.destroy?.();

@@ -4,6 +4,7 @@ import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
 import { awaitLastPolls, clientsOf, refuseClients } from "./connections";
 import { forwardsOf, endUpgrades } from "./forwarding/index";
+import { hangUp } from "./hang-up";
 import { callUser } from "./node";
 import { performance, sleep } from "./timers";
 
@@ -121,7 +122,7 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   const latest = performance.now() + timeoutMs + 1000;
   refuseClients(io);
   await endUpgrades(io);
-  const clients: { close(): void }[] = clientsOf(io.engine);
+  const clients: { close(): void }[] = clientsOf(io.engine).map((client) => ({ close: () => hangUp(client) }));
   // Those of other servers whose requests come through this one have to go elsewhere, too.
   clients.push(...Array.from(forwardsOf(io.engine), (detour) => ({ close: () => detour.destroy() })));
   const size = Math.max(clientsPerSlice, Math.ceil(clients.length / (Math.floor(timeoutMs / intervalMs) || 1)), 1);

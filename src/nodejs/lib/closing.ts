@@ -1,6 +1,8 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import { clientsOf } from "./connections";
+import { prepareHangUp } from "./hang-up";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
 import { type Engine, QuietConnections } from "./quiet-connections";
@@ -28,6 +30,9 @@ export function closeInOrder(io: any, node: Node): void {
   io.close = async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
     repelClients(io.engine);
+    if (io.engine) {
+      clientsOf(io.engine).forEach(prepareHangUp);
+    }
     // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<any>(io._nsps.values());
     let end = () => {};

@@ -1,6 +1,7 @@
 // Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
 
 import cluster from "node:cluster";
+import { NO_PACKET } from "./hang-up";
 import { attractClients, repelClients } from "./sticky";
 import { performance, sleep } from "./timers";
 
@@ -86,7 +87,7 @@ function guardWebSockets(engine: any): void {
     }
     webSocket.on("error", () => {});
     // The official client ignores a close before the handshake until its timeout, but retries at once after a message that is no packet.
-    webSocket.send(REASON);
+    webSocket.send(NO_PACKET);
     webSocket.close(TRY_AGAIN);
   };
 }

@@ -2,6 +2,7 @@
 // new ones.
 
 import { clientsOf, refuseClients } from "./connections";
+import { hangUp } from "./hang-up";
 
 export class Displacement {
   /** For each Socket.IO server that refuses clients, the function that makes it accept them again. */
@@ -22,7 +23,7 @@ export class Displacement {
     for (const io of servers) {
       if (io.engine && !this.refusing.has(io)) {
         this.refusing.set(io, refuseClients(io));
-        clientsOf(io.engine).forEach((client) => this.callUser(() => client.close(true)));
+        clientsOf(io.engine).forEach((client) => this.callUser(() => hangUp(client, true)));
       }
     }
   }

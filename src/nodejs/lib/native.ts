@@ -71,6 +71,8 @@ export interface NativePipeListener {
 export interface NativeNode {
   id(): string;
   address(): string;
+  beginPolls(session: string, token: string): void;
+  isRepeatedPoll(request: number, session: string, token: string): boolean | null;
   lookAt(source: string, addresses: string[]): void;
   setSeeds(seeds: string[], error?: string): void;
   nameSession(id: string): string;

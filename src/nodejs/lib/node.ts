@@ -202,7 +202,7 @@ export class Node extends EventEmitter {
     if (!isEmitter) {
       watchPauses();
     }
-    this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine, () => this.endWakeUpsIfIdle()) : undefined;
+    this.anyServer = anyServer && !isEmitter ? new AnyServer(this.engine, this, () => this.endWakeUpsIfIdle()) : undefined;
     this.backlogs = new Backlogs(this.engine, callUser);
     this.uploads = new Uploads(this.engine);
     this.id = this.engine.id();

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use roomcast::bridge::{
-    self, ClientRequest, Clients, DuplicatePollDetector, Exchanges, Headers, Host, Launch, Options, Queue,
-    Role, ServerEvents, SessionBacklog,
+    self, ClientRequest, Clients, Exchanges, Headers, Host, Launch, Options, Queue, Role, ServerEvents,
+    SessionBacklog,
 };
 use tokio::runtime::Runtime;
 
@@ -27,7 +27,6 @@ pub(crate) struct Node {
     launch: Mutex<Option<Launch>>,
     started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
     is_error_temporary: Arc<AtomicBool>,
-    polls: DuplicatePollDetector,
     server_events: Arc<ServerEvents>,
     #[pyo3(get)]
     can_find_servers: bool,
@@ -55,7 +54,6 @@ impl Node {
             launch: Mutex::new(Some(launch)),
             started: Arc::default(),
             is_error_temporary: Arc::default(),
-            polls: DuplicatePollDetector::default(),
         })
     }
 
@@ -213,13 +211,18 @@ impl Node {
 
     /// The session id that names this server. `token` is the parameter `t` of the handshake.
     fn name_session(&self, plain: &str, token: &str) -> PyResult<String> {
-        let id = format!("{plain}{}", bridge::name_session(&self.node()?, plain));
-        self.polls.begin(&id, token);
+        let node = self.node()?;
+        let id = format!("{plain}{}", bridge::name_session(&node, plain));
+        bridge::begin_polls(&node, &id, token);
         Ok(id)
     }
 
-    fn is_repeated_poll(&self, session: &str, token: &str) -> bool {
-        self.polls.is_repeated(session, token)
+    /// Whether a poll repeats the previous one. If that is not known yet, returns `None`, and the request `id` fails if it does.
+    fn is_repeated_poll(&self, id: u64, session: &str, token: &str) -> Option<bool> {
+        let Ok(node) = self.node() else { return Some(false) };
+        let _runtime = self.runtime.enter();
+        let checked = bridge::is_repeated_poll(&node, session, token);
+        checked.map_err(|poll| poll.decide(id, Arc::clone(&self.queue))).ok()
     }
 
     /// Whether a session belongs to another server. `None` if no server of this cluster has named it.
@@ -245,6 +248,10 @@ impl Node {
 
     fn respond(&self, exchange: u64, status: u16, headers: Headers, body: &[u8]) -> PyResult<()> {
         self.exchanges().map(|all| all.respond(exchange, status, headers, Bytes::copy_from_slice(body)))
+    }
+
+    fn confirm(&self, exchange: u64) -> PyResult<()> {
+        self.exchanges().map(|all| all.confirm(exchange))
     }
 
     fn send(&self, exchange: u64, message: &Bound<'_, PyAny>) -> PyResult<bool> {

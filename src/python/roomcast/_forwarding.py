@@ -70,6 +70,7 @@ class Exchange:
             wait=adapt(self.wait),
             close=adapt(lambda: call(self.end)),
             abort=self.end,
+            is_forwarded=True,
         )
 
     async def send(self, message: str | bytes) -> None:
@@ -91,10 +92,22 @@ class Exchange:
         self._uncredited = len(payload)
         return payload.decode() if is_text else payload
 
+    def confirm(self) -> None:
+        self._native.confirm(self.number)
+        self.end()
+
     def end(self) -> None:
         self._native.end(self.number)
         self.is_closed = True
         self.changed.notify()
+
+
+class _Body(list[bytes]):
+    """A WSGI server calls `close` when it has written the response."""
+
+    def __init__(self, chunks: list[bytes], close: Callable[[], None]) -> None:
+        super().__init__(chunks)
+        self.close = close
 
 
 class Forwarding:
@@ -133,6 +146,7 @@ class Forwarding:
             )
         if method == "GET":
             self.lasting.add(exchange)
+        is_responding = False
         try:
             await exchange.changed.wait_for(lambda: exchange.response or exchange.is_closed)
             if exchange.response is None:
@@ -145,7 +159,9 @@ class Forwarding:
                     for name, value in head["headers"]
                     if name not in OWN_HEADERS
                 ]
-                return await internals.respond(status, headers, body, environ, start_response)
+                response = await internals.respond(status, headers, body, environ, start_response)
+                is_responding = True
+                return self._confirm_when_written(exchange, response)
             result = await internals.accept_websocket(
                 lambda client: self._relay(client, exchange), environ, start_response
             )
@@ -156,11 +172,22 @@ class Forwarding:
                 else result
             )
         finally:
-            self._remove(exchange)
+            if not is_responding:
+                self._remove(exchange)
 
     def end_all(self) -> None:
         for exchange in self._open.copy().values():
             exchange.end()
+
+    def _confirm_when_written(self, exchange: Exchange, response: Any) -> Any:
+        """The owner of a session may wait for the receipt of a poll's response."""
+        self._open.pop(exchange.number, None)
+        self.lasting.discard(exchange)
+        if not self._internals.is_async:
+            return _Body(response, exchange.confirm)
+        # An ASGI server has written the response. aiohttp and Sanic do so in this step of the task.
+        asyncio.get_running_loop().call_soon(exchange.confirm)
+        return response
 
     async def _read_body(self, environ: Environ) -> bytes:
         length = int(environ.get("CONTENT_LENGTH") or 0)
@@ -192,8 +219,7 @@ class Forwarding:
             connection.tasks.add(current_task())
             try:
                 await copy(owner, client)
-                with contextlib.suppress(Exception):
-                    await call(client.close)
+                await connection.hang_up(self._node.runtime)
             finally:
                 is_writing = False
                 owner.end()

@@ -163,7 +163,7 @@ class Namespace:
                 if sid := internals.server.manager.sid_from_eio_sid(client.eio_sid, namespace.path):
                     await call(internals.server.disconnect, sid, namespace.path, ignore_queue=True)
             if client.session:
-                await client.session.close_when_idle(self._all.node.runtime)
+                await client.session.close_when_idle()
 
     def _clients(self, numbers: list[int]) -> list[Client]:
         """In the order in which they connected, as python-socketio serves them."""

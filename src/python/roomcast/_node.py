@@ -85,6 +85,20 @@ class Node:
             request = self.requests[number] = Request(self.runtime, on_answer)
             return request
 
+    async def is_repeated_poll(self, eio_sid: str, token: str) -> bool:
+        """Whether the response to the session's previous poll was lost. It can take a second."""
+        with self.lock:
+            number = next(self._numbers)
+            is_repeated = self.native.is_repeated_poll(number, eio_sid, token)
+            if is_repeated is not None:
+                return is_repeated
+            request = self.requests[number] = Request(self.runtime, None)
+        try:
+            await request.result()
+        except Error:
+            return True
+        return False
+
     def read(self) -> None:
         """Handles all queued messages."""
         with self.lock:

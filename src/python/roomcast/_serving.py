@@ -63,8 +63,8 @@ class Serving:
             self._check_web_server(environ)
         elif session:
             is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
-            if is_poll and native.is_repeated_poll(eio_sid, query.get("t", "")):
-                # The response to the first one was lost, and the client must notice that.
+            if is_poll and await self._node.is_repeated_poll(eio_sid, query.get("t", "")):
+                # The client must notice that it has missed messages.
                 await session.close()
                 return await refuse(self._internals, "400 Bad Request", environ, start_response)
         else:
@@ -187,7 +187,7 @@ class Serving:
         runtime = self._node.runtime
 
         def closer(session: Session) -> Callable[[], None]:
-            return lambda: runtime.spawn(session.close_when_idle(runtime))
+            return lambda: runtime.spawn(session.close_when_idle())
 
         own = [
             closer(session)

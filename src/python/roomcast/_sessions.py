@@ -5,6 +5,7 @@ closes them.
 import asyncio
 import contextlib
 import contextvars
+import functools
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -17,11 +18,13 @@ from ._errors import warn_once
 from ._node import Node
 from ._private import EngineSocket, Internals
 from ._runtime import Runtime, call, current_task
-from ._web import abort_websocket
+from ._web import abort_websocket, outlet_of
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20
 STEP_SECONDS = 0.02
+# A message that is no Engine.IO packet. Clients treat it as a broken connection.
+NO_PACKET = "the server is closing"
 
 
 class Connection:
@@ -31,6 +34,25 @@ class Connection:
         self.websocket = websocket
         self.tasks = {current_task()}
         self.is_aborted = False
+        self._close = websocket.close
+
+    async def hang_up(self, runtime: Runtime) -> None:
+        """Ends the connection after its messages, so that every client reconnects.
+
+        The Java client ignores a close frame until its ping timeout.
+        """
+        # Each web server has its own exceptions for a closed connection.
+        with contextlib.suppress(Exception):
+            if getattr(self.websocket, "is_forwarded", False):
+                # The engine sends no close frame.
+                await call(self._close)
+            elif outlet := outlet_of(self.websocket):
+                while outlet.is_writing() and self.tasks and not self.is_aborted:
+                    await runtime.sleep(STEP_SECONDS)
+                outlet.end()
+            else:
+                await call(self.websocket.send, NO_PACKET)
+                await call(self._close)
 
     def abort(self) -> None:
         if self.is_aborted:
@@ -44,10 +66,12 @@ class Connection:
 
 
 class Session:
-    def __init__(self, internals: Internals, eio_sid: str, backlog: _native.Backlog) -> None:
+    def __init__(self, node: Node, internals: Internals, eio_sid: str) -> None:
         self.socket = EngineSocket(internals, eio_sid, self._poll)
-        self.backlog: _native.Backlog | None = backlog
+        self.backlog: _native.Backlog | None = node.native.backlog(eio_sid)
         self.connection: Connection | None = None
+        self._runtime = node.runtime
+        self._internals = internals
         # What middleware has set for the handshake. Forwarded requests do not pass it here.
         self._context = contextvars.copy_context()
         # Whether it takes no more messages.
@@ -71,10 +95,15 @@ class Session:
     async def close(self) -> None:
         """Ends the session as a broken connection does, so that its client reconnects."""
         self.is_closed = True
+        if (connection := self.connection) and not connection.is_aborted:
+            # Engine.IO calls this when it has written the last message.
+            connection.websocket.close = self._internals.adapt(
+                functools.partial(connection.hang_up, self._runtime)
+            )
         self.socket.put(None)
         await self.socket.close()
 
-    async def close_when_idle(self, runtime: Runtime) -> None:
+    async def close_when_idle(self) -> None:
         """Gives the client a second to fetch its messages.
 
         If it were closed during its upgrade, it would not notice.
@@ -83,7 +112,7 @@ class Session:
         for _ in range(50):
             if not self.socket.is_busy():
                 break
-            await runtime.sleep(STEP_SECONDS)
+            await self._runtime.sleep(STEP_SECONDS)
         await self.close()
 
     async def end_poll(self) -> None:
@@ -138,9 +167,7 @@ class Sessions:
         node.tickers.append(self._abort_overdue)
 
     def open(self, eio_sid: str) -> Session:
-        session = self.by_id[eio_sid] = Session(
-            self._internals, eio_sid, self._node.native.backlog(eio_sid)
-        )
+        session = self.by_id[eio_sid] = Session(self._node, self._internals, eio_sid)
         return session
 
     def forget(self, eio_sid: str) -> None:

@@ -2,6 +2,7 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
+import type { Session } from "../hang-up";
 
 /** A client connection. Applications may give the HTTP server streams that are not OS sockets. */
 export type Connection = Duplex & {
@@ -19,6 +20,7 @@ export interface AcceptedWebSocket {
   on(event: "close", listener: (code: number, reason: Buffer) => void): unknown;
   on(event: "open" | "error", listener: () => void): unknown;
   send(data: Buffer, options: { binary: boolean }, onSent: () => void): void;
+  send(text: string): void;
   pause(): void;
   resume(): void;
   close(code?: number, reason?: Buffer): void;
@@ -50,7 +52,7 @@ export interface Packet {
   data: string;
 }
 
-export interface EngineSocket {
+export type EngineSocket = Session & {
   id: string;
   /** The Engine.IO protocol version. */
   protocol: number;
@@ -58,12 +60,17 @@ export interface EngineSocket {
   request?: IncomingMessage;
   transport: { name: string; onError(reason: string): void };
   once(event: "close", listener: () => void): void;
-}
+};
 
 /** The query parameters of a request. */
 export function query(req: IncomingMessage & { _query?: Record<string, unknown> }): Record<string, unknown> {
   // engine.io uses the same field.
   return (req._query ??= Object.fromEntries(new URLSearchParams(req.url?.replace(/^[^?]*/, ""))));
+}
+
+/** The cache-busting parameter of a request; empty if it has none. */
+export function token(req: IncomingMessage): string {
+  return String(query(req).t ?? "");
 }
 
 /** The session id of a request; empty for a handshake. */

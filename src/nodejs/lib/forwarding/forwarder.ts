@@ -104,7 +104,8 @@ export class Forwarder {
         }
       } else {
         this.pending.delete(requestId);
-        res.end(data);
+        // The owner may wait for the receipt of this response.
+        res.once("finish", () => native.more()).end(data);
       }
     });
     return { destroy: fail };

@@ -19,6 +19,12 @@ const MAX_HEADER_BYTES = 1 << 20;
 /** In Bun, `node:http` cannot serve or send requests over sockets that it has not opened itself. */
 const isBun = "bun" in process.versions;
 
+/** The node's pending requests to the engine. */
+interface Requests {
+  readonly questions: { delete(request: number): unknown };
+  ask(question: { end(missing: string[], error?: string): void }): number;
+}
+
 interface SocketIoServer {
   engine?: EngineIo;
   httpServer?: Server;
@@ -41,6 +47,7 @@ export class AnyServer implements InterceptorHost {
   /** Calls `onIdle` when `isIdle` may have become true without a record from the engine. */
   constructor(
     readonly native: NativeNode,
+    private readonly requests: Requests,
     onIdle: () => void,
   ) {
     this.pipes = new Pipes(onIdle);
@@ -101,6 +108,16 @@ export class AnyServer implements InterceptorHost {
   nameSession(id: string): string {
     // Encoded as Rust servers read it.
     return this.native.nameSession(encodeURIComponent(id));
+  }
+
+  /** Tells `proceed` whether a poll repeats the previous one of its session, whose response was then lost. That can take up to a second. */
+  checkPoll(id: string, token: string, proceed: (isRepeated: boolean) => void): void {
+    const request = this.requests.ask({ end: (_, error) => proceed(Boolean(error)) });
+    const isRepeated = this.native.isRepeatedPoll(request, encodeURIComponent(id), token);
+    if (isRepeated !== null) {
+      this.requests.questions.delete(request);
+      proceed(isRepeated);
+    }
   }
 
   private serve(socket: Socket | PipeSocket, remoteAddress: string, remotePort: number): void {

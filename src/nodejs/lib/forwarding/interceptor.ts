@@ -1,9 +1,9 @@
 // Hooks the request handlers of one engine.io server. A request for a session on another server is forwarded; all others reach engine.io.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import { prepareHangUp } from "../hang-up";
 import type { NativeNode } from "../native";
-import { DuplicatePollDetector } from "./duplicate-polls";
-import { type AcceptedWebSocket, type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, query, sessionId } from "./engine-io";
+import { type AcceptedWebSocket, type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, query, sessionId, token } from "./engine-io";
 import type { Forward, Forwarder } from "./forwarder";
 import { warnSticky } from "./sticky-warning";
 import { canRelay, relayWebSocket } from "./websocket-relay";
@@ -18,10 +18,11 @@ const UPGRADE_MS = 1000;
 
 /** The forwarding state that the interceptors of one node share. */
 export interface InterceptorHost {
-  readonly native: Pick<NativeNode, "isElsewhere" | "members">;
+  readonly native: Pick<NativeNode, "beginPolls" | "isElsewhere" | "members">;
   readonly sessions: Map<string, EngineIoInterceptor>;
   readonly forwarder: Forwarder;
   nameSession(id: string): string;
+  checkPoll(id: string, token: string, proceed: (isRepeated: boolean) => void): void;
 }
 
 /** The interceptor of each engine.io server that forwards requests. */
@@ -33,7 +34,6 @@ export class EngineIoInterceptor {
   readonly original: Handlers;
   /** The requests and WebSockets that are being forwarded, oldest first. */
   readonly forwards = new Set<Forward>();
-  private readonly polls = new DuplicatePollDetector();
   /** When the last upgrade was forwarded, on the `performance` clock. */
   upgradedAt = -Infinity;
   /** Whether upgrades are no longer forwarded. */
@@ -48,10 +48,7 @@ export class EngineIoInterceptor {
     interceptors.set(engine, this);
     const handleRequest = engine.handleRequest.bind(engine);
     this.original = {
-      handleRequest: (req, res) => {
-        this.polls.closeIfDuplicate(engine, req);
-        handleRequest(req, res);
-      },
+      handleRequest: (req, res) => this.checkPoll(req, res, () => handleRequest(req, res)),
       handleUpgrade: engine.handleUpgrade.bind(engine),
       onWebSocket: engine.onWebSocket?.bind(engine),
     };
@@ -59,6 +56,9 @@ export class EngineIoInterceptor {
       // Socket.IO 2 clients also use the session id as their socket id.
       if (packet.type === "open" && socket.protocol === 4) {
         this.nameSession(socket, packet);
+      }
+      if (packet.type === "open" && socket.transport.name === "polling" && socket.request) {
+        this.anyServer.native.beginPolls(encodeURIComponent(JSON.parse(packet.data).sid), token(socket.request));
       }
     });
     engine.handleRequest = (req, res) => this.handleRequest(req, res);
@@ -99,6 +99,25 @@ export class EngineIoInterceptor {
     socket.once("close", () => {
       delete engine.clients[id];
       anyServer.sessions.delete(id);
+    });
+  }
+
+  /** A proxy or a browser may repeat a poll whose response was lost. The client must notice that it has missed messages, so its session ends. */
+  private checkPoll(req: IncomingMessage, res: ServerResponse, serve: () => void): void {
+    const id = sessionId(req);
+    const client = this.engine.clients[id];
+    if (client?.transport?.name !== "polling" || req.method !== "GET" || query(req).transport !== "polling") {
+      return serve();
+    }
+    this.anyServer.checkPoll(id, token(req), (isRepeated) => {
+      if (isRepeated) {
+        prepareHangUp(client);
+        client.transport.onError("a poll response was lost");
+      }
+      // engine.io would write messages into a request that was aborted during the check.
+      if (!res.closed) {
+        serve();
+      }
     });
   }
 

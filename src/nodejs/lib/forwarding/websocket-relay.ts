@@ -4,6 +4,7 @@
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { WebSocket } from "ws";
+import { endWebSocket } from "../hang-up";
 import { Warnings } from "../warnings";
 import type { AcceptedWebSocket } from "./engine-io";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
@@ -47,8 +48,8 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
     },
   });
   near.once("close", () => far.destroy());
-  relay(client, owner);
-  relay(owner, client);
+  relay(client, owner, () => owner.close());
+  relay(owner, client, () => endWebSocket(client, () => client.close()));
   let openSides = 2;
   const onClose = (): void => {
     if (--openSides === 0) {
@@ -79,8 +80,8 @@ function upgradeRequest({ url, headers, rawHeaders, socket }: IncomingMessage, k
   return { method: "GET", url, rawHeaders: [...Object.entries(handshake).flat(), ...kept], socket };
 }
 
-/** Relays one direction: the messages, with backpressure, and then the close. */
-function relay(from: AcceptedWebSocket, to: AcceptedWebSocket): void {
+/** Relays one direction: the messages, with backpressure, and then the close. `end` passes on an end without a close frame. */
+function relay(from: AcceptedWebSocket, to: AcceptedWebSocket, end: () => void): void {
   let pendingBytes = 0;
   /** The sends that wait for `to` to open. They count as pending. */
   const early: (() => void)[] = [];
@@ -113,7 +114,9 @@ function relay(from: AcceptedWebSocket, to: AcceptedWebSocket): void {
     // A paused WebSocket would not read the response to its close frame.
     to.resume();
     // Unlike `terminate`, `close` delivers the pending messages first. `ws` limits it to 30 seconds.
-    if (code === NO_STATUS || code === ABNORMAL_CLOSURE) {
+    if (code === ABNORMAL_CLOSURE && to.readyState === WebSocket.OPEN) {
+      end();
+    } else if (code === NO_STATUS || code === ABNORMAL_CLOSURE) {
       to.close();
     } else {
       to.close(code, reason);

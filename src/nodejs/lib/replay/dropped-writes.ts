@@ -1,6 +1,7 @@
 // uWebSockets.js drops messages while a socket's buffer is above `maxBackpressure`, and engine.io ignores that. A later message would move the
 // page's cursor past the dropped ones. So after the first drop nothing more is written, and the page reconnects and gets a replay.
 
+import { hangUp } from "../hang-up";
 import { setImmediate } from "../timers";
 
 /** The result of `send` in uWebSockets.js for a dropped message. */
@@ -38,7 +39,7 @@ export function closeOnDrop(conn: Connection, onDrop: () => void): void {
         socket.send = () => DROPPED;
         onDrop();
         // Not during the write: the `disconnect` handlers would run inside a broadcast.
-        setImmediate(() => conn.close(true));
+        setImmediate(() => hangUp(conn, true));
       }
       return status;
     };

@@ -4,6 +4,7 @@
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
+import { hangUp } from "../hang-up";
 import type { Payload, Received } from "../packets";
 import { isShared, nameOf, twin } from "../rooms";
 import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
@@ -78,7 +79,7 @@ export class Replay {
       return false;
     }
     this.ended.add(socket);
-    setImmediate(() => socket.conn.close());
+    setImmediate(() => hangUp(socket.conn));
     return true;
   }
 

@@ -16,6 +16,7 @@ from .granian import Granian
 from .greenlets import Greenlets
 from .gunicorn import gunicorn
 from .hypercorn import Hypercorn
+from .outlet import Outlet
 from .sanic import Sanic
 from .tornado import Tornado
 from .uvicorn import Uvicorn
@@ -111,6 +112,15 @@ def local_address(environ: Environ) -> int | str | None:
         with contextlib.suppress(*_FOREIGN, ValueError):
             if address := server.local_address(environ):
                 return address if isinstance(address, str) else int(address[1] or 0) or address[0]
+    return None
+
+
+def outlet_of(websocket: Any) -> Outlet | None:
+    """The TCP connection of a driver's WebSocket, where the web server exposes it."""
+    for server in _ALL:
+        with contextlib.suppress(*_FOREIGN):
+            if outlet := server.outlet(websocket):
+                return outlet
     return None
 
 

@@ -4,6 +4,7 @@ from typing import Any
 
 from .._private import Environ
 from .base import Found, Scene, WebServer
+from .outlet import Outlet
 
 
 class Aiohttp(WebServer):
@@ -17,6 +18,9 @@ class Aiohttp(WebServer):
 
     def local_address(self, environ: Environ) -> Any:
         return environ["aiohttp.request"].transport.get_extra_info("sockname")
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        return Outlet.of(websocket.environ["aiohttp.request"].transport)
 
     def abort(self, websocket: Any) -> None:
         websocket.environ["aiohttp.request"].transport.abort()

@@ -19,6 +19,7 @@ from .. import _listeners
 from .._lifecycle import Addresses
 from .._listeners import Listener
 from .._private import Environ, Internals
+from .outlet import Outlet
 
 # After this exit code, gunicorn and uvicorn stop instead of starting the worker again.
 BOOT_FAILURE = 3
@@ -170,6 +171,10 @@ class WebServer:
 
     def local_address(self, environ: Environ) -> Any:
         """The result of `getsockname`. `SERVER_PORT` would not do: it can come from a header."""
+        return None
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        """The connection of a driver's WebSocket. Raises `AttributeError` for another's."""
         return None
 
     def abort(self, websocket: Any) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from .._private import Environ
 from .base import Found, Scene, WebServer, stack
+from .outlet import Outlet
 
 
 class Generic(WebServer):
@@ -21,6 +22,10 @@ class Generic(WebServer):
 
     def local_address(self, environ: Environ) -> Any:
         return environ["asgi.scope"]["server"]
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        # simple-websocket
+        return Outlet(websocket.ws.sock)
 
     def abort(self, websocket: Any) -> None:
         with contextlib.suppress(AttributeError):

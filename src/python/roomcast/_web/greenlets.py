@@ -4,6 +4,7 @@ import socket
 from typing import Any
 
 from .base import Found, Scene, WebServer, descriptors_of
+from .outlet import Outlet
 
 
 class Greenlets(WebServer):
@@ -13,6 +14,13 @@ class Greenlets(WebServer):
         if frame := scene.frame("eventlet.wsgi", "server"):
             return Found(descriptors_of(lambda: [frame.f_locals["sock"]]))
         return None
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        if hasattr(websocket, "socket"):
+            # eventlet
+            return Outlet(websocket.socket)
+        # gevent-websocket
+        return Outlet(websocket._sock.handler.socket)
 
     def abort(self, websocket: Any) -> None:
         # gevent-websocket

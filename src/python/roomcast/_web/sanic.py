@@ -4,6 +4,7 @@ from typing import Any
 
 from .._private import Environ
 from .base import Found, Scene, WebServer, descriptors_of, loaded, workers
+from .outlet import Outlet
 
 
 class Sanic(WebServer):
@@ -31,6 +32,9 @@ class Sanic(WebServer):
 
     def local_address(self, environ: Environ) -> Any:
         return environ["sanic.request"].transport.get_extra_info("sockname")
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        return Outlet.of(websocket.environ["sanic.request"].transport)
 
     def abort(self, websocket: Any) -> None:
         websocket.environ["sanic.request"].transport.abort()

@@ -5,6 +5,7 @@ from typing import Any
 
 from .._private import Environ
 from .base import Found, Scene, WebServer, loaded
+from .outlet import Outlet
 
 
 class Tornado(WebServer):
@@ -25,6 +26,10 @@ class Tornado(WebServer):
 
     def local_address(self, environ: Environ) -> Any:
         return environ["tornado.handler"].request.connection.stream.socket.getsockname()
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        stream = websocket.tornado_handler.ws_connection.stream
+        return Outlet(stream.socket, stream.writing)
 
     def abort(self, websocket: Any) -> None:
         websocket.tornado_handler.ws_connection.stream.close()

@@ -29,6 +29,7 @@ from .base import (
     sigterm_owner,
     workers,
 )
+from .outlet import Outlet
 from .generic import is_in_request
 from .gunicorn import gunicorn
 
@@ -104,6 +105,10 @@ class Uvicorn(WebServer):
     def reloads_without_overlap(self) -> bool:
         version = tuple(map(int, re.findall(r"\d+", loaded("uvicorn", "__version__") or "")))
         return self._has_supervisor and version < OVERLAPPING_RELOADS
+
+    def outlet(self, websocket: Any) -> Outlet | None:
+        """Starlette wraps `send`, but not `receive`."""
+        return Outlet.of(websocket.asgi_receive.__self__.transport)
 
     def abort(self, websocket: Any) -> None:
         websocket.asgi_send.__self__.transport.abort()
