@@ -24,6 +24,8 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Size of those volatile messages", "peers/connection.rs", "MAX_BYTES"),
     ("Time in which a client reads nothing", "node/connections/mod.rs", "WRITE_TIMEOUT"),
     ("The same on a connection forwarded", "engine/forwarding/stream.rs", "STALL_TIME"),
+    ("Wait of a poll for the receipt", "engine/forwarding/polls.rs", "RECEIPT_TIMEOUT"),
+    ("Sessions whose polls", "engine/forwarding/polls.rs", "MAX_SESSIONS"),
     ("Forwarded connections", "quic/endpoint.rs", "MAX_FORWARDED"),
     ("Largest `missed.time`", "engine/replay/mod.rs", "LONGEST"),
     ("Origins in a replay cursor", "engine/replay/protocol.rs", "MAX_ORIGINS"),
