@@ -68,6 +68,10 @@ test-node *ARGUMENTS:
 test-python *ARGUMENTS:
     cluster-tests/scripts/test-python.sh "$@"
 
+# Compiles the Java client's `KeepUp.java`, and plays the replay vectors against it; needs a JDK, and org.json from Debian or as an argument.
+test-java *JARS:
+    cluster-tests/scripts/test-java.sh "$@"
+
 # Tests mixed clusters with the newest release in all three languages, and type-checks the TypeScript programs for all releases.
 test-released:
     cluster-tests/scripts/test-released.sh

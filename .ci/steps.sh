@@ -111,6 +111,13 @@ install_system_tools() {
     python3 --version
 }
 
+install_java() {
+    local packages=()
+    if missing javac; then packages+=(default-jdk-headless); fi
+    if [ ! -f /usr/share/java/json-android.jar ]; then packages+=(libandroid-json-org-java); fi
+    install_debian ${packages[@]+"${packages[@]}"}
+}
+
 install_pinned_tools() {
     if ! cmp -s .ci/conda.txt "$TOOLS/conda/installed"; then
         install_conda conda --file .ci/conda.txt
