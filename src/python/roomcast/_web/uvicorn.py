@@ -29,9 +29,9 @@ from .base import (
     sigterm_owner,
     workers,
 )
-from .outlet import Outlet
 from .generic import is_in_request
 from .gunicorn import gunicorn
+from .outlet import Outlet
 
 # From this version on, a reload starts each new worker before it ends an old one.
 OVERLAPPING_RELOADS = (0, 51)
