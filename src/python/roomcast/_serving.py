@@ -45,7 +45,7 @@ class Serving:
         self._node = node
         self._internals = internals
         self._is_displaced = False
-        self._forwards = True
+        self._refuses_lasting = False
         self._is_released = False
         self._changed = Condition(node.runtime)
         node.handlers["displaced"] = self._on_displaced
@@ -69,7 +69,14 @@ class Serving:
                 return await refuse(self._internals, "400 Bad Request", environ, start_response)
         else:
             is_elsewhere = native.is_elsewhere(eio_sid)
-            if is_elsewhere and self._forwards and FORWARDED not in environ:
+            if is_elsewhere and FORWARDED not in environ:
+                # A POST is short, so it is still forwarded. If it failed, python-socketio's client
+                # would stay mute until its poll returns.
+                if self._refuses_lasting and environ["REQUEST_METHOD"] == "GET":
+                    # The session is intact, and a load balancer can retry on another server.
+                    return await refuse(
+                        self._internals, "503 Service Unavailable", environ, start_response
+                    )
                 response = await self.forwarding.forward(eio_sid, environ, start_response)
                 if response is not FAILED:
                     return response
@@ -165,7 +172,7 @@ class Serving:
     async def _release(self) -> None:
         try:
             await self.thin_out_clients()
-            self._forwards = False
+            self._refuses_lasting = True
             for _ in range(CLOSING_STEPS):
                 if not (
                     self.sessions.by_id or self.sessions.connections or self.forwarding.lasting
