@@ -12,6 +12,8 @@ mod adapter;
 pub(crate) mod backlog;
 pub(crate) mod clients;
 pub(crate) mod directory;
+#[cfg(feature = "events")]
+pub(crate) mod fan_out;
 pub(crate) mod flush;
 pub(crate) mod forwarding;
 mod link_host;
@@ -150,6 +152,13 @@ impl Engine {
             count(if adapters.is_empty() { &counters.no_namespace } else { &counters.delivered }, 1);
         }
         adapters.iter().any(|adapter| adapter.has_small_buffers())
+    }
+
+    /// The order for a broadcast of this server that no adapter has emitted.
+    #[cfg(feature = "events")]
+    pub(crate) fn fan_out(&self, header: &BroadcastHeader<'_>) -> fan_out::FanOut {
+        let adapters = self.adapters.of(header.ns);
+        fan_out::FanOut::for_recipients(adapters.iter().map(|adapter| adapter.recipients(header)).sum())
     }
 
     /// Checks and copies the data that a user sets for a client. The copy keeps no larger buffer in memory.

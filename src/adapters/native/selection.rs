@@ -221,9 +221,18 @@ impl<'a> Selection<'a> {
         let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
         let rooms = router.event_rooms(ns, &self.rooms);
         let (_, receipt) = engine.recovery_offsets.attach(router, &header, payload_len, |header| {
-            engine.replay.publish(source, ns, &rooms, header, &payload, |gate| {
-                engine.broadcast(&router.id, header, &payload, None, gate)
-            })
+            let fan_out = engine.fan_out(header);
+            let publication = crate::engine::replay::Publication {
+                source,
+                ns,
+                route: &rooms,
+                header,
+                payload: &payload,
+                fan_out,
+            };
+            engine
+                .replay
+                .publish(publication, |gate| engine.broadcast(&router.id, header, &payload, None, gate))
         });
         Ok(receipt)
     }

@@ -12,8 +12,9 @@ use socketioxide_core::{Sid, Value};
 use super::RoomcastAdapter;
 use super::acks::AckStream;
 use crate::adapters::native::{AskError, EmitError};
-use crate::engine::replay::Source;
-use crate::engine::{Gate, OutgoingRequest, Targets, everyone, servers};
+use crate::engine::fan_out::FanOut;
+use crate::engine::replay::{Publication, Source};
+use crate::engine::{Adapter, Gate, OutgoingRequest, Targets, everyone, servers};
 use crate::quic::wire::events::{check_encoded, encode_value};
 use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
@@ -40,7 +41,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Delivers a packet to the selected local sockets, then queues it for other servers.
+    /// Delivers a packet to the selected local sockets, and queues it for other servers.
     pub(super) fn emit(&self, packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
         self.check_name(&packet).map_err(AdapterError::from)?;
         let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
@@ -59,8 +60,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 let source = if self.ctr.has_replay { Source::Adapter } else { Source::Unkept };
                 let rooms = engine.router.event_rooms(&self.ns, &opts.rooms);
                 let payload_len = payload.len() + engine.replay.offset_bytes();
-                engine.recovery_offsets.attach(&engine.router, &to, payload_len, |to| {
-                    engine.replay.publish(source, &self.ns, &rooms, to, &payload, deliver).0
+                let fan_out = FanOut::for_recipients(self.recipients(&to));
+                engine.recovery_offsets.attach(&engine.router, &to, payload_len, |header| {
+                    let publication = Publication {
+                        source,
+                        ns: &self.ns,
+                        route: &rooms,
+                        header,
+                        payload: &payload,
+                        fan_out,
+                    };
+                    engine.replay.publish(publication, deliver).0
                 })
             }
         };
@@ -125,7 +135,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         };
         let responses = if let Some((request, payload)) = message {
             let timeout = timeout.unwrap_or_else(|| self.local.ack_timeout());
-            Some(self.ctr.engine.rpc.request_after(emit_locally, request, Some(timeout), &payload)?)
+            let rpc = &self.ctr.engine.rpc;
+            Some(match FanOut::for_recipients(self.recipients(&request.to)) {
+                FanOut::LocalFirst => rpc.request_after(emit_locally, request, Some(timeout), &payload)?,
+                FanOut::PeersFirst => {
+                    let responses = rpc.request(request, Some(timeout), &payload)?;
+                    emit_locally();
+                    responses
+                }
+            })
         } else {
             emit_locally();
             None

@@ -53,6 +53,14 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         }
     }
 
+    fn recipients(&self, header: &BroadcastHeader<'_>) -> usize {
+        let members = self.members.lock();
+        if header.rooms.is_empty() {
+            return members.known.len();
+        }
+        header.rooms.iter().filter_map(|room| members.rooms.get(*room)).sum()
+    }
+
     fn has_small_buffers(&self) -> bool {
         true
     }

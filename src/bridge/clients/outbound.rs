@@ -14,7 +14,8 @@ use crate::base::tasks;
 use crate::bridge::Result;
 use crate::bridge::messages::Ack;
 use crate::bridge::responses::collect;
-use crate::engine::replay::Source;
+use crate::engine::fan_out::FanOut;
+use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
 use crate::quic::wire::{BroadcastHeader, Op, SOCKET_ID};
 
@@ -48,9 +49,16 @@ impl Clients {
         let engine = self.table.engine();
         engine.router.check(&header, &[], payload.len()).map_err(EmitError::from)?;
         let route = engine.router.event_rooms(self.table.ns(), &header.rooms);
-        engine.replay.publish(Source::Adapter, self.table.ns(), &route, &header, payload, |gate| {
-            self.deliver(&header, payload, None, gate)
-        });
+        let publication = Publication {
+            source: Source::Adapter,
+            ns: self.table.ns(),
+            route: &route,
+            header: &header,
+            payload,
+            // Local delivery only queues one message for the binding, which writes to its clients after this call.
+            fan_out: FanOut::LocalFirst,
+        };
+        engine.replay.publish(publication, |gate| self.deliver(&header, payload, None, gate));
         Ok(())
     }
 

@@ -22,8 +22,9 @@ use crate::adapters::native::EmitError;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::base::tasks;
-use crate::engine::replay::Source;
+use crate::engine::fan_out::FanOut;
 use crate::engine::replay::offset::Offset;
+use crate::engine::replay::{Publication, Source};
 use crate::engine::router::VOLATILE;
 use crate::engine::{Adapter, AdapterHandle, OutgoingRequest, Reply, Targets, everyone};
 use crate::node::Node;
@@ -272,7 +273,9 @@ impl Namespace {
             }
         })?;
         let (rooms, others) = (engine.router.event_rooms(ns, &to.rooms), self.handle.others());
-        engine.replay.publish(source, ns, &rooms, &header, payload, |mut gate| {
+        let publication =
+            Publication { source, ns, route: &rooms, header: &header, payload, fan_out: FanOut::LocalFirst };
+        engine.replay.publish(publication, |mut gate| {
             others.iter().for_each(|other| other.deliver(&header, payload, None, gate.as_deref_mut()));
         });
         Ok(())

@@ -32,6 +32,12 @@ pub(crate) trait Adapter: PresenceSource + Any {
         gate: Option<&mut Gate<'_>>,
     );
 
+    /// An estimate of the clients that [`deliver`](Self::deliver) would serve one by one. It must not take longer with more clients.
+    #[cfg(feature = "events")]
+    fn recipients(&self, _header: &BroadcastHeader<'_>) -> usize {
+        0
+    }
+
     /// The event format of the clients, as determined by their parser. `None` if they receive no events.
     fn kind(&self) -> Option<PayloadKind> {
         None

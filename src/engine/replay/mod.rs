@@ -79,7 +79,7 @@ use self::ledger::{End, Ledger};
 use self::log::ReplayLog;
 use self::preload::Preload;
 pub(crate) use self::protocol::{ResumeRequest, RoomName, Version};
-pub(crate) use self::publish::{Gate, Source};
+pub(crate) use self::publish::{Gate, Publication, Source};
 use self::replicas::Replicas;
 use self::rounds::{Input, Rounds};
 pub(crate) use self::session::ReplayTarget;

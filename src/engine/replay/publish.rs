@@ -20,6 +20,7 @@ use super::verdict::Incomplete;
 use super::{Admission, SessionId, State, client_hash, room_keys};
 use crate::base::hash::HashSet;
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
+use crate::engine::fan_out::FanOut;
 use crate::engine::replay::Replay;
 use crate::engine::router::{Copies, Receipt, Replica, VOLATILE};
 use crate::peers::peer::Peer;
@@ -43,6 +44,18 @@ pub(crate) enum Source {
     Numbered(Offset),
     /// An adapter without replay.
     Unkept,
+}
+
+/// A Socket.IO event that this server emits.
+#[derive(Clone, Copy)]
+pub(crate) struct Publication<'a, 'h> {
+    pub(crate) source: Source,
+    pub(crate) ns: &'a NamespaceId,
+    /// It goes to the servers with members of these rooms.
+    pub(crate) route: &'a [RoomKey],
+    pub(crate) header: &'a BroadcastHeader<'h>,
+    pub(crate) payload: &'a Bytes,
+    pub(crate) fan_out: FanOut,
 }
 
 /// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
@@ -102,15 +115,11 @@ impl Gate<'_> {
 }
 
 impl Replay {
-    /// Emits a Socket.IO event: logs it, calls `deliver` for local clients, and sends it to the servers with members of `route`. `deliver`
-    /// gets a gate if the message is logged.
+    /// Emits a Socket.IO event: logs it, calls `deliver` for local clients, and sends it to other servers. `deliver` gets a gate if the
+    /// message is logged.
     pub(crate) fn publish<T>(
         &self,
-        source: Source,
-        ns: &NamespaceId,
-        route: &[RoomKey],
-        header: &BroadcastHeader<'_>,
-        payload: &Bytes,
+        Publication { source, ns, route, header, payload, fan_out }: Publication<'_, '_>,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> (T, Receipt) {
         self.router.taps.copy(None, header, payload);
@@ -140,9 +149,11 @@ impl Replay {
                 };
                 let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
                 let logged = state.log.add(message, self.log_time_ms());
-                let delivered = self.deliver_logged(&mut state, logged, None, deliver);
                 let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
-                let (receipt, placement) = self.router.emit_copies(ns, route, trailed, &wire, copies);
+                let (delivered, (receipt, placement)) = fan_out.run(
+                    || self.deliver_logged(&mut state, logged, None, deliver),
+                    || self.router.emit_copies(ns, route, trailed, &wire, copies),
+                );
                 state.ledger.note_copies(placement.replica, stamp);
                 state.replicas.add(placement.responsive, offset.origin, stamp);
                 state.note_activity(now_us);
@@ -152,12 +163,11 @@ impl Replay {
         if is_replayable(header) {
             self.record_own_unkept(ns, &header.rooms);
         }
-        let delivered = deliver(None);
-        let receipt = match self.is_enabled().then(|| encoded.escaped()).flatten() {
+        let send = || match self.is_enabled().then(|| encoded.escaped()).flatten() {
             Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
             None => self.router.emit(ns, route, header.clone(), payload),
         };
-        (delivered, receipt)
+        fan_out.run(|| deliver(None), send)
     }
 
     /// Receives a broadcast from another server: logs it, and calls `deliver` with the event in the form for clients without replay.

@@ -1,4 +1,4 @@
-// The adapter of one namespace: serves the clients here, then sends on what other servers need.
+// The adapter of one namespace: serves the clients here, and sends on what other servers need.
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "./client";
@@ -222,6 +222,7 @@ export class RoomcastAdapter extends ServingAdapter {
     // Clients would take a text at the end of a volatile message for its offset.
     const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
     if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
+      this.node.outgoing.flushBeforeFanOut(this, opts.rooms);
       return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
     const payload = this.packets.encode(data);
@@ -240,6 +241,7 @@ export class RoomcastAdapter extends ServingAdapter {
       const head = [kind, flags, rooms, offset ? [...except, RECOVERY + offset] : except, attachments];
       this.order(number === undefined ? { emit: head } : { publish: [number, head] }, text);
     }
+    this.node.outgoing.flushBeforeFanOut(this, opts.rooms);
     this.replay.broadcast(event, opts);
   }
 
@@ -278,7 +280,7 @@ export class RoomcastAdapter extends ServingAdapter {
     }
     const payload = this.packets.encode(isMark(packet.data.at(-1)) && this.escapesAcks() ? [...packet.data, ESCAPE] : packet.data);
     this.check("Deliver", [], this.selection(opts, payload), payload.body);
-    this.broadcastWithAckHere(packet, opts, clientCountCallback, ack);
+    const countHere = clientCountCallback;
     let clients = 0;
     const end = (count: number) => {
       callUser(() => clientCountCallback(count));
@@ -298,6 +300,8 @@ export class RoomcastAdapter extends ServingAdapter {
       // With one more client than have answered, Socket.IO says that the time is over.
       end: (missing, error) => end(clients + missing.length + (error ? 1 : 0)),
     });
+    // After the request, so that the other servers deliver at the same time.
+    this.broadcastWithAckHere(packet, opts, countHere, ack);
     // One from here, and one for all other servers.
     this.expectCounts(2);
   }

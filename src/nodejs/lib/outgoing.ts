@@ -7,6 +7,8 @@ import { setImmediate } from "./timers";
 
 /** The memory of a record without its payload, in bytes. */
 const RECORD_BYTES = 200;
+/** The local recipients above which other servers do not wait for the writes to them. `engine/fan_out.rs` has the same limit. */
+const LARGE_ROOM = 64;
 
 /** The parts of the node that the queue uses. */
 interface OutgoingHost {
@@ -24,6 +26,11 @@ interface OutgoingHost {
 interface Sender {
   /** Passes a batch to the engine, and returns the errors of rejected records. */
   send(records: Entry[]): string[];
+}
+
+interface LocalRooms {
+  readonly rooms: ReadonlyMap<string, ReadonlySet<string>>;
+  readonly sids: ReadonlyMap<string, unknown>;
 }
 
 export class Outgoing {
@@ -62,6 +69,17 @@ export class Outgoing {
 
   isEmpty(): boolean {
     return this.unsent.length === 0;
+  }
+
+  /** Called before a broadcast is written to local clients. If that takes long, the other servers deliver at the same time. */
+  flushBeforeFanOut({ rooms, sids }: LocalRooms, selected: Set<string>): void {
+    let recipients = selected.size === 0 ? sids.size : 0;
+    for (const room of selected) {
+      recipients += rooms.get(room)?.size ?? 0;
+    }
+    if (recipients > LARGE_ROOM && !this.isEmpty()) {
+      this.flush();
+    }
   }
 
   /** Passes all records to the engine, unless this emitter is not linked yet. */
