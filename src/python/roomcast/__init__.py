@@ -10,6 +10,7 @@ from ._events import ClusterEvent, Member
 from ._native import VERSION
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
 from ._replay import Verdict
+from .client import IncompleteReason, keep_up, list_presence
 
 if TYPE_CHECKING:
     from ._managers import AsyncManager, Manager
@@ -31,6 +32,7 @@ __all__ = [
     "ClusterEvent",
     "Error",
     "IncompleteError",
+    "IncompleteReason",
     "LostError",
     "Manager",
     "Member",
@@ -40,5 +42,7 @@ __all__ = [
     "StartError",
     "Verdict",
     "client",
+    "keep_up",
+    "list_presence",
 ]
 __version__ = VERSION

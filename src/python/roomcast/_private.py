@@ -389,3 +389,258 @@ class _BatchedQueue:
             raise self._empty
         self._taken += 1
         return self._queue.get_nowait()
+
+
+_CLIENT_NEEDS = (
+    "_connect_event _handle_disconnect _handle_eio_connect _handle_eio_disconnect _handle_error "
+    "_reconnect_task _send_packet _trigger_event callbacks connection_namespaces namespaces "
+    "packet_class eio._get_url_timestamp eio._read_loop_polling eio._read_loop_websocket "
+    "eio._receive_packet eio._send_request eio.base_url eio.request_timeout eio.state "
+    "eio.websocket_extra_options eio.ws"
+)
+
+
+class ClientSuperseded(Exception):
+    """Ends the reader of an earlier connection, which would otherwise read the current one."""
+
+
+class ClientHooks(Protocol):
+    """Takes over parts of a client. Each `proceed` is the library's own behaviour."""
+
+    def on_opened(self) -> None: ...
+    def on_auth(self, namespace: str, auth: object) -> object: ...
+    async def on_packet(self, received: Any, proceed: Function) -> None: ...
+    async def on_closed(self, proceed: Function) -> None: ...
+    async def on_disconnect_event(self, trigger: Function) -> None: ...
+    async def on_waited(self) -> None: ...
+
+
+def prepare_simple_client(simple: Any, prepare: Callable[[Any], object]) -> None:
+    """A simple client creates a new client in each call of `connect`."""
+    try:
+        create, current = simple.client_class, simple.client
+    except AttributeError as error:
+        raise StartError("a simple client needs python-socketio 5.13 or newer") from error
+    simple.client_class = lambda *args, **kwargs: prepare(create(*args, **kwargs))
+    if current:
+        prepare(current)
+
+
+class ClientInternals:
+    """A Socket.IO client with its Engine.IO client."""
+
+    def __init__(self, client: Any) -> None:
+        if not isinstance(client, socketio.Client | socketio.AsyncClient):
+            raise TypeError(f"expected a socketio.Client or AsyncClient, not {client!r}")
+        try:
+            operator.attrgetter(*_CLIENT_NEEDS.split())(client)
+        except AttributeError as error:
+            raise unsupported(error) from error
+        self.is_async: bool = client.is_asyncio_based()
+        self.packet_class = client.packet_class
+        self._client = client
+        self._eio = client.eio
+        self._trigger_event = client._trigger_event
+        # asyncio holds only weak references to tasks.
+        self._tasks: set[Any] = set()
+
+    @property
+    def namespaces(self) -> dict[str, str]:
+        """The socket id in each connected namespace."""
+        namespaces: dict[str, str] = self._client.namespaces
+        return namespaces
+
+    @property
+    def is_connected(self) -> bool:
+        return bool(self._client.connected)
+
+    @property
+    def is_open(self) -> bool:
+        return bool(self._eio.state == "connected")
+
+    @property
+    def is_closing(self) -> bool:
+        return bool(self._eio.state == "disconnecting")
+
+    @property
+    def session_url(self) -> str:
+        return str(self._eio.base_url)
+
+    @property
+    def timeout(self) -> float | None:
+        timeout: float | None = self._eio.request_timeout
+        return timeout
+
+    def install(
+        self, hooks: ClientHooks, request: Callable[..., Task[Any]], token: Callable[[], str]
+    ) -> None:
+        self._hook_client(hooks)
+        self._hook_session(hooks)
+        eio = self._eio
+        receive_packet = eio._receive_packet
+
+        async def read(loop: Function) -> None:
+            with contextlib.suppress(ClientSuperseded):
+                await call(loop)
+
+        eio._get_url_timestamp = token
+        eio._send_request = self._adapt(functools.partial(request, eio._send_request))
+        eio._receive_packet = self._adapt(lambda packet: hooks.on_packet(packet, receive_packet))
+        eio._read_loop_polling = self._adapt(functools.partial(read, eio._read_loop_polling))
+        eio._read_loop_websocket = self._adapt(functools.partial(read, eio._read_loop_websocket))
+
+    def accept_large_messages(self) -> None:
+        """aiohttp ends the connection at a message above 4 MiB, and each replay would repeat it."""
+        if self.is_async:
+            options = self._eio.websocket_extra_options
+            self._eio.websocket_extra_options = {"max_msg_size": 0, **options}
+
+    def set_default_wait(self, seconds: float) -> None:
+        """Reconnections call `connect` too, and always with its default `wait_timeout`."""
+        connect = self._client.connect
+        signature = inspect.signature(connect)
+
+        async def patient(*args: Any, **kwargs: Any) -> Any:
+            is_given = "wait_timeout" in signature.bind(*args, **kwargs).arguments
+            default = {} if is_given else {"wait_timeout": seconds}
+            return await call(connect, *args, **kwargs, **default)
+
+        if "wait_timeout" in signature.parameters:
+            self._client.connect = self._adapt(patient)
+
+    def spawn(self, function: Callable[[], Task[object]]) -> None:
+        task = self._eio.start_background_task(self._adapt(function))
+        if self.is_async:
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def sleep(self, seconds: float) -> None:
+        await call(self._eio.sleep, seconds)
+
+    async def trigger(self, namespace: str, event: list[Any]) -> object:
+        """Calls the application's handler."""
+        return await call(self._trigger_event, event[0], namespace, *event[1:])
+
+    async def send(self, kind: int, namespace: str, data: object, ack: int | None = None) -> None:
+        await call(self._client._send_packet, self.packet_class(kind, data, namespace, ack))
+
+    async def receive(self, packet: object) -> None:
+        await call(self._eio._receive_packet, packet)
+
+    async def handle_disconnect(self, namespace: str) -> None:
+        await call(self._client._handle_disconnect, namespace)
+
+    async def handle_refusal(self, namespace: str, data: object) -> None:
+        await call(self._client._handle_error, namespace, data)
+
+    def add_namespace(self, namespace: str, data: object) -> str:
+        """Applies the server's CONNECT packet, and returns the socket id."""
+        sid: str = (data if isinstance(data, dict) else {}).get("sid", self._client.sid)
+        self.namespaces[namespace] = sid
+        return sid
+
+    def take_callback(self, namespace: str, ack: int | None) -> Function | None:
+        # The entry 0 is the counter of ids.
+        return self._client.callbacks.get(namespace, {}).pop(ack, None) if ack else None
+
+    def expects_reply(self) -> bool:
+        """Whether an emit waits for its acknowledgement, or `connect` for a namespace."""
+        tables = list(self._client.callbacks.values())
+        return any(len(table) > 1 for table in tables) or self.is_waiting_for_namespaces()
+
+    def is_waiting_for_namespaces(self) -> bool:
+        wanted = set(self._client.connection_namespaces)
+        return not self.is_connected and set(self.namespaces) != wanted
+
+    def is_settled(self) -> bool:
+        """Whether `connect` has returned, and the reconnection that called it has ended."""
+        return self.is_connected and not self._client._reconnect_task
+
+    def wake_connect(self) -> None:
+        self._client._connect_event.set()
+
+    def fail_connect(self) -> None:
+        """Spares `connect` its timeout. Older versions have no list of failures."""
+        failed = getattr(self._client, "failed_namespaces", [])
+        wanted = self._client.connection_namespaces
+        failed[:] = [namespace for namespace in wanted if namespace not in self.namespaces]
+        self.wake_connect()
+
+    async def close_websocket(self) -> None:
+        if self._eio.transport() == "websocket":
+            await call(self._eio.ws.close)
+
+    async def text_of(self, response: Any) -> str | None:
+        """The body of a response to `_send_request`, or `None` after any failure."""
+        if response is None or isinstance(response, str):
+            return None
+        try:
+            status = response.status if self.is_async else response.status_code
+            body: bytes = await response.read() if self.is_async else response.content
+            return body.decode() if 200 <= status < 300 else None
+        except Exception:
+            # aiohttp has several errors for a body that breaks off.
+            return None
+
+    def empty_response(self) -> object:
+        return _EmptyResponse()
+
+    def _adapt(self, function: Callable[..., Task[Any]]) -> Function:
+        return function if self.is_async else lambda *args, **kwargs: run(function(*args, **kwargs))
+
+    def _hook_client(self, hooks: ClientHooks) -> None:
+        client = self._client
+        send_packet = client._send_packet
+        wait = client.wait
+
+        def send(packet: Any) -> Any:
+            if packet.packet_type == socketio.packet.CONNECT:
+                packet.data = hooks.on_auth(packet.namespace or "/", packet.data)
+            return send_packet(packet)
+
+        async def trigger(event: str, *args: Any, **kwargs: Any) -> Any:
+            proceed = functools.partial(self._trigger_event, event, *args, **kwargs)
+            is_disconnect = event in ("disconnect", "__disconnect_final")
+            return await (hooks.on_disconnect_event(proceed) if is_disconnect else call(proceed))
+
+        async def wait_for_handlers() -> None:
+            await call(wait)
+            await hooks.on_waited()
+
+        client._send_packet = send
+        client._trigger_event = self._adapt(trigger)
+        client.wait = self._adapt(wait_for_handlers)
+
+    def _hook_session(self, hooks: ClientHooks) -> None:
+        client, eio = self._client, self._eio
+        # Newer versions of Engine.IO pass a reason that older versions of Socket.IO do not take.
+        reasons = len(inspect.signature(client._handle_eio_disconnect).parameters)
+
+        async def opened() -> None:
+            hooks.on_opened()
+            await call(client._handle_eio_connect)
+
+        async def closed(*reason: str) -> None:
+            async def proceed(is_final: bool) -> None:
+                if is_final and self.is_open:
+                    # In any other state than "connected", the client does not reconnect.
+                    eio.state = "disconnecting"
+                    given = [client.reason.SERVER_DISCONNECT] if reasons else []
+                else:
+                    given = list(reason[:reasons])
+                await call(client._handle_eio_disconnect, *given)
+
+            await hooks.on_closed(proceed)
+
+        eio.on("connect", self._adapt(opened))
+        eio.on("disconnect", self._adapt(closed))
+
+
+class _EmptyResponse:
+    """A response without packets, of both requests and aiohttp."""
+
+    status = status_code = 200
+    content = b""
+
+    async def read(self) -> bytes:
+        return self.content
