@@ -7,12 +7,12 @@ import contextlib
 import functools
 import importlib.util
 import logging
-import queue
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from .._client.receiver import Receiver
 from ._relay import HOST
 from ._server import Server
 from ._trace import Trace
@@ -21,8 +21,6 @@ from ._waiting import Waiter
 __tracebackhide__ = True
 # Beyond this, `next` fails, because a test would otherwise not notice the dropped events.
 MAX_EVENTS = 100_000
-# Beyond this, the connection is not read until the handlers have caught up.
-MAX_PACKETS = 1000
 CONNECT_OPTIONS = ["auth", "headers", "socketio_path", "transports"]
 
 
@@ -117,38 +115,23 @@ class Connection:
         self._size = 0
         self._lock = threading.Lock()
         self._is_closed = False
-        self._packets: queue.Queue[Callable[[], object] | None] = queue.Queue(MAX_PACKETS)
         self._connect_options = {name: options[name] for name in CONNECT_OPTIONS if name in options}
         self._session = _http_session()
         self.socket = _official_client(
             self._session,
             {name: value for name, value in options.items() if name not in CONNECT_OPTIONS},
         )
+        # By itself, the client reorders events, and separates them from their binary attachments.
+        Receiver.of(self.socket)
         self.socket.on("*", self._on_event, namespace)
         self.socket.on("connect", lambda: self._note("has connected"), namespace)
         self.socket.on("disconnect", lambda *_: self._note("has disconnected"), namespace)
         self.socket.on("connect_error", self._on_refusal, namespace)
 
     def connect(self, timeout: float) -> None:
-        eio = self.socket.eio
-        start_thread = eio.start_background_task
-
-        def start_task(target: Callable[..., object], *args: Any, **kwargs: Any) -> Any:
-            # The client starts a thread for each packet, which reorders events, and separates them
-            # from their binary attachments.
-            if target != eio.handlers["message"]:
-                return start_thread(target, *args, **kwargs)
-            return (
-                None
-                if self._is_closed
-                else self._packets.put(functools.partial(target, *args, **kwargs))
-            )
-
-        eio.start_background_task = start_task
         # Reconnections call this too, and would give the server only 1 s.
         self.socket.connect = functools.partial(self.socket.connect, wait_timeout=timeout)
-        start_thread(self._dispatch)
-        start_thread(self._connect)
+        self.socket.start_background_task(self._connect)
 
     def is_connected(self) -> bool:
         return (
@@ -178,8 +161,6 @@ class Connection:
         self._is_closed = True
         self.socket.reconnection = False
         self.socket.reconnection_attempts = 1
-        with contextlib.suppress(queue.Full):
-            self._packets.put_nowait(None)
 
     def release_sockets(self) -> None:
         """The client leaves the sockets of a broken connection open, which fails tests that treat
@@ -202,15 +183,6 @@ class Connection:
         self.release_sockets()
         self.server = self._successor(self.server)
         return self.server.url
-
-    def _dispatch(self) -> None:
-        while handle := self._packets.get():
-            try:
-                handle()
-            except Exception as error:
-                self._note(f"could not handle a packet: {error!r}")
-            if self._is_closed and self._packets.empty():
-                return
 
     def _on_event(self, event: str, *args: Any) -> None:
         with self._lock:
