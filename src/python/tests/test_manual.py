@@ -85,6 +85,17 @@ def test_the_readme_has_replay_and_presence(tmp_path):
     until(lambda: ann.received("said") == ["the report is ready"], lambda: ann.events)
 
 
+def test_the_python_clients_of_the_manual_get_verdicts_and_lists(tmp_path):
+    [source] = [block for block in blocks("src/python/README.md") if "keep_missed" in block]
+    [readme] = [block for block in blocks("src/python/README.md") if "keep_up" in block]
+    [guide] = blocks("docs/replay.md")
+    url = start(tmp_path, source).url
+    ann = python("-c", readme.replace("http://127.0.0.1:8000", url))
+    ann.wait_for("lobby is complete")
+    python("-c", guide.replace('"https://chat.example"', f"{url!r}, auth={{'user': 'Bob'}}"))
+    ann.wait_for("'Bob': 1")
+
+
 def test_the_guides_for_presence_and_shared_state(tmp_path):
     source = "\n".join([AROUND, *blocks("docs/presence.md"), *blocks("docs/share-state.md")])
     first = start(tmp_path, source, ROOMCAST_ID="first")
