@@ -617,6 +617,10 @@ class ClientInternals:
         reasons = len(inspect.signature(client._handle_eio_disconnect).parameters)
 
         async def opened() -> None:
+            # After a reconnection that has given up, the client would never start another one.
+            task = client._reconnect_task
+            if task and (task.done() if self.is_async else not task.is_alive()):
+                client._reconnect_task = None
             hooks.on_opened()
             await call(client._handle_eio_connect)
 

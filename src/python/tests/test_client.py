@@ -10,7 +10,7 @@ import roomcast
 import socketio
 from bots import SETTINGS, Bot, do, done
 from features import Cluster
-from harness import APPS, TESTS, at_end, python, serve, until
+from harness import APPS, TESTS, at_end, free_port, python, serve, until
 from puppets import install
 from roomcast import testing
 from roomcast._client import receiver
@@ -248,6 +248,17 @@ def test_a_connection_that_ends_during_the_connect_handler_is_replaced(scripted,
     bot.connect(scripted.url)
     bot.until(lambda: len(connects) == 3 and bot.sio.connected)
     assert bot.call("auth")["roomcast"]["was"] == connects[:2]
+
+
+@each_kind
+def test_a_client_that_has_given_up_reconnects_after_its_next_connect(scripted, kind):
+    urls = [scripted.url, f"http://127.0.0.1:{free_port()}"]
+    bot = Bot(kind, "websocket", reconnection_attempts=1).connect(lambda: urls.pop(0))
+    bot.play(None)
+    bot.until(lambda: not urls)
+    do(bot.sio.wait)
+    bot.connect(scripted.url).play(None)
+    bot.until_connects(3)
 
 
 @each_kind

@@ -127,7 +127,7 @@ class Receiver:
         # first, the client would count as connected forever.
         if client.namespaces and not client.is_waiting_for_namespaces():
             client.wake_connect()
-            await self._until(client.is_settled, seconds=1)
+            await self._until(client.is_settled, seconds=CONNECT_SECONDS)
         elif client.is_open:
             client.fail_connect()
         connection.is_closed = True
