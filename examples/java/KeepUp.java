@@ -348,7 +348,7 @@ public final class KeepUp {
     }
 
     /**
-     * The tickets, cursors and positions of one socket: "Client protocol" in docs/protocol.md as a state machine that depends only on org.json.
+     * The tickets, cursors and positions of one socket: docs/client-protocol.md as a state machine that depends only on org.json.
      *
      * <p>A room is <i>live</i> while the server delivers its messages as they are emitted; all live rooms share one resume point. Any other room is
      * <i>frozen</i> at its own. The room {@code null} is the whole namespace.

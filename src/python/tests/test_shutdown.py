@@ -263,6 +263,28 @@ def test_a_killed_worker_costs_one_reconnect(name):
     assert max(client.connects for client in clients) <= 2
 
 
+def test_a_leaving_worker_forwards_messages_and_lets_polls_go_elsewhere(witness):
+    server = start("uvicorn", workers=1, cluster="ending")
+    client = PinnedClient(witness, witness.pids[0], witness.pids[0], "polling")
+    own_link = client.link
+    leaving = link_to(server, server.pids[0])
+    # The worker waits 2 s for this client, which does not close its WebSocket.
+    holding = PinnedClient(server, server.pids[0], server.pids[0], "websocket")
+    holding.call("describe")
+    link_to(server, server.pids[0]).request("GET", "/app/stop/-")
+    server.wait_for(f"disconnected {holding.sid}")
+    client.link = leaving
+    posted = client.request("POST", b'42["say","still heard"]').status
+    polled = client.request("GET").status
+    # On a stalled machine, the worker may have left by now.
+    if (posted, polled) != (200, 503):
+        assert ask(server, server.pids[0])["members"] == []
+        return
+    client.link = own_link
+    assert client.said() == "still heard"
+    client.close()
+
+
 @pytest.mark.parametrize("name", slow("uvicorn", "gevent"))
 def test_the_application_can_handle_the_shutdown_itself(witness, name):
     server = start(name, workers=1, cluster="ending", handle_shutdown=False)

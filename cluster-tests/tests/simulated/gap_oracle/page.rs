@@ -1,4 +1,4 @@
-//! The page side of the client protocol, as `docs/protocol.md` describes it. It passes the same vectors as `keepUp`.
+//! The page side of the client protocol, as `docs/client-protocol.md` describes it. It passes the same vectors as `keepUp`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
