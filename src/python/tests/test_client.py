@@ -13,7 +13,7 @@ from features import Cluster
 from harness import APPS, TESTS, at_end, free_port, python, serve, until
 from puppets import install
 from roomcast import testing
-from roomcast._client import receiver
+from roomcast._client import backlog, receiver
 
 KINDS = ["threads", "asyncio"]
 JOINED = ["~rc", {"tickets": [["a", "ticket"]], "live": ["a"], "position": "AAAAAAAA.1000", "rejoined": [["a", None]]}]
@@ -101,6 +101,46 @@ def test_clients_return_by_themselves_when_their_server_ends(ending, serializer)
     for bot in bots:
         bot.until(lambda bot=bot: len(bot.verdicts("lobby")) > 1)
         assert (bot.said(), bot.verdicts("lobby")) == ([1, 2, b"3"], [None, None])
+
+
+@each_kind
+@each_transport
+def test_a_handler_can_respond_to_an_event_from_before_the_connect_packet(scripted, kind, transport):
+    bot = Bot(kind, transport)
+    answers = []
+
+    @bot.on("greeting")
+    async def greeting():
+        answers.append(await done(bot.sio.call("echo", "hello")))
+
+    bot.connect(scripted.url, auth={"greet": True})
+    assert bot.until(lambda: answers) == ["hello"]
+
+
+@each_kind
+def test_a_failed_post_ends_the_waiting_poll(kind):
+    bot = Bot(kind, "polling").connect(serve("uvicorn", "scripted:app", env={"PING_INTERVAL": 600}).url)
+    bot.call("fail_next_post")
+    do(bot.sio.emit, "echo", 1)
+    bot.until_connects(2)
+
+
+@each_kind
+def test_a_handler_that_holds_events_back_is_reported(scripted, kind, caplog, monkeypatch):
+    monkeypatch.setattr(backlog, "SLOW_SECONDS", 0)
+    bot = Bot(kind, "websocket").connect(scripted.url)
+    began = []
+
+    @bot.on("slow")
+    async def slow():
+        began.append(True)
+        await bot.wait_for(lambda: "start_background_task" in caplog.text)
+
+    bot.play(["slow"])
+    bot.until(lambda: began)
+    bot.play(["said", 1], ["said", 2])
+    bot.until(lambda: bot.said() == [1, 2])
+    assert caplog.text.count("start_background_task") == 1
 
 
 @each_kind

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 
@@ -14,6 +15,8 @@ Job = Callable[[], Task[object]]
 JOB_BYTES = 512
 # How long a worker thread waits for another job, so that a stream of events shares one thread.
 LINGER_SECONDS = 1
+# A handler that holds later events back for this long is reported.
+SLOW_SECONDS = 10
 
 
 class Backlog:
@@ -28,6 +31,9 @@ class Backlog:
         self._client = client
         self._jobs: deque[tuple[Job, int]] = deque()
         self._is_lingering = False
+        # When the running job began. `None` if there is none.
+        self._began: float | None = None
+        self._has_warned = False
         # It is reentrant, because a signal handler can disconnect on a thread that holds it.
         self._lock = threading.Condition()
 
@@ -36,6 +42,14 @@ class Backlog:
             self._jobs.append((job, size_bytes + JOB_BYTES))
             self.size_bytes += size_bytes + JOB_BYTES
         self._wake()
+        began = self._began
+        if began is not None and time.monotonic() - began > SLOW_SECONDS and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "events of a Socket.IO client wait for a handler that has run for over %d s: start "
+                "long work with start_background_task, also in the handler of connect",
+                SLOW_SECONDS,
+            )
 
     async def run_or_put(self, job: Job) -> None:
         """Runs a job in the caller, unless it has to wait for others."""
@@ -91,6 +105,7 @@ class Backlog:
         return is_woken
 
     async def _run(self, job: Job) -> None:
+        self._began = time.monotonic()
         try:
             await job()
         except Exception:
@@ -99,6 +114,8 @@ class Backlog:
             # On a thread of its own, it would end only the handler.
             if self._client.is_async or threading.current_thread() is threading.main_thread():
                 raise
+        finally:
+            self._began = None
 
 
 async def _take_turns() -> None:

@@ -149,10 +149,12 @@ class Receiver:
                 client.spawn(partial(call, callback, *control.data or ()))
         elif control.type == packet.CONNECT:
             self._on_connected(connection, namespace, control.data)
+            connection.answered.add(namespace)
         elif control.type == packet.DISCONNECT:
             connection.ended.add(namespace)
             self._backlog.put(partial(self._disconnect, connection, namespace))
         else:
+            connection.answered.add(namespace)
             client.spawn(partial(client.handle_refusal, namespace, control.data))
 
     def _on_connected(self, connection: Connection, namespace: str, data: object) -> None:
@@ -229,6 +231,12 @@ class Receiver:
     async def _dispatch(
         self, connection: Connection, namespace: str, event: Event, ack: int | None
     ) -> None:
+        if ack is None and namespace not in self._client.namespaces:
+            # A Python server's connect handler emits before the CONNECT packet, and until that
+            # packet the event's handler could not respond.
+            await self._until(
+                lambda: namespace in connection.answered or connection.is_closed, CONNECT_SECONDS
+            )
         for lists, source in list(self._lists.items()):
             if source == (namespace, event[0]) and lists in self._lists:
                 try:

@@ -29,6 +29,8 @@ class Connection:
     is_closed: bool = False
     # The namespaces whose CONNECT packet carried the field `roomcast`.
     tracked: set[str] = dataclasses.field(default_factory=set)
+    # The namespaces whose CONNECT packet the server has accepted or refused.
+    answered: set[str] = dataclasses.field(default_factory=set)
     # The namespaces from which the server has disconnected the client.
     ended: set[str] = dataclasses.field(default_factory=set)
 
@@ -95,6 +97,8 @@ class Transport:
         for batch in _batches(packets, self.max_payload):
             response = await call(proceed, "POST", url + self.token(), body=batch, **options)
             if await self._client.text_of(response) is None:
+                # python-engineio stops writing, but reconnects only when its poll returns.
+                await self._close(proceed, url)
                 return response
         # The writer ends after this request, and `disconnect` would wait for the next ping.
         if self._client.is_closing and CLOSE not in packets:

@@ -16,17 +16,24 @@ sio = socketio.AsyncServer(
 served = socketio.ASGIApp(sio)
 auths = {}
 tokens = []
+failures = []
 
 
 async def app(scope, receive, send):
     if scope["type"] == "http":
         tokens.append(urllib.parse.parse_qs(scope["query_string"].decode()).get("t", [""])[0])
+        if scope["method"] == "POST" and failures:
+            await send({"type": "http.response.start", "status": failures.pop()})
+            return await send({"type": "http.response.body"})
     await served(scope, receive, send)
 
 
 @sio.event
 async def connect(sid, environ, auth=None):
     auths[sid] = auth
+    if auth and "greet" in auth:
+        await sio.emit("greeting", to=sid)
+        await sio.sleep(0.2)
 
 
 async def close_session(eio_sid, *reason):
@@ -38,6 +45,7 @@ async def close_session(eio_sid, *reason):
 sio.eio.on("disconnect", close_session)
 sio.on("auth", lambda sid: auths[sid])
 sio.on("tokens", lambda _: tokens)
+sio.on("fail_next_post", lambda _: failures.append(502))
 sio.on("echo", lambda _, value: value)
 
 
