@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Builds a program for the benchmarks, and prints its path. The packages have the profile that users install.
+#
+#   prepare-bench.sh worker FEATURES   `cluster-tests/bench-worker`
+#   prepare-bench.sh nodejs            the npm package
+#   prepare-bench.sh python            an environment with the Python package, the web servers and the Redis client
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+
+case ${1:-} in
+worker)
+    # In a target folder shared with the workspace, the two builds would overwrite each other.
+    target=${BUILT%/*}/bench-worker
+    "${CARGO:-cargo}" build --release --locked --manifest-path cluster-tests/bench-worker/Cargo.toml --features "${2:-}" --target-dir "$target"
+    echo "$target/release/bench-worker"
+    ;;
+nodejs)
+    "$SCRIPTS/prepare.sh" packages src/nodejs >&2
+    (cd src/nodejs && npm run --silent build && npm run --silent addon published) >&2
+    echo "$ROOT/src/nodejs"
+    ;;
+python)
+    python3 -m venv target/python-bench
+    target/python-bench/bin/pip install --quiet --disable-pip-version-check \
+        --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt \
+        ./src/python uvicorn websockets gunicorn gevent packaging redis hiredis >&2
+    echo "$ROOT/target/python-bench/bin/python"
+    ;;
+*)
+    sed -n '2,/^set/s/^# \{0,1\}//p' "$SCRIPTS/prepare-bench.sh" >&2
+    exit 2
+    ;;
+esac
