@@ -88,24 +88,27 @@ test-wheel PYTHON VERSIONS:
 check-platforms:
     cluster-tests/scripts/check-platforms.sh
 
-# Benchmarks server-to-server messaging against raw QUIC, Redis, NATS and Zenoh; `--quick`, `--systems a,b`.
+# Benchmarks server-to-server messaging against Redis, NATS and raw QUIC. `--help` lists the options of this and the next three recipes.
 bench-server-to-server *OPTIONS:
-    cargo bench -p roomcast-testing --bench server_to_server -- {{OPTIONS}}
+    cargo bench -p roomcast-testing --bench server_to_server -- "$@"
 alias bench-peers := bench-server-to-server
 
-# Benchmarks messaging between WebSocket clients across servers, against socketioxide-redis; `--quick`, `--case TEXT`.
+# Benchmarks messaging in small rooms against the Redis adapters, in all three languages; `--case Rust`, `--quick`.
 bench-clients *OPTIONS:
-    cargo bench -p roomcast-testing --bench clients -- {{OPTIONS}}
+    cargo bench -p roomcast-testing --bench clients -- "$@"
 
-# Benchmarks three Rust or Node.js servers with 5,000 clients each against the Redis adapters; `--clients 500,5000`, `--case Rust`. Needs the recipe `install`.
+# Benchmarks three servers with thousands of clients each against the Redis adapters, in all three languages; `--clients 500,5000`, `--case Rust`.
 bench-many-clients *OPTIONS:
-    cd src/nodejs && npm run build && npm run addon published
-    cargo bench -p roomcast-testing --bench many_clients -- {{OPTIONS}}
+    cargo bench -p roomcast-testing --bench many_clients -- "$@"
 
-# Benchmarks the Python managers against the Redis managers; `just bench-python 1 asgi` for one round in one mode. Needs the recipe `install`.
+# Runs the Python cases of the last two recipes; `just bench-python 1 --case uvicorn` for one round with one web server.
 bench-python *OPTIONS:
-    python3 -m venv target/python-bench && target/python-bench/bin/pip install --quiet ./src/python uvicorn websockets gunicorn gevent packaging redis hiredis
-    node src/python/bench/index.mjs "$PWD/target/python-bench/bin/python" {{OPTIONS}}
+    cargo bench -p roomcast-testing --bench clients --bench many_clients -- --case Python "$@"
+
+# Measures whether a server's memory levels off under churn, and at rest; `just bench-soak --language python --minutes 20`. Needs the recipe `install`.
+bench-soak *OPTIONS:
+    cluster-tests/scripts/prepare-bench.sh nodejs
+    node cluster-tests/js/soak/main.mjs "$@"
 
 # Measures how a simulated cluster's overhead grows with its size; `just bench-scale 3 10` for other sizes.
 bench-scale *OPTIONS:

@@ -10,7 +10,6 @@ const OLDER = [
   "cluster-tests/js/{browser,clients,dashboard,ledger,page,picture}.mjs",
   "examples/nodejs/server.js",
   "src/nodejs/{addon,pack}.mjs",
-  "src/nodejs/bench/{clients,index,server}.mjs",
   "src/nodejs/lib/{adapter,clients,emitter,index,native,node,options,packets}.ts",
   "src/nodejs/lib/{patience,records,rooms,serving,values,warnings,writes}.ts",
   "src/nodejs/tests/{asked-server,child,cluster,rolling-server}.mjs",

@@ -1,4 +1,4 @@
-//! All clients of the `clients` benchmark, in one process: they send messages according to a plan and count deliveries.
+//! All clients of the `clients` benchmark, on one thread: they send messages according to a plan and count deliveries.
 
 mod client;
 mod packets;
@@ -13,31 +13,61 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::client::{Client, Counted};
 use self::packets::Packets;
 use crate::measure::quantile;
-use crate::{DEADLINE, Outcome, REST, print};
+use crate::processes::Processes;
+use crate::{DEADLINE, Outcome, print};
 
-/// Messages in flight during the throughput measurement.
-const WINDOW: u64 = 128;
 /// Message text size, in bytes.
 const BYTES: usize = 256;
+/// Rooms whose clients connect at the same time, because each upgrade waits for a timer of the server.
+const ROOMS_AT_A_TIME: usize = 50;
+/// tokio's timers fire up to this late, which is no latency of the servers.
+const TIMER_ERROR: Duration = Duration::from_millis(2);
 
 #[derive(Deserialize)]
 pub(crate) struct Plan {
     /// The client address of each server, `host:port`.
     servers: Vec<String>,
-    /// The servers, and the broker if there is one.
-    processes: Vec<u32>,
-    /// The number of rooms, of members per room, and of servers that each room spans.
+    processes: Processes,
+    /// The number of rooms, and of members per room.
     rooms: usize,
     members: usize,
-    spread: usize,
+    /// These are measured one after the other, each with new clients.
+    layouts: Vec<Layout>,
     /// Whether clients use long-polling instead of WebSockets.
     polling: bool,
     /// Whether every request goes to a server that does not own the session.
     detour: bool,
+    /// Messages in flight at full load.
+    window: u64,
+    /// The messages that a server emits for each packet of a client, at full load.
+    burst: u64,
     /// Messages per second during the latency measurement.
     rate: f64,
+    /// What CPU time and throughput refer to.
+    unit: Unit,
+    /// Whether to measure the CPU use of idle servers.
+    idle: bool,
+    /// The duration of the full load before the first measurement.
+    warm_up_seconds: f64,
     /// The duration of each measurement.
     seconds: f64,
+}
+
+/// Where the clients of a room are.
+#[derive(Deserialize)]
+struct Layout {
+    /// The beginning of the names of its rows.
+    prefix: String,
+    /// The number of consecutive servers that the members are on.
+    spread: usize,
+    /// A sender that is no member, this many servers after the first member. Without one, the members take turns.
+    sender: Option<usize>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+enum Unit {
+    Publish,
+    Delivery,
 }
 
 /// Raises the open file limit to its maximum.
@@ -50,151 +80,160 @@ pub(crate) fn many_files() -> Outcome<()> {
 /// Measures, and prints the results.
 pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     many_files()?;
-    let counted = Arc::new(Counted::default());
-    let mut clients = Vec::new();
-    let join = async |room: usize| {
-        // A room's members are on consecutive servers, starting at the room's index.
-        let server = |number| &plan.servers[number % plan.servers.len()];
-        let members = (0..plan.members).map(async |member| {
-            let own = room + member % plan.spread;
-            let via = own + usize::from(plan.detour);
-            let packets = Packets::connect(server(own), server(via), plan.polling).await?;
-            Client::join(packets, room, &counted).await
-        });
-        try_join_all(members).await
-    };
-    // Several rooms at a time, because each upgrade waits for a timer of the server.
-    for rooms in Vec::from_iter(0..plan.rooms).chunks(20) {
-        let joined = timeout(DEADLINE, try_join_all(rooms.iter().map(|room| join(*room)))).await??;
-        clients.extend(joined.into_iter().flatten());
+    for (number, layout) in plan.layouts.iter().enumerate() {
+        let mut talk = Talk::connect(plan, layout, number * plan.rooms).await?;
+        talk.until_all_hear().await?;
+        // Later layouts run mostly the same code.
+        talk.at_full_load(plan.warm_up_seconds / if number == 0 { 1.0 } else { 4.0 }).await?;
+        measure(&mut talk, &layout.prefix).await?;
     }
-    let mut talk = Talk { plan, clients, counted, next: 0 };
-    talk.until_all_hear().await?;
-
-    // Idle CPU time does not count toward the cost of a message.
-    let before = plan.cpu_us()?;
-    sleep(Duration::from_secs_f64(plan.seconds)).await;
-    let idle = (plan.cpu_us()? - before) / plan.seconds;
-
-    talk.as_fast_as_they_go(plan.seconds / 4.0).await?;
-    let (before, begun) = (plan.cpu_us()?, Instant::now());
-    let sent = talk.as_fast_as_they_go(plan.seconds).await? as f64;
-    let took = begun.elapsed().as_secs_f64();
-    print("publishes a second", sent / took);
-    print("CPU of all servers for each of them, us", (plan.cpu_us()? - before - idle * took) / sent);
-    print("latency at full speed, 99 %, us", quantile(&talk.counted.latencies(), 0.99));
-
-    sleep(REST).await;
-    let (before, begun) = (plan.cpu_us()?, Instant::now());
-    let late = talk.at_a_rate().await?;
-    let (used, took) = (plan.cpu_us()? - before, begun.elapsed().as_secs_f64());
-    let cpu = (used - idle * took) / (plan.rate * plan.seconds);
-    print(&format!("CPU of all servers for a publish at {} a second, us", plan.rate), cpu);
-    print("CPU of an idle server, % of a core", idle / 1e4 / plan.servers.len() as f64);
-    print(&format!("latency at {} a second, median, us", plan.rate), quantile(&late, 0.5));
-    print(&format!("latency at {} a second, 99 %, us", plan.rate), quantile(&late, 0.99));
+    print("resident memory of a server (MiB)", plan.processes.server_resident_kib()? / 1024.0);
+    if plan.idle {
+        plan.processes.idle().await?;
+        let stopwatch = plan.processes.start()?;
+        sleep(Duration::from_secs_f64(plan.seconds)).await;
+        let usage = stopwatch.stop()?;
+        let percent = usage.cpu_us / 1e4 / usage.seconds / plan.servers.len() as f64;
+        print("CPU use of an idle server (% of a core)", percent);
+    }
     Ok(())
 }
 
-impl Plan {
-    /// Cumulative user and system time of the servers and the broker.
-    fn cpu_us(&self) -> Outcome<f64> {
-        let of = |process: &u32| -> Outcome<f64> {
-            cpu_us(&std::fs::read_to_string(format!("/proc/{process}/stat"))?)
-                .ok_or_else(|| "unreadable /proc/<pid>/stat".into())
-        };
-        self.processes.iter().map(of).sum()
+async fn measure(talk: &mut Talk<'_>, prefix: &str) -> Outcome<()> {
+    let plan = talk.plan;
+    let (unit, units, units_per_message) = match plan.unit {
+        Unit::Publish => ("publish", "publishes", 1),
+        Unit::Delivery => ("delivery", "deliveries", talk.recipients),
+    };
+
+    let stopwatch = plan.processes.start()?;
+    let count = (talk.at_full_load(plan.seconds).await? * units_per_message) as f64;
+    let usage = stopwatch.stop()?;
+    let load = format!("{prefix}full load");
+    print(&format!("{load}: throughput ({units}/s)"), count / usage.seconds);
+    print(&format!("{load}: CPU time per {unit} (µs)"), usage.cpu_us / count);
+    if plan.burst == 1 {
+        let latency_us = quantile(&talk.counted.latencies(), 0.99);
+        print(&format!("{load}: 99th percentile latency (ms)"), latency_us / 1e3);
     }
+    print(&format!("{load}: load generator (% of a core)"), usage.own_percent);
+
+    plan.processes.idle().await?;
+    let stopwatch = plan.processes.start()?;
+    let count = (talk.at_a_rate().await? * units_per_message) as f64;
+    let usage = stopwatch.stop()?;
+    let latencies_us = talk.counted.latencies();
+    let load = format!("{prefix}{} messages/s", plan.rate);
+    print(&format!("{load}: CPU time per {unit} (µs)"), usage.cpu_us / count);
+    print(&format!("{load}: median latency (ms)"), quantile(&latencies_us, 0.5) / 1e3);
+    print(&format!("{load}: 99th percentile latency (ms)"), quantile(&latencies_us, 0.99) / 1e3);
+    Ok(())
 }
 
-/// Fields 14 and 15 of proc(5), in hundredths of a second.
-fn cpu_us(stat: &str) -> Option<f64> {
-    // The name of the program is in brackets, and may hold spaces.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
-    Some((ticks(11)? + ticks(12)?) * 1e4)
-}
-
-/// The members of all rooms.
+/// The clients of one layout.
 struct Talk<'a> {
     plan: &'a Plan,
-    clients: Vec<Client>,
+    rooms: Vec<Room>,
+    /// The deliveries of each message.
+    recipients: u64,
     counted: Arc<Counted>,
     /// Selects the next sender.
     next: usize,
 }
 
-impl Talk<'_> {
-    /// The next member of the next room sends `number`. Its latency is measured from `due`.
-    fn speak(&mut self, number: u64, due: Instant) -> Outcome<()> {
-        self.counted.expect(due);
-        let (rooms, members) = (self.plan.rooms, self.plan.members);
-        let (room, member) = (self.next % rooms, self.next / rooms % members);
+struct Room {
+    name: String,
+    members: Vec<Client>,
+    sender: Option<Client>,
+}
+
+impl<'a> Talk<'a> {
+    async fn connect(plan: &'a Plan, layout: &Layout, first_room: usize) -> Outcome<Self> {
+        let counted = Arc::new(Counted::default());
+        let join = async |server: usize, room: &str| {
+            let address = |number: usize| &plan.servers[number % plan.servers.len()];
+            let via = address(server + usize::from(plan.detour));
+            Client::join(Packets::connect(address(server), via, plan.polling).await?, room, &counted).await
+        };
+        // A room's members are on consecutive servers, starting at the room's number.
+        let fill = async |number: usize| -> Outcome<Room> {
+            let name = format!("room-{number}");
+            let members = (0..plan.members).map(|member| join(number + member % layout.spread, &name));
+            let members = try_join_all(members).await?;
+            let sender = match layout.sender {
+                Some(offset) => Some(join(number + offset, &format!("sender-{number}")).await?),
+                None => None,
+            };
+            Ok(Room { name, members, sender })
+        };
+        let mut rooms = Vec::new();
+        for numbers in Vec::from_iter(first_room..first_room + plan.rooms).chunks(ROOMS_AT_A_TIME) {
+            rooms.extend(timeout(DEADLINE, try_join_all(numbers.iter().copied().map(fill))).await??);
+        }
+        // The server does not echo a message to its sender.
+        let recipients = (plan.members - usize::from(layout.sender.is_none())) as u64;
+        Ok(Self { plan, rooms, recipients, counted, next: 0 })
+    }
+
+    /// The next sender of the next room has `count` messages emitted. Their latency is measured from `due`.
+    fn speak(&mut self, count: u64, due: Instant) -> Outcome<()> {
+        let number = self.counted.expect(due);
+        let room = &self.rooms[self.next % self.rooms.len()];
+        let member = &room.members[self.next / self.rooms.len() % room.members.len()];
         self.next += 1;
-        self.clients[room * members + member].say(room, number, BYTES)
+        room.sender.as_ref().unwrap_or(member).say(&room.name, number, BYTES, count)
     }
 
-    /// The number of deliveries expected for this many sent messages.
-    fn due(&self, sent: u64) -> u64 {
-        sent * (self.plan.members as u64 - 1)
-    }
-
-    /// Retries until one message from each member reaches all others, as the servers may not have discovered each other yet.
+    /// Retries until a message from each sender reaches all members, as the servers may not have discovered each other yet.
     async fn until_all_hear(&mut self) -> Outcome<()> {
         let begun = Instant::now();
+        let all = (self.plan.rooms * self.plan.members) as u64;
+        let mut patience = Duration::from_secs(1);
         while begun.elapsed() < DEADLINE {
             self.counted.begin();
-            let all = (self.plan.rooms * self.plan.members) as u64;
-            for number in 0..all {
-                self.speak(number, Instant::now())?;
+            for _ in 0..all {
+                self.speak(1, Instant::now())?;
             }
-            if timeout(Duration::from_secs(5), self.counted.reach(self.due(all))).await.is_ok() {
+            if timeout(patience, self.counted.reach(all * self.recipients)).await.is_ok() {
                 return Ok(());
             }
+            patience *= 2;
         }
         Err("the members of a room do not all hear each other".into())
     }
 
     /// Sends at maximum throughput. Returns the message count once the last message has reached all members.
-    async fn as_fast_as_they_go(&mut self, seconds: f64) -> Outcome<u64> {
+    async fn at_full_load(&mut self, seconds: f64) -> Outcome<u64> {
         self.counted.begin();
-        let (end, mut sent) = (Instant::now() + Duration::from_secs_f64(seconds), 0);
+        let end = Instant::now() + Duration::from_secs_f64(seconds);
+        let mut sent: u64 = 0;
         while Instant::now() < end {
-            self.arrived(sent.max(WINDOW) - WINDOW).await?;
-            self.speak(sent, Instant::now())?;
-            sent += 1;
+            self.arrived(sent.saturating_sub(self.plan.window)).await?;
+            self.speak(self.plan.burst, Instant::now())?;
+            sent += self.plan.burst;
         }
         self.arrived(sent).await?;
         Ok(sent)
     }
 
-    /// Sends at a fixed rate (open loop). Returns the sorted latency of each delivery, in microseconds from the scheduled send time.
-    async fn at_a_rate(&mut self) -> Outcome<Vec<f64>> {
+    /// Sends at a fixed rate (open loop), so that a late message counts from its scheduled time. Returns the message count.
+    async fn at_a_rate(&mut self) -> Outcome<u64> {
         let every = Duration::from_secs_f64(1.0 / self.plan.rate);
-        let all = (self.plan.seconds * self.plan.rate) as u64;
+        let all = (self.plan.seconds * self.plan.rate).ceil() as u64;
         let begun = Instant::now() + every;
         self.counted.begin();
         for number in 0..all {
             let due = begun + every * number as u32;
             sleep_until(due).await;
-            self.speak(number, due)?;
+            self.speak(1, Instant::now().min(due + TIMER_ERROR))?;
         }
         self.arrived(all).await?;
-        Ok(self.counted.latencies())
+        Ok(all)
     }
 
     async fn arrived(&self, sent: u64) -> Outcome<()> {
-        let due = self.due(sent);
+        let due = sent * self.recipients;
         let waited = timeout(DEADLINE, self.counted.reach(due)).await;
-        waited.map_err(|_| format!("of {due} messages {} came", self.counted.count()).into())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn cpu_time_is_user_and_system() {
-        let stat = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
-        assert_eq!(super::cpu_us(stat), Some(3_000_000.0));
+        waited.map_err(|_| format!("only {} of {due} deliveries arrived", self.counted.count()).into())
     }
 }

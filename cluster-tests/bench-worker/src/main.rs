@@ -2,8 +2,9 @@
 //!
 //! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
 //! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! `bench-worker clients PLAN` or `many-clients PLAN` runs all clients. `bench-worker relay SERVER` is a TCP proxy in front of a
-//! server. `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
+//! `bench-worker clients PLAN` or `many-clients PLAN` runs all clients, for servers in any language.
+//! `bench-worker soak-server` is the Rust server of `just bench-soak`. `bench-worker relay SERVER` is a TCP proxy in front of a server.
+//! `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
 
 mod certificate;
 #[cfg(feature = "clients")]
@@ -13,6 +14,8 @@ mod many_clients;
 mod measure;
 mod message;
 mod payload;
+#[cfg(feature = "clients")]
+mod processes;
 #[cfg(feature = "redis")]
 mod redis_client;
 #[cfg(feature = "clients")]
@@ -20,6 +23,8 @@ mod relay;
 #[cfg(feature = "clients")]
 mod serve;
 mod server_to_server;
+#[cfg(feature = "clients")]
+mod soak_server;
 mod wires;
 
 use std::time::Duration;
@@ -29,9 +34,6 @@ pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>
 
 /// The timeout for operations that should complete almost immediately.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Lets the servers and the OS settle after full load, before latency is measured.
-pub(crate) const REST: Duration = Duration::from_secs(1);
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -50,10 +52,14 @@ fn run(words: &[&str]) -> Outcome<()> {
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
     // On one thread, the clients take the least CPU time from the servers.
     #[cfg(feature = "clients")]
-    if let ["many-clients", plan] = words {
+    if let [bench @ ("clients" | "many-clients"), plan] = words {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        return tokio::task::LocalSet::new()
-            .block_on(&runtime, many_clients::run(&serde_json::from_str(plan)?));
+        return tokio::task::LocalSet::new().block_on(&runtime, async {
+            match *bench {
+                "clients" => clients::run(&serde_json::from_str(plan)?).await,
+                _ => many_clients::run(&serde_json::from_str(plan)?).await,
+            }
+        });
     }
     // Sending and measuring run on the main thread, everything else on two others. A relay is cheapest with one thread.
     let workers = if words.first() == Some(&"relay") { 1 } else { 2 };
@@ -67,9 +73,9 @@ fn run(words: &[&str]) -> Outcome<()> {
             #[cfg(feature = "clients")]
             ["serve", system, name, address] => serve::run(system, name, address.parse()?).await,
             #[cfg(feature = "clients")]
-            ["relay", server] => relay::run(server).await,
+            ["soak-server"] => soak_server::run().await,
             #[cfg(feature = "clients")]
-            ["clients", plan] => clients::run(&serde_json::from_str(plan)?).await,
+            ["relay", server] => relay::run(server).await,
             _ => Err("unknown arguments: this program is started by the benches".into()),
         }
     })

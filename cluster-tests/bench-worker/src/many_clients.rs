@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::client::{Client, Progress};
 use crate::clients::many_files;
 use crate::measure::quantile;
+use crate::processes::{Processes, Usage};
 use crate::{DEADLINE, Outcome, print};
 
 /// Concurrent handshakes per server. More would overflow its accept queue, and the bench would measure SYN retransmissions.
@@ -21,20 +22,16 @@ const HANDSHAKES: usize = 100;
 const WINDOW: usize = 128;
 /// Bytes of the text of a message.
 const BYTES: usize = 256;
-/// Deliveries per server before each measurement. It is a count and not a time, so that V8 has compiled the hot code on a slow machine too.
-const WARM_UP: usize = 15_000;
-/// The servers count as idle after this long below [`IDLE_SHARE`] of a core.
-const IDLE_TIME: Duration = Duration::from_millis(250);
-const IDLE_SHARE: f64 = 0.1;
 
 #[derive(Deserialize)]
 pub(crate) struct Plan {
     /// The client address of each server, `host:port`.
     servers: Vec<String>,
-    /// The servers, and the broker if there is one.
-    processes: Vec<u32>,
+    processes: Processes,
     /// Clients per server.
     clients: usize,
+    /// Deliveries per server before each measurement. It is a count and not a time, so that V8 has compiled the hot code on a slow machine too.
+    warm_up: usize,
     /// How long each kind of message is measured.
     seconds: f64,
 }
@@ -43,76 +40,41 @@ pub(crate) struct Plan {
 pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     many_files()?;
     let count = (plan.clients * plan.servers.len()) as f64;
-    let (duration, warm_up) = (Duration::from_secs_f64(plan.seconds), WARM_UP * plan.servers.len());
+    let duration = Duration::from_secs_f64(plan.seconds);
+    let warm_up = plan.warm_up * plan.servers.len();
+    let processes = &plan.processes;
 
-    let (cpu_before, resident_before, begun) = (plan.idle().await?, plan.resident_kib()?, Instant::now());
+    let cpu_before = processes.idle().await?;
+    let resident_before = processes.resident_kib()?;
+    let begun = Instant::now();
     let mut crowd = Crowd::connect(plan).await?;
-    print("connect all, duration (ms)", begun.elapsed().as_secs_f64() * 1e3);
-    print("connect all, CPU time per client (µs)", (plan.idle().await? - cpu_before) / count);
-    print("resident memory per client (KiB)", (plan.resident_kib()? - resident_before) / count);
+    print("connect: time for all clients (ms)", begun.elapsed().as_secs_f64() * 1e3);
+    print("connect: CPU time per client (µs)", (processes.idle().await? - cpu_before) / count);
+    print("resident memory per client (KiB)", (processes.resident_kib()? - resident_before) / count);
 
     crowd.broadcast(|due| due < warm_up).await?;
-    let (cpu_before, begun) = (plan.cpu_us()?, Instant::now());
-    let latencies_ms = crowd.broadcast(|_| begun.elapsed() < duration).await?;
-    let deliveries = latencies_ms.len() as f64 * count;
-    print("broadcast, deliveries/s", deliveries / begun.elapsed().as_secs_f64());
-    print("broadcast, CPU time per delivery (µs)", (plan.cpu_us()? - cpu_before) / deliveries);
-    print("broadcast, time until the last client has it (ms)", quantile(&latencies_ms, 0.5));
+    let stopwatch = processes.start()?;
+    let latencies_ms = crowd.broadcast(|_| stopwatch.elapsed() < duration).await?;
+    print_usage("broadcast", &stopwatch.stop()?, latencies_ms.len() as f64 * count);
+    print("broadcast: time until the last client has it (ms)", quantile(&latencies_ms, 0.5));
 
     crowd.message_users(|due| due < warm_up).await?;
-    let (cpu_before, begun) = (plan.cpu_us()?, Instant::now());
-    let deliveries = crowd.message_users(|_| begun.elapsed() < duration).await? as f64;
-    print("message to a user, deliveries/s", deliveries / begun.elapsed().as_secs_f64());
-    print("message to a user, CPU time per delivery (µs)", (plan.cpu_us()? - cpu_before) / deliveries);
+    let stopwatch = processes.start()?;
+    let deliveries = crowd.message_users(|_| stopwatch.elapsed() < duration).await?;
+    print_usage("message to a user", &stopwatch.stop()?, deliveries as f64);
 
-    let (cpu_before, begun) = (plan.idle().await?, Instant::now());
+    let cpu_before = processes.idle().await?;
+    let begun = Instant::now();
     timeout(DEADLINE, crowd.disconnect()).await??;
-    print("disconnect all, duration (ms)", begun.elapsed().as_secs_f64() * 1e3);
-    print("disconnect all, CPU time per client (µs)", (plan.idle().await? - cpu_before) / count);
+    print("disconnect: time for all clients (ms)", begun.elapsed().as_secs_f64() * 1e3);
+    print("disconnect: CPU time per client (µs)", (processes.idle().await? - cpu_before) / count);
     Ok(())
 }
 
-impl Plan {
-    /// Waits until the servers have finished their deferred work, and returns their CPU time.
-    async fn idle(&self) -> Outcome<f64> {
-        let (begun, mut before) = (Instant::now(), self.cpu_us()?);
-        while begun.elapsed() < DEADLINE {
-            sleep(IDLE_TIME).await;
-            let now = self.cpu_us()?;
-            if now - before < IDLE_TIME.as_secs_f64() * 1e6 * IDLE_SHARE {
-                return Ok(now);
-            }
-            before = now;
-        }
-        Err("the servers do not become idle".into())
-    }
-
-    /// The CPU time of all threads of the servers and the broker. The ticks of `/proc/<pid>/stat` are too coarse for 500 clients.
-    fn cpu_us(&self) -> Outcome<f64> {
-        let mut total_ns = 0.0;
-        for process in &self.processes {
-            for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
-                // The thread may have ended meanwhile.
-                if let Ok(schedstat) = std::fs::read_to_string(thread?.path().join("schedstat")) {
-                    total_ns += first_number(&schedstat)?;
-                }
-            }
-        }
-        Ok(total_ns / 1e3)
-    }
-
-    /// The resident memory of the servers and the broker.
-    fn resident_kib(&self) -> Outcome<f64> {
-        let of = |process: &u32| {
-            let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-            first_number(status.split_once("VmRSS:").ok_or("a server has ended")?.1)
-        };
-        self.processes.iter().map(of).sum()
-    }
-}
-
-fn first_number(text: &str) -> Outcome<f64> {
-    Ok(text.split_whitespace().next().unwrap_or_default().parse()?)
+fn print_usage(phase: &str, usage: &Usage, deliveries: f64) {
+    print(&format!("{phase}: throughput (deliveries/s)"), deliveries / usage.seconds);
+    print(&format!("{phase}: CPU time per delivery (µs)"), usage.cpu_us / deliveries);
+    print(&format!("{phase}: load generator (% of a core)"), usage.own_percent);
 }
 
 /// The clients of all servers. The index of a client is the number of its user.

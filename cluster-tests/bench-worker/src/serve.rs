@@ -72,7 +72,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             std::mem::forget(node);
             served
         }
-        "socketioxide-redis" => {
+        "redis" => {
             let client = crate::redis_client::open(address, "resp3")?;
             let config = RedisAdapterConfig::new().with_stream_buffer(STREAM);
             let adapter = RedisAdapterCtr::new_with_redis_config(&client, config).await?;
@@ -85,13 +85,17 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
     };
     let http = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", http.local_addr()?);
-    // The bench holds the other end of the standard input.
-    std::thread::spawn(|| {
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        std::process::exit(0);
-    });
+    exit_with_bench();
     match connections {
         Some(connections) => Ok(axum::serve(connections.listener(http), app).await?),
         None => Ok(axum::serve(http, app).await?),
     }
+}
+
+/// Ends this process when the bench closes the other end of the standard input.
+pub(crate) fn exit_with_bench() {
+    std::thread::spawn(|| {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        std::process::exit(0);
+    });
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::measure::{from_due, quantile};
 use crate::message::{BACK, Message, PROBE, STREAM};
 use crate::wires::{self, Place, Sink, Wire};
-use crate::{DEADLINE, Outcome, REST, print};
+use crate::{DEADLINE, Outcome, print};
 
 /// Maximum bytes in flight; no system drops messages below this.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -58,11 +58,12 @@ async fn play<W: Wire>(address: SocketAddr, job: Option<(usize, f64)>) -> Outcom
     emitter.find_receiver().await?;
     // Unmeasured warm-up for windows, caches and path estimates.
     emitter.stream(seconds / 4.0).await?;
-    print("messages a second", emitter.stream(seconds).await?);
-    sleep(REST).await;
+    print("messages/s", emitter.stream(seconds).await?);
+    // Lets the servers and the OS settle after full load.
+    sleep(Duration::from_secs_f64(seconds / 2.0)).await;
     let took = emitter.round_trips(seconds).await?;
-    print("round trip at 1,000 a second, median, us", quantile(&took, 0.5));
-    print("round trip at 1,000 a second, 99 %, us", quantile(&took, 0.99));
+    print("median round trip (µs)", quantile(&took, 0.5));
+    print("99th percentile (µs)", quantile(&took, 0.99));
     Ok(())
 }
 
@@ -162,7 +163,7 @@ impl<W: Wire> Emitter<W> {
             sleep(Duration::from_millis(20)).await;
         }
         // By now late probes have arrived, and roomcast knows the receiver's rooms.
-        sleep(Duration::from_secs(2)).await;
+        sleep(Duration::from_millis(500)).await;
         Ok(())
     }
 

@@ -1,162 +1,149 @@
-//! Shared by the benchmarks `server_to_server`, `clients` and `many_clients`: interleaved rounds, a table of medians, and child processes.
+//! Shared by the benchmarks `server_to_server`, `clients` and `many_clients`: interleaved rounds, and child processes.
 
+mod options;
+mod programs;
 mod steal;
+mod table;
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+pub(crate) use self::options::Options;
+pub(crate) use self::programs::Program;
+use self::table::Table;
+
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const HELP: &str = "\
-cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients -- [options]
-
-  --systems a,b  only these, as in the table
-  --case TEXT    only cases with this in their name, as in the table
-  --baseline F   also roomcast in the worker F: a copy of target/bench-worker/release/bench-worker of another commit
-  --clients a,b  clients per server in many_clients; default is 5000
-  --rounds N     how often each is measured; default is 3
-  --quick        one short round: to see that it works, not to compare";
-
-/// The column of `--baseline`.
-const BASELINE: &str = "baseline";
-
-/// The systems and cases to compare.
-pub(crate) struct Comparison {
-    /// roomcast is the first.
-    pub(crate) systems: &'static [&'static str],
-    pub(crate) cases: Vec<String>,
-    /// The feature of the worker that a system needs, if any.
-    pub(crate) feature: fn(&str) -> Option<&str>,
-    /// The duration of each measurement, in seconds.
-    pub(crate) seconds: f64,
+/// A column of a table.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct System {
+    /// Its name in `--systems`.
+    pub(crate) id: &'static str,
+    pub(crate) title: &'static str,
 }
 
-impl Comparison {
-    /// Measures each case with each system in rounds, and prints the medians. `measure` gets the worker, the system, the case index
-    /// and the duration in seconds; it returns the worker's output.
-    pub(crate) fn run(mut self, measure: impl Fn(&Path, &str, usize, f64) -> Outcome<String>) -> Outcome<()> {
-        let (mut systems, mut case, mut rounds) = (self.systems.to_vec(), String::new(), 3);
-        let (mut args, mut baseline) = (std::env::args().skip(1), None);
-        while let Some(arg) = args.next() {
-            let mut value = || args.next().ok_or(format!("{arg} needs a value"));
-            match &*arg {
-                // Cargo passes this flag to every benchmark.
-                "--bench" => {}
-                "--quick" => (rounds, self.seconds) = (1, self.seconds / 4.0),
-                "--systems" => {
-                    let wanted = value()?;
-                    systems.retain(|system| wanted.split(',').any(|name| name == *system));
-                }
-                "--baseline" => baseline = Some(std::fs::canonicalize(value()?)?),
-                // `many_clients` has already built its cases from this option.
-                "--clients" => _ = value()?,
-                "--case" => case = value()?,
-                "--rounds" => rounds = value()?.parse()?,
-                _ => {
-                    println!("{HELP}");
-                    return Ok(());
-                }
-            }
+pub(crate) const ROOMCAST: System = System { id: "roomcast", title: "roomcast" };
+/// roomcast with every request forwarded.
+pub(crate) const FORWARDED: System = System { id: "roomcast-detour", title: "forwarded" };
+const BASELINE: System = System { id: "baseline", title: "baseline" };
+
+/// A workload, and the systems to compare in it. `T` is what the benchmark needs to measure it.
+pub(crate) struct Case<T> {
+    pub(crate) name: String,
+    /// The title of a table that it shares with the cases next to it, which have the same systems.
+    pub(crate) shared_table: Option<&'static str>,
+    pub(crate) program: Program,
+    /// roomcast is the first.
+    pub(crate) systems: Vec<System>,
+    /// Further systems, which are measured only if `--systems` names them.
+    pub(crate) on_request: Vec<System>,
+    pub(crate) load: T,
+}
+
+/// One measurement.
+pub(crate) struct Run<'a, T> {
+    /// The load generator.
+    pub(crate) worker: &'a Path,
+    /// The [`Program`] of the case, or the baseline.
+    pub(crate) program: &'a Path,
+    pub(crate) system: System,
+    pub(crate) load: &'a T,
+}
+
+/// Measures each selected case with its systems in turns, and prints each table when it is complete. `feature` is the feature of the
+/// worker that a system needs. `measure` returns the worker's output.
+pub(crate) fn compare<T>(
+    options: &Options,
+    cases: Vec<Case<T>>,
+    feature: fn(System) -> Option<&'static str>,
+    measure: impl Fn(&Run<'_, T>) -> Outcome<String>,
+) -> Outcome<()> {
+    let cases = select(options, cases)?;
+    if options.list {
+        let ids = |systems: &[System]| Vec::from_iter(systems.iter().map(|system| system.id)).join(",");
+        for case in &cases {
+            println!("{}: {}; on request: {}", case.name, ids(&case.systems), ids(&case.on_request));
         }
-        let worker = build(systems.iter().filter_map(|system| (self.feature)(system)))?;
-        if baseline.is_some() {
-            systems.insert(systems.len().min(1), BASELINE);
+        std::process::exit(0);
+    }
+    let features: BTreeSet<_> =
+        cases.iter().flat_map(|case| &case.systems).copied().filter_map(feature).collect();
+    // All builds come first, so that none disturbs a measurement.
+    let worker = Program::Worker.prepare(options, &features)?;
+    let mut programs = vec![(Program::Worker, worker.clone())];
+    for program in [Program::NodeJs, Program::Python] {
+        if cases.iter().any(|case| case.program == program) {
+            programs.push((program, program.prepare(options, &features)?));
         }
-        let mut table = Table { systems, rows: Vec::new() };
-        let (mut failures, mut stolen) = (Vec::new(), Vec::new());
-        for round in 1..=rounds {
-            for (number, name) in self.cases.iter().enumerate().filter(|(_, name)| name.contains(&case)) {
-                for at in 0..table.systems.len() {
-                    let system = table.systems[at];
-                    eprintln!("round {round} of {rounds}: {name}: {system}");
-                    let (worker, measured) = match &baseline {
-                        Some(baseline) if system == BASELINE => (baseline, "roomcast"),
-                        _ => (&worker, system),
-                    };
-                    match steal::least_disturbed(|| measure(worker, measured, number, self.seconds)) {
-                        Ok((results, share)) => {
-                            table.add(name, at, &results)?;
-                            stolen.push(share);
-                        }
-                        Err(error) => failures
-                            .push(format!("round {round}: {name}: {system} was not measured: {error}")),
+    }
+
+    let mut failures = Vec::new();
+    let mut stolen = Vec::new();
+    for group in cases.chunk_by(|a, b| a.shared_table.is_some() && a.shared_table == b.shared_table) {
+        let first = &group[0];
+        let mut table = Table::new(first.shared_table.unwrap_or(&first.name), &first.systems, options.rounds);
+        for case in group {
+            let (_, program) = programs.iter().find(|found| found.0 == case.program).ok_or("no program")?;
+            let prefix = if case.shared_table.is_some() { format!("{}: ", case.name) } else { String::new() };
+            for (round, column) in turns(options.rounds, case.systems.len()) {
+                let system = case.systems[column];
+                let step = format!("{}: round {} of {}: {}", case.name, round + 1, options.rounds, system.id);
+                eprintln!("{step}");
+                let run = match &options.baseline {
+                    Some(program) if system == BASELINE => {
+                        Run { worker: &worker, program, system: ROOMCAST, load: &case.load }
                     }
+                    _ => Run { worker: &worker, program, system, load: &case.load },
+                };
+                match steal::least_disturbed(|| measure(&run)) {
+                    Ok((results, share)) => {
+                        table.add(&prefix, column, round, &results)?;
+                        stolen.push(share);
+                    }
+                    Err(error) => failures.push(format!("{step} was not measured: {error}")),
                 }
             }
         }
         table.print();
-        for remark in steal::summary(&stolen).into_iter().chain(failures) {
-            println!("\n{remark}");
-        }
-        Ok(())
     }
-}
-
-/// Builds the worker in a subdirectory of this program's target directory. In a shared one, the two builds would overwrite each other.
-fn build<'a>(features: impl Iterator<Item = &'a str>) -> Outcome<std::path::PathBuf> {
-    let program = std::env::current_exe()?;
-    let target =
-        program.ancestors().nth(3).ok_or("this program is in no target directory")?.join("bench-worker");
-    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--release", "--locked", "--manifest-path"])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/bench-worker/Cargo.toml"))
-        .args(["--features", &features.collect::<Vec<_>>().join(",")])
-        .arg("--target-dir")
-        .arg(&target)
-        .status()?;
-    let worker = target.join("release/bench-worker");
-    if status.success() { Ok(worker) } else { Err("the worker was not built".into()) }
-}
-
-/// The values of all rounds, for each measure and system.
-struct Table {
-    systems: Vec<&'static str>,
-    rows: Vec<(String, Vec<Vec<f64>>)>,
-}
-
-impl Table {
-    /// Adds the worker's output lines: name, tab, value.
-    fn add(&mut self, case: &str, system: usize, results: &str) -> Outcome<()> {
-        for line in results.lines() {
-            let (name, value) = line.split_once('\t').ok_or("the worker printed something else")?;
-            let name = format!("{case}: {name}");
-            let at = self.rows.iter().position(|row| row.0 == name).unwrap_or(self.rows.len());
-            if at == self.rows.len() {
-                self.rows.push((name, vec![Vec::new(); self.systems.len()]));
-            }
-            self.rows[at].1[system].push(value.parse()?);
-        }
-        Ok(())
+    println!(
+        "\nMedians of {} rounds, with measurements of {} s. In brackets: the ratio of roomcast to that system, which is \"level\" if each \
+         was ahead in some round. The tables of the noise have the range of the rounds, and of their ratios.",
+        options.rounds, options.seconds
+    );
+    for remark in steal::summary(&stolen).into_iter().chain(failures) {
+        println!("\n{remark}");
     }
+    Ok(())
+}
 
-    fn print(&self) {
-        println!("\nMedians. In brackets: the ratio of roomcast to that system.\n");
-        println!("| | {} |\n|---|{}", self.systems.join(" | "), "---:|".repeat(self.systems.len()));
-        for (name, values) in &self.rows {
-            let medians: Vec<f64> = values.iter().map(|values| median(values)).collect();
-            print!("| {name} |");
-            for (at, median) in medians.iter().enumerate() {
-                let digits = if *median < 100.0 { 1 } else { 0 };
-                match medians[0] / median {
-                    _ if median.is_nan() => print!(" |"),
-                    ratio if at > 0 && self.systems[0] == "roomcast" => {
-                        print!(" {median:.digits$} ({ratio:.2}) |")
-                    }
-                    _ => print!(" {median:.digits$} |"),
-                }
-            }
-            println!();
+/// The cases and systems that the command line asks for.
+fn select<T>(options: &Options, mut cases: Vec<Case<T>>) -> Outcome<Vec<Case<T>>> {
+    cases.retain(|case| options.selects(&case.name));
+    if let Some(wanted) = &options.systems {
+        for case in &mut cases {
+            case.systems.append(&mut case.on_request);
+            case.systems.retain(|system| wanted.iter().any(|id| id == system.id));
         }
     }
+    cases.retain(|case| !case.systems.is_empty());
+    let first = cases.first().ok_or("no case has this name and these systems: see --list")?.program;
+    if options.baseline.is_some() {
+        if cases.iter().any(|case| case.program != first) {
+            return Err("a baseline is for one language: select it with --case".into());
+        }
+        for case in &mut cases {
+            case.systems.push(BASELINE);
+        }
+    }
+    Ok(cases)
 }
 
-/// The median; NaN if there are no values.
-fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let Some(last) = sorted.len().checked_sub(1) else { return f64::NAN };
-    sorted[last / 2].midpoint(sorted[sorted.len() / 2])
+/// The round and the system of each measurement. Each round begins with another system.
+fn turns(rounds: usize, systems: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..rounds).flat_map(move |round| (0..systems).map(move |turn| (round, (round + turn) % systems)))
 }
 
 /// A child process that ends with the benchmark.
@@ -176,7 +163,7 @@ pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     if output.status.success() {
         Ok(String::from_utf8(output.stdout)?)
     } else {
-        Err("the worker failed".into())
+        Err(format!("{} has failed", command.get_program().display()).into())
     }
 }
 
@@ -192,7 +179,7 @@ pub(crate) fn broker(
     let files =
         tls.map(|folder| ["certificate.pem", "key.pem"].map(|name| folder.join(name).display().to_string()));
     let (program, args) = match system {
-        "redis" | "socketioxide-redis" => {
+        "redis" => {
             let mut args = vec!["--bind", &ip, "--save", "", "--protected-mode", "no"];
             if let Some([certificate, key]) = &files {
                 args.extend(["--port", "0", "--tls-port", &port, "--tls-auth-clients", "no"]);

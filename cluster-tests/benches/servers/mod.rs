@@ -1,15 +1,125 @@
-//! Starts the Socket.IO servers and the broker of the benches `clients` and `many_clients`.
+//! Starts the Socket.IO servers and the broker of the benches `clients` and `many_clients`, in any language.
+//!
+//! A server takes the arguments `ADAPTER NUMBER ADDRESS`, where the address is that of Redis or of the first roomcast server. It prints its
+//! own HTTP address, followed by the id of its worker process if it has one, and ends when its standard input closes.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::{Outcome, Running, broker};
+use serde_json::{Value, json};
 
-/// Starts the broker of a system, if it has one, and waits until it listens.
-pub(crate) fn listening_broker(system: &str, address: SocketAddr) -> Outcome<Option<Running>> {
-    let mut broker = broker(system, address, None, |program| Command::new(program))?;
+use crate::common::{FORWARDED, Outcome, Program, ROOMCAST, Running, System, broker, free};
+
+const PYTHON_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/python/bench/server.py");
+
+pub(crate) const RUST_REDIS: System = System { id: "redis", title: "socketioxide-redis" };
+pub(crate) const PYTHON_REDIS: System = System { id: "redis", title: "Redis" };
+pub(crate) const NODEJS_REDIS: System = System { id: "redis", title: "Redis adapter" };
+/// The sharded mode of `@socket.io/redis-adapter`, which subscribes to each room.
+pub(crate) const REDIS_SHARDED: System = System { id: "redis-sharded", title: "sharded Redis adapter" };
+pub(crate) const REDIS_STREAMS: System = System { id: "redis-streams", title: "Redis Streams adapter" };
+/// roomcast with a TCP relay in front of each server: the lower bound for the cost of forwarding.
+pub(crate) const RELAYED: System = System { id: "roomcast-relay", title: "roomcast behind a relay" };
+
+/// A language with its web server.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Stack {
+    Rust,
+    NodeJs,
+    Uvicorn,
+    Gevent,
+}
+
+impl Stack {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Rust => "Rust",
+            Self::NodeJs => "Node.js",
+            Self::Uvicorn => "Python, uvicorn",
+            Self::Gevent => "Python, gunicorn with gevent",
+        }
+    }
+
+    pub(crate) fn program(self) -> Program {
+        match self {
+            Self::Rust => Program::Worker,
+            Self::NodeJs => Program::NodeJs,
+            Self::Uvicorn | Self::Gevent => Program::Python,
+        }
+    }
+
+    fn command(self, program: &Path) -> Command {
+        let mut command = Command::new(if self == Self::NodeJs { Path::new("node") } else { program });
+        match self {
+            Self::Rust => command.arg("serve"),
+            Self::NodeJs => command.arg(program.join("bench/server.mjs")),
+            Self::Uvicorn => command.args([PYTHON_SERVER, "asgi"]),
+            Self::Gevent => command.args([PYTHON_SERVER, "gevent"]),
+        };
+        command
+    }
+}
+
+/// The running processes of one system. They end on drop, the broker last.
+pub(crate) struct Servers {
+    /// The address for the clients of each server.
+    pub(crate) addresses: Vec<String>,
+    /// The ids of the processes that serve clients, and those of the relays and the broker.
+    server_ids: Vec<u32>,
+    other_ids: Vec<u32>,
+    running: Vec<Running>,
+    _broker: Option<Running>,
+}
+
+impl Servers {
+    pub(crate) fn start(stack: Stack, program: &Path, system: System, count: usize) -> Outcome<Self> {
+        let address = free()?;
+        let broker = if system.id.starts_with("redis") { listening_redis(address)? } else { None };
+        let mut servers = Self {
+            addresses: Vec::new(),
+            server_ids: Vec::new(),
+            other_ids: broker.iter().map(|broker| broker.0.id()).collect(),
+            running: Vec::new(),
+            _broker: broker,
+        };
+        let adapter = if [FORWARDED, RELAYED].contains(&system) { ROOMCAST.id } else { system.id };
+        for number in 0..count {
+            let mut command = stack.command(program);
+            command.args([adapter, &number.to_string(), &address.to_string()]);
+            let (mut listens, id) = servers.spawn(&mut command)?;
+            servers.server_ids.push(id);
+            if system == RELAYED {
+                let (front, id) = servers.spawn(Command::new(program).args(["relay", &listens]))?;
+                servers.other_ids.push(id);
+                listens = front;
+            }
+            servers.addresses.push(listens);
+        }
+        Ok(servers)
+    }
+
+    /// The processes to measure, for the plan of the load generator.
+    pub(crate) fn processes(&self) -> Value {
+        json!({ "servers": self.server_ids, "others": self.other_ids })
+    }
+
+    /// Returns the address that the process prints, and the id of the process that listens there.
+    fn spawn(&mut self, command: &mut Command) -> Outcome<(String, u32)> {
+        let mut process = Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let mut line = String::new();
+        BufReader::new(process.0.stdout.take().ok_or("a process has no output")?).read_line(&mut line)?;
+        let mut words = line.split_whitespace();
+        let address = words.next().ok_or("a server has ended during its start")?.to_owned();
+        let id = words.next().map_or(Ok(process.0.id()), str::parse)?;
+        self.running.push(process);
+        Ok((address, id))
+    }
+}
+
+fn listening_redis(address: SocketAddr) -> Outcome<Option<Running>> {
+    let mut broker = broker("redis", address, None, |program| Command::new(program))?;
     while let Some(Running(broker)) = &mut broker
         && TcpStream::connect(address).is_err()
     {
@@ -19,13 +129,4 @@ pub(crate) fn listening_broker(system: &str, address: SocketAddr) -> Outcome<Opt
         std::thread::yield_now();
     }
     Ok(broker)
-}
-
-/// Starts a process whose first output is its listen address.
-pub(crate) fn start(program: &Path, args: &[&str]) -> Outcome<(Running, String)> {
-    let mut process =
-        Running(Command::new(program).args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
-    let mut line = String::new();
-    BufReader::new(process.0.stdout.take().ok_or("a process has no output")?).read_line(&mut line)?;
-    Ok((process, line.trim().to_owned()))
 }

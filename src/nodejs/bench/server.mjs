@@ -1,29 +1,58 @@
-// A server of the bench: what a client says goes to its room.
+// A server of `just bench-clients` and `just bench-many-clients`, with the events of its Rust twin, `cluster-tests/bench-worker/src/serve.rs`.
+// `cluster-tests/benches/servers/mod.rs` describes its arguments.
 
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Server } from "socket.io";
 
-const [name, port, ...seeds] = process.argv.slice(2);
-// Each server loads what it needs and no more, for the memory counts.
-const { Node, createAdapter } = await import(name === "roomcast" ? "../dist/index.js" : `@socket.io/${name}-adapter`);
-const connect = async () => {
+const [system, number, address] = process.argv.slice(2);
+
+async function connectToRedis() {
   const { createClient } = await import("redis");
-  return createClient({ url: `redis://127.0.0.1:${port}` }).connect();
+  return createClient({ url: `redis://${address}` }).connect();
+}
+
+const ADAPTERS = {
+  async roomcast() {
+    const { Node, createAdapter } = await import("../dist/index.js");
+    const place = number === "0" ? { listen: address, seeds: [] } : { listen: "127.0.0.1:0", seeds: [address] };
+    return createAdapter(new Node({ ...place, secret: "5f".repeat(32) }));
+  },
+  async redis() {
+    const { createAdapter } = await import("@socket.io/redis-adapter");
+    return createAdapter(await connectToRedis(), await connectToRedis());
+  },
+  async "redis-sharded"() {
+    const { createShardedAdapter } = await import("@socket.io/redis-adapter");
+    return createShardedAdapter(await connectToRedis(), await connectToRedis());
+  },
+  async "redis-streams"() {
+    const { createAdapter } = await import("@socket.io/redis-streams-adapter");
+    return createAdapter(await connectToRedis());
+  },
+  "no-adapter": () => undefined,
 };
-const node = Node && new Node({ listen: "127.0.0.1:0", seeds, secret: "5f".repeat(32) });
-// Only the first adapter for Redis takes a second connection, for what it subscribes to.
-const adapter = node ? createAdapter(node) : createAdapter(await connect(), name === "redis" ? await connect() : undefined);
-const http = createServer();
-const io = new Server(http, { adapter });
+
+// The default would close the idle connections of long-polling clients between two measurements.
+const http = createServer({ keepAliveTimeout: 600_000 });
+// The clients connect at once, so all their heartbeats would fall into one measurement.
+const io = new Server(http, { adapter: await ADAPTERS[system](), pingInterval: 600_000 });
 io.on("connection", (socket) => {
-  const { room } = socket.handshake.query;
-  socket.join(room);
-  socket.on("say", (text) => io.to(room).emit("said", text));
+  socket.on("join", (room, done) => {
+    socket.join(room);
+    done();
+  });
+  socket.on("say", (room, text) => socket.to(room).emit("said", text));
+  socket.on("announce", (text) => io.emit("said", text));
+  socket.emit("ready");
 });
 http.listen(0, "127.0.0.1");
 await once(http, "listening");
-while ((await io.of("/").adapter.serverCount()) <= seeds.length) {
-  await new Promise((resolve) => setTimeout(resolve, 10));
+// The servers start one after the other, and each waits for those before it.
+while ((await io.of("/").adapter.serverCount()) <= Number(number)) {
+  await sleep(10);
 }
-process.send({ url: `ws://127.0.0.1:${http.address().port}`, address: node?.address });
+console.log(`127.0.0.1:${http.address().port}`);
+// The bench holds the other end of the standard input.
+process.stdin.on("end", () => process.exit()).resume();

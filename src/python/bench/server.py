@@ -1,47 +1,105 @@
-"""One worker of the benchmark. MODE is its `async_mode`, and REDIS selects the Redis manager."""
+"""A server of `just bench-clients` and `just bench-many-clients`, with the events of `cluster-tests/bench-worker/src/serve.rs`.
 
-import os
-import time
-from collections.abc import Iterator
+The event `repeat` emits a message several times. The first argument is its `async_mode`.
+`cluster-tests/benches/servers/mod.rs` describes the others.
+"""
+
+import sys
 from typing import Any
 
-import roomcast
-import socketio
+from web_servers import run_gunicorn, run_uvicorn
 
-IS_ASYNC = os.environ["MODE"] == "asgi"
-REDIS = os.environ.get("REDIS")
-TEXT = "x" * 200
+MODE, SYSTEM, NUMBER, ADDRESS = sys.argv[1:]
+# The clients connect at once, so all their heartbeats would fall into one measurement.
+HEARTBEAT = {"ping_interval": 600, "ping_timeout": 600}
 
-
-def messages(rooms: list[str], count: int, pause: float) -> Iterator[tuple[str, float]]:
-    """The room of each message, and how long to wait before it."""
-    began = time.monotonic()
-    for number in range(count):
-        yield rooms[number % len(rooms)], max(began + number * pause - time.monotonic(), 0)
+manager: Any = None
 
 
-async def pump_async(_: str, *args: Any) -> None:
-    for room, wait in messages(*args):
-        await sio.sleep(wait)
-        await sio.emit("said", {"at": time.time(), "text": TEXT}, to=room)
+def create_manager() -> Any:
+    """Imports only what the system needs, because memory is measured."""
+    if SYSTEM == "roomcast":
+        import roomcast
+
+        place = {"listen": ADDRESS} if NUMBER == "0" else {"listen": "127.0.0.1:0", "seeds": [ADDRESS]}
+        return (roomcast.AsyncManager if MODE == "asgi" else roomcast.Manager)(secret="5f" * 32, **place)
+    if SYSTEM == "redis":
+        import socketio
+
+        return (socketio.AsyncRedisManager if MODE == "asgi" else socketio.RedisManager)(f"redis://{ADDRESS}")
+    return None
 
 
-def pump(_: str, *args: Any) -> None:
-    for room, wait in messages(*args):
-        sio.sleep(wait)
-        sio.emit("said", {"at": time.time(), "text": TEXT}, to=room)
+def is_ready() -> bool:
+    """The servers start one after the other, and each waits for those before it."""
+    return SYSTEM != "roomcast" or len(manager.members()) > int(NUMBER)
 
 
-async def join_async(sid: str, room: str) -> None:
-    await sio.enter_room(sid, room)
+def create_asgi_app() -> Any:
+    import socketio
+
+    global manager
+    manager = create_manager()
+    sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager, **HEARTBEAT)
+
+    @sio.event
+    async def connect(sid: str, *_: object) -> None:
+        await sio.emit("ready", to=sid, ignore_queue=True)
+
+    @sio.event
+    async def join(sid: str, room: str) -> None:
+        await sio.enter_room(sid, room)
+
+    @sio.event
+    async def say(sid: str, room: str, text: str) -> None:
+        await sio.emit("said", text, to=room, skip_sid=sid)
+
+    @sio.event
+    async def repeat(_sid: str, room: str, text: str, count: int) -> None:
+        for _ in range(count):
+            await sio.sleep(0)
+            await sio.emit("said", text, to=room)
+
+    @sio.event
+    async def announce(_sid: str, text: str) -> None:
+        await sio.emit("said", text)
+
+    return socketio.ASGIApp(sio)
 
 
-if IS_ASYNC:
-    sio = socketio.AsyncServer(async_mode="asgi", client_manager=socketio.AsyncRedisManager(REDIS) if REDIS else roomcast.AsyncManager())
-    app = socketio.ASGIApp(sio)
+def create_wsgi_app() -> Any:
+    import socketio
+
+    global manager
+    manager = create_manager()
+    sio = socketio.Server(async_mode="gevent", client_manager=manager, **HEARTBEAT)
+
+    @sio.event
+    def connect(sid: str, *_: object) -> None:
+        sio.emit("ready", to=sid, ignore_queue=True)
+
+    @sio.event
+    def join(sid: str, room: str) -> None:
+        sio.enter_room(sid, room)
+
+    @sio.event
+    def say(sid: str, room: str, text: str) -> None:
+        sio.emit("said", text, to=room, skip_sid=sid)
+
+    @sio.event
+    def repeat(_sid: str, room: str, text: str, count: int) -> None:
+        for _ in range(count):
+            sio.sleep(0)
+            sio.emit("said", text, to=room)
+
+    @sio.event
+    def announce(_sid: str, text: str) -> None:
+        sio.emit("said", text)
+
+    return socketio.WSGIApp(sio)
+
+
+if MODE == "asgi":
+    run_uvicorn(create_asgi_app(), is_ready)
 else:
-    sio = socketio.Server(async_mode="gevent", client_manager=socketio.RedisManager(REDIS) if REDIS else roomcast.Manager())
-    app = socketio.WSGIApp(sio)
-sio.on("pump", pump_async if IS_ASYNC else pump)
-sio.on("join", join_async if IS_ASYNC else sio.enter_room)
-sio.on("pid", lambda _: os.getpid())
+    run_gunicorn(create_wsgi_app, is_ready)

@@ -44,9 +44,11 @@ impl Counted {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Records the scheduled send time of the next message.
-    pub(super) fn expect(&self, due: Instant) {
-        self.due.lock().unwrap_or_else(PoisonError::into_inner).push(due);
+    /// Records the scheduled send time of the next message, and returns its sequence number.
+    pub(super) fn expect(&self, due: Instant) -> u64 {
+        let mut times = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        times.push(due);
+        times.len() as u64 - 1
     }
 
     /// The sorted latencies of this round, in microseconds.
@@ -86,10 +88,10 @@ pub(super) struct Client {
 
 impl Client {
     /// Connects to Socket.IO, and joins the room.
-    pub(super) async fn join(mut packets: Packets, room: usize, counted: &Arc<Counted>) -> Outcome<Self> {
+    pub(super) async fn join(mut packets: Packets, room: &str, counted: &Arc<Counted>) -> Outcome<Self> {
         packets.to.send(CONNECT.to_owned())?;
         expect(&mut packets, r#"42["ready""#).await?;
-        packets.to.send(format!(r#"420["join","room-{room}"]"#))?;
+        packets.to.send(format!(r#"420["join","{room}"]"#))?;
         expect(&mut packets, "430").await?;
         let Packets { to, mut from } = packets;
         let taking = Arc::clone(counted);
@@ -103,12 +105,15 @@ impl Client {
         Ok(Self { say: to, counted: Arc::clone(counted) })
     }
 
-    /// Sends a sequence number to a room, padded to the given size.
-    pub(super) fn say(&self, room: usize, number: u64, bytes: usize) -> Outcome<()> {
+    /// Sends a sequence number to a room, padded to the given size. The server emits it `count` times.
+    pub(super) fn say(&self, room: &str, number: u64, bytes: usize, count: u64) -> Outcome<()> {
         let round = self.counted.round.load(Ordering::SeqCst);
         let text = format!("{round:0DIGITS$x}{number:0DIGITS$x}");
         let filler = "a".repeat(bytes.saturating_sub(text.len()));
-        let packet = format!(r#"42["say","room-{room}","{text}{filler}"]"#);
+        let packet = match count {
+            1 => format!(r#"42["say","{room}","{text}{filler}"]"#),
+            _ => format!(r#"42["repeat","{room}","{text}{filler}",{count}]"#),
+        };
         self.say.send(packet).map_err(|_| "a client was disconnected".into())
     }
 }

@@ -5,12 +5,15 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::{WebSocketStream, client_async};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use crate::Outcome;
 
 /// Separates two packets in one body.
 const SEPARATOR: char = '\x1e';
+/// tungstenite zeroes its buffer before each read, and the default has 128 KiB.
+const READ_BUFFER_BYTES: usize = 4096;
 
 /// Both directions. The connection ends when `to` is dropped.
 pub(super) struct Packets {
@@ -32,7 +35,8 @@ impl Packets {
             let stream = TcpStream::connect(via).await?;
             stream.set_nodelay(true)?;
             let url = format!("ws://{via}/socket.io/?EIO=4&transport=websocket&sid={id}");
-            let (mut socket, _) = client_async(url, stream).await?;
+            let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
+            let (mut socket, _) = client_async_with_config(url, stream, Some(config)).await?;
             socket.send(Message::text("2probe")).await?;
             while socket.next().await.ok_or("a server does not upgrade")?? != Message::text("3probe") {}
             socket.send(Message::text("5")).await?;
@@ -128,7 +132,26 @@ impl Http {
         }
         let mut body = vec![0; length];
         stream.read_exact(&mut body).await?;
+        if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
+            body = read_chunks(stream).await?;
+        }
         let is_fine = head.starts_with("HTTP/1.1 200");
         if is_fine { Ok(String::from_utf8(body)?) } else { Err(format!("a server answered {head}").into()) }
+    }
+}
+
+/// Reads a body in the chunked transfer coding, as Python's web servers send it.
+async fn read_chunks(stream: &mut BufReader<TcpStream>) -> Outcome<Vec<u8>> {
+    let mut body = Vec::new();
+    loop {
+        let mut line = String::new();
+        stream.read_line(&mut line).await?;
+        let length = usize::from_str_radix(line.trim_end(), 16)?;
+        let mut chunk = vec![0; length + "\r\n".len()];
+        stream.read_exact(&mut chunk).await?;
+        if length == 0 {
+            return Ok(body);
+        }
+        body.extend_from_slice(&chunk[..length]);
     }
 }

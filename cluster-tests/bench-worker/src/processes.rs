@@ -1,0 +1,117 @@
+//! The CPU time and the memory of the measured processes. Every benchmark with clients takes them from here, in all languages.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use crate::measure::quantile;
+use crate::{DEADLINE, Outcome};
+
+/// The processes count as idle after this long below [`IDLE_SHARE`] of a core.
+const IDLE_TIME: Duration = Duration::from_millis(200);
+const IDLE_SHARE: f64 = 0.1;
+
+/// Process ids.
+#[derive(Deserialize)]
+pub(crate) struct Processes {
+    servers: Vec<u32>,
+    /// The broker and the relays, if there are any.
+    others: Vec<u32>,
+}
+
+impl Processes {
+    /// The user and system time of all their threads so far. Nothing is deducted for their idle work.
+    pub(crate) fn cpu_us(&self) -> Outcome<f64> {
+        self.all().map(cpu_us).sum()
+    }
+
+    /// Waits until they have finished their deferred work, and returns their CPU time.
+    pub(crate) async fn idle(&self) -> Outcome<f64> {
+        let begun = Instant::now();
+        let mut before = self.cpu_us()?;
+        // Thirty idle servers together exceed the share of one.
+        let share = IDLE_SHARE.max(self.servers.len() as f64 / 50.0);
+        while begun.elapsed() < DEADLINE {
+            sleep(IDLE_TIME).await;
+            let now = self.cpu_us()?;
+            if now - before < IDLE_TIME.as_secs_f64() * 1e6 * share {
+                return Ok(now);
+            }
+            before = now;
+        }
+        Err("the servers do not become idle".into())
+    }
+
+    /// The resident memory of all of them.
+    pub(crate) fn resident_kib(&self) -> Outcome<f64> {
+        self.all().map(resident_kib).sum()
+    }
+
+    /// The median resident memory of a server.
+    pub(crate) fn server_resident_kib(&self) -> Outcome<f64> {
+        let mut sizes = self.servers.iter().copied().map(resident_kib).collect::<Outcome<Vec<_>>>()?;
+        sizes.sort_by(f64::total_cmp);
+        Ok(quantile(&sizes, 0.5))
+    }
+
+    /// Starts a measurement.
+    pub(crate) fn start(&self) -> Outcome<Stopwatch<'_>> {
+        let own_us = cpu_us(std::process::id())?;
+        Ok(Stopwatch { processes: self, cpu_us: self.cpu_us()?, own_us, begun: Instant::now() })
+    }
+
+    fn all(&self) -> impl Iterator<Item = u32> {
+        self.servers.iter().chain(&self.others).copied()
+    }
+}
+
+/// The clocks at the start of a measurement.
+pub(crate) struct Stopwatch<'a> {
+    processes: &'a Processes,
+    cpu_us: f64,
+    own_us: f64,
+    begun: Instant,
+}
+
+/// The result of a measurement.
+pub(crate) struct Usage {
+    pub(crate) seconds: f64,
+    /// Of the servers and the broker.
+    pub(crate) cpu_us: f64,
+    /// The CPU use of the load generator, in percent of a core. It has one thread, so near 100 it limits the throughput.
+    pub(crate) own_percent: f64,
+}
+
+impl Stopwatch<'_> {
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    pub(crate) fn stop(self) -> Outcome<Usage> {
+        let seconds = self.elapsed().as_secs_f64();
+        let own_percent = (cpu_us(std::process::id())? - self.own_us) / 1e4 / seconds;
+        Ok(Usage { seconds, cpu_us: self.processes.cpu_us()? - self.cpu_us, own_percent })
+    }
+}
+
+/// The ticks of `/proc/<pid>/stat` are too coarse for short measurements.
+fn cpu_us(process: u32) -> Outcome<f64> {
+    let mut total_ns = 0.0;
+    for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
+        // The thread may have ended meanwhile.
+        if let Ok(schedstat) = std::fs::read_to_string(thread?.path().join("schedstat")) {
+            total_ns += first_number(&schedstat)?;
+        }
+    }
+    Ok(total_ns / 1e3)
+}
+
+fn resident_kib(process: u32) -> Outcome<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    first_number(status.split_once("VmRSS:").ok_or("a server has ended")?.1)
+}
+
+fn first_number(text: &str) -> Outcome<f64> {
+    Ok(text.split_whitespace().next().unwrap_or_default().parse()?)
+}

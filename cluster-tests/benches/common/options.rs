@@ -1,0 +1,92 @@
+//! The command line of the benchmarks.
+
+use std::path::PathBuf;
+
+use super::Outcome;
+
+const HELP: &str = "\
+cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients -- [ROUNDS] [options]
+
+  --rounds N     how often each system is measured; default is 3
+  --seconds S    the duration of each measurement; default is 2
+  --quick        one short round: to see that it works, not to compare
+  --case TEXT    only cases with this in their name; `a|b` for either, and repeated for both
+  --systems a,b  these systems instead of each case's usual ones
+  --list         prints the cases and their systems
+  --clients a,b  clients per server in many_clients; default is 5000, and 1000 in Python
+  --rate N       messages per second for the latency in clients; the default depends on the case
+
+What is not named here is built, with the profile of the published packages:
+
+  --worker FILE  a built bench-worker
+  --nodejs DIR   src/nodejs or a copy of it, with dist, roomcast.node and node_modules
+  --python FILE  an interpreter with the packages that cluster-tests/scripts/prepare-bench.sh installs
+  --baseline P   adds a column for roomcast in another worker, package or interpreter; select one language with --case";
+
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(super) rounds: usize,
+    pub(crate) seconds: f64,
+    pub(super) cases: Vec<String>,
+    pub(super) systems: Option<Vec<String>>,
+    pub(super) list: bool,
+    pub(crate) clients: Option<Vec<usize>>,
+    pub(crate) rate: Option<usize>,
+    pub(super) worker: Option<PathBuf>,
+    pub(super) nodejs: Option<PathBuf>,
+    pub(super) python: Option<PathBuf>,
+    pub(super) baseline: Option<PathBuf>,
+}
+
+impl Options {
+    /// Prints the help and exits if an argument is unknown.
+    pub(crate) fn parse() -> Outcome<Self> {
+        let mut options = Self { rounds: 3, seconds: 2.0, ..Self::default() };
+        let mut args = std::env::args().skip(1);
+        while let Some(arg) = args.next() {
+            let mut value = || args.next().ok_or(format!("{arg} needs a value"));
+            match &*arg {
+                // Cargo passes this flag to every benchmark.
+                "--bench" => {}
+                "--rounds" => options.rounds = value()?.parse()?,
+                "--seconds" => options.seconds = value()?.parse()?,
+                "--quick" => (options.rounds, options.seconds) = (1, 0.5),
+                "--case" => options.cases.push(value()?),
+                "--systems" => options.systems = Some(value()?.split(',').map(str::to_owned).collect()),
+                "--list" => options.list = true,
+                "--clients" => {
+                    options.clients = Some(value()?.split(',').map(str::parse).collect::<Result<_, _>>()?);
+                }
+                "--rate" => options.rate = Some(value()?.parse()?),
+                "--worker" => options.worker = Some(existing(&value()?)?),
+                "--nodejs" => options.nodejs = Some(existing(&value()?)?),
+                "--python" => options.python = Some(existing(&value()?)?),
+                "--baseline" => options.baseline = Some(existing(&value()?)?),
+                _ if arg.parse::<usize>().is_ok() => options.rounds = arg.parse()?,
+                _ => {
+                    println!("{HELP}");
+                    std::process::exit(if arg == "--help" { 0 } else { 2 });
+                }
+            }
+        }
+        if options.rounds == 0
+            || !options.seconds.is_normal()
+            || options.seconds < 0.0
+            || options.rate == Some(0)
+        {
+            return Err("--rounds, --seconds and --rate must be positive".into());
+        }
+        Ok(options)
+    }
+
+    pub(super) fn selects(&self, case: &str) -> bool {
+        self.cases.iter().all(|wanted| wanted.split('|').any(|text| case.contains(text)))
+    }
+}
+
+/// A relative path starts at the root of the repository, wherever cargo runs the benchmark. Links stay, because the interpreter of a
+/// Python environment is one.
+fn existing(path: &str) -> Outcome<PathBuf> {
+    let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(path);
+    if path.exists() { Ok(path) } else { Err(format!("{} does not exist", path.display()).into()) }
+}
