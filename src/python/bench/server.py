@@ -26,7 +26,9 @@ def create_manager() -> Any:
     if SYSTEM == "redis":
         import socketio
 
-        return (socketio.AsyncRedisManager if MODE == "asgi" else socketio.RedisManager)(f"redis://{ADDRESS}")
+        # Each concurrent emit takes a connection, and beyond the default of 100 the manager loses messages.
+        url = f"redis://{ADDRESS}?max_connections=1000"
+        return (socketio.AsyncRedisManager if MODE == "asgi" else socketio.RedisManager)(url)
     return None
 
 
