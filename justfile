@@ -97,7 +97,7 @@ alias bench-peers := bench-server-to-server
 bench-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench clients -- "$@"
 
-# Benchmarks three servers with thousands of clients each against the Redis adapters, in all three languages; `--clients 500,5000`, `--case Rust`.
+# Benchmarks three servers with up to 5,000 clients each against the Redis adapters, in all three languages; `--clients 500,5000`, `--case Rust`.
 bench-many-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench many_clients -- "$@"
 

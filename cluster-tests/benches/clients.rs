@@ -68,7 +68,7 @@ fn nodejs_cases() -> [Case<Load>; 2] {
     let polling = Load { layouts: vec![all], polling: true, rate: 200, ..websocket.clone() };
     [
         case("", websocket, &[ROOMCAST, FORWARDED, NODEJS_REDIS, REDIS_SHARDED, REDIS_STREAMS], &[]),
-        case("", polling, &[ROOMCAST, FORWARDED, REDIS_SHARDED], &[NODEJS_REDIS, REDIS_STREAMS]),
+        case("", polling, &[ROOMCAST, FORWARDED], &[NODEJS_REDIS, REDIS_SHARDED, REDIS_STREAMS]),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! `just bench-many-clients`: three Socket.IO servers with thousands of WebSocket clients each, in Node.js, Python and Rust. The clients
+//! `just bench-many-clients`: three Socket.IO servers with up to 5,000 WebSocket clients each, in Node.js, Python and Rust. The clients
 //! connect all at once, receive broadcasts, send messages to the rooms of single users, and disconnect all at once. CPU time and memory are
 //! those of all servers and Redis.
 //!
@@ -31,7 +31,7 @@ fn main() -> Outcome<()> {
             Stack::NodeJs => {
                 (5000, vec![ROOMCAST, NODEJS_REDIS, REDIS_SHARDED, NO_ADAPTER], vec![REDIS_STREAMS])
             }
-            Stack::Uvicorn | Stack::Gevent => (1000, vec![ROOMCAST, PYTHON_REDIS], vec![NO_ADAPTER]),
+            Stack::Uvicorn | Stack::Gevent => (500, vec![ROOMCAST, PYTHON_REDIS], vec![NO_ADAPTER]),
             Stack::Rust => (5000, vec![ROOMCAST, RUST_REDIS], vec![NO_ADAPTER]),
         };
         for &clients in options.clients.as_deref().unwrap_or(&[clients]) {

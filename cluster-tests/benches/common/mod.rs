@@ -109,7 +109,7 @@ pub(crate) fn compare<T>(
         table.print();
     }
     println!(
-        "\nMedians of {} rounds, with measurements of {} s. In brackets: the ratio of roomcast to that system, which is \"level\" if each \
+        "\nRounds: {}, with measurements of {} s. The tables show medians. In brackets: the ratio of roomcast to that system, which is \"level\" if each \
          was ahead in some round. The tables of the noise have the range of the rounds, and of their ratios.",
         options.rounds, options.seconds
     );

@@ -13,7 +13,7 @@ cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients --
   --case TEXT    only cases with this in their name; `a|b` for either, and repeated for both
   --systems a,b  these systems instead of each case's usual ones
   --list         prints the cases and their systems
-  --clients a,b  clients per server in many_clients; default is 5000, and 1000 in Python
+  --clients a,b  clients per server in many_clients; default is 5000, and 500 in Python
   --rate N       messages per second for the latency in clients; the default depends on the case
 
 What is not named here is built, with the profile of the published packages:

@@ -85,17 +85,13 @@ impl Servers {
             _broker: broker,
         };
         let adapter = if [FORWARDED, RELAYED].contains(&system) { ROOMCAST.id } else { system.id };
-        for number in 0..count {
-            let mut command = stack.command(program);
-            command.args([adapter, &number.to_string(), &address.to_string()]);
-            let (mut listens, id) = servers.spawn(&mut command)?;
-            servers.server_ids.push(id);
-            if system == RELAYED {
-                let (front, id) = servers.spawn(Command::new(program).args(["relay", &listens]))?;
-                servers.other_ids.push(id);
-                listens = front;
-            }
-            servers.addresses.push(listens);
+        let start = |number: usize| {
+            spawn(stack.command(program).args([adapter, &number.to_string(), &address.to_string()]))
+        };
+        // The others start together, once their seed listens.
+        servers.add(start(0)?, program, system)?;
+        for process in (1..count).map(start).collect::<Outcome<Vec<_>>>()? {
+            servers.add(process, program, system)?;
         }
         Ok(servers)
     }
@@ -105,9 +101,20 @@ impl Servers {
         json!({ "servers": self.server_ids, "others": self.other_ids })
     }
 
+    fn add(&mut self, server: Running, program: &Path, system: System) -> Outcome<()> {
+        let (mut address, id) = self.wait_for(server)?;
+        self.server_ids.push(id);
+        if system == RELAYED {
+            let (front, id) = self.wait_for(spawn(Command::new(program).args(["relay", &address]))?)?;
+            self.other_ids.push(id);
+            address = front;
+        }
+        self.addresses.push(address);
+        Ok(())
+    }
+
     /// Returns the address that the process prints, and the id of the process that listens there.
-    fn spawn(&mut self, command: &mut Command) -> Outcome<(String, u32)> {
-        let mut process = Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+    fn wait_for(&mut self, mut process: Running) -> Outcome<(String, u32)> {
         let mut line = String::new();
         BufReader::new(process.0.stdout.take().ok_or("a process has no output")?).read_line(&mut line)?;
         let mut words = line.split_whitespace();
@@ -116,6 +123,10 @@ impl Servers {
         self.running.push(process);
         Ok((address, id))
     }
+}
+
+fn spawn(command: &mut Command) -> Outcome<Running> {
+    Ok(Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
 }
 
 fn listening_redis(address: SocketAddr) -> Outcome<Option<Running>> {

@@ -49,7 +49,7 @@ io.on("connection", (socket) => {
 });
 http.listen(0, "127.0.0.1");
 await once(http, "listening");
-// The servers start one after the other, and each waits for those before it.
+// Each server waits for as many others as its number, so the last one waits for all.
 while ((await io.of("/").adapter.serverCount()) <= Number(number)) {
   await sleep(10);
 }

@@ -33,7 +33,7 @@ def create_manager() -> Any:
 
 
 def is_ready() -> bool:
-    """The servers start one after the other, and each waits for those before it."""
+    """Each server waits for as many others as its number, so the last one waits for all."""
     return SYSTEM != "roomcast" or len(manager.members()) > int(NUMBER)
 
 
