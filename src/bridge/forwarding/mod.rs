@@ -226,10 +226,10 @@ pub fn forward_upgrade(
 async fn send_response(
     mut response: Response,
     origin: &RequestOrigin,
-    wants_more: &Notify,
+    wants_more: &Arc<Notify>,
     router: &Weak<Router>,
 ) -> Result<()> {
-    let receipt = Receipt::take(&mut response);
+    let mut receipt = Receipt::take(&mut response);
     let (head, mut body) = response.into_parts();
     let mut head = Some(head);
     loop {
@@ -243,13 +243,17 @@ async fn send_response(
             },
             None => ResponsePart::Next { more: !is_last },
         };
+        if is_last && let Some(receipt) = receipt.take() {
+            // In a task of its own, because the binding's garbage collector may abort this one right after the report.
+            let written = Arc::clone(wants_more);
+            tasks::spawn(async move {
+                if timeout(STALL_TIME, written.notified()).await.is_ok() {
+                    receipt.confirm();
+                }
+            });
+        }
         origin.send(header, &part.and_then(|part| part.into_data().ok()).unwrap_or_default());
         if is_last {
-            if let Some(receipt) = receipt
-                && timeout(STALL_TIME, wants_more.notified()).await.is_ok()
-            {
-                receipt.confirm();
-            }
             return Ok(());
         }
         timeout(STALL_TIME, wants_more.notified()).await.inspect_err(|_| count_stalled(router))?;

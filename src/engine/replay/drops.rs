@@ -4,17 +4,21 @@
 
 use super::State;
 use super::clock::Stamp;
-use super::exchange::Kind;
-use super::room_keys;
 use super::session::{Room, SessionState};
 use super::timers::Timer;
 use super::verdict::Incomplete;
+#[cfg(feature = "bridge")]
+use super::{exchange::Kind, room_keys};
 use crate::base::hash::HashSet;
-use crate::base::ids::{NamespaceId, RoomKey};
+#[cfg(feature = "bridge")]
+use crate::base::ids::NamespaceId;
+use crate::base::ids::RoomKey;
 use crate::engine::replay::Replay;
+#[cfg(feature = "bridge")]
 use crate::quic::wire::extensions::Extension;
 
 /// The most rooms in one report to another server.
+#[cfg(feature = "bridge")]
 const ROOMS_PER_REQUEST: usize = 16_384;
 /// A link notices a clock jump within this time, in microseconds. A link that is silent for longer has ended.
 const JUMP_NOTICED_US: u64 = 5_000_000;

@@ -105,7 +105,9 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
 
   for (const [from, to] of [["clientWs", "ownerWs"], ["ownerWs", "clientWs"]]) {
     test(`a close follows the last message, and keeps its code: ${from} to ${to}`, async (t) => {
-      for (const [close, code] of [[(ws) => ws.close(4001), 4001], [(ws) => ws.close(), 1005], [(ws) => ws._socket.end(), 1005]]) {
+      // A client gets no close frame that the owner has not sent, because the Java client would not notice the end.
+      const withoutFrame = to === "clientWs" ? 1006 : 1005;
+      for (const [close, code] of [[(ws) => ws.close(4001), 4001], [(ws) => ws.close(), 1005], [(ws) => ws._socket.end(), withoutFrame]]) {
         const ends = await upgraded(t);
         const got = listen(ends[to], "message");
         const last = `42["said","${"x".repeat(500_000)}"]`;

@@ -274,6 +274,13 @@ def test_a_close_packet_is_final_only_after_a_disconnect_packet(scripted, kind, 
 
 
 @each_kind
+def test_a_client_with_only_a_presence_list_reconnects_after_a_close_packet(scripted, kind):
+    bot = Bot(kind, "polling", prepare=lambda sio: roomcast.list_presence(sio, "people", print)).connect(scripted.url)
+    bot.play(None)
+    bot.until_connects(2)
+
+
+@each_kind
 def test_a_connection_that_ends_during_the_connect_handler_is_replaced(scripted, kind):
     bot = Bot(kind, "websocket")
     connects = []

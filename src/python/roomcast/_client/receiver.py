@@ -110,7 +110,7 @@ class Receiver:
             return
         is_close = received.packet_type == engineio.packet.CLOSE
         # python-socketio would never reconnect, but this is also how servers shut down.
-        if connection.is_dropped or (is_close and self._has_replay):
+        if connection.is_dropped or is_close:
             await self._transport.drop()
         elif received.packet_type != engineio.packet.MESSAGE:
             await call(proceed, received)
