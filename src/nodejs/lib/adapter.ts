@@ -222,7 +222,7 @@ export class RoomcastAdapter extends ServingAdapter {
     // Clients would take a text at the end of a volatile message for its offset.
     const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
     if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
-      this.node.outgoing.flushBeforeFanOut(this, opts.rooms);
+      this.node.outgoing.flushBeforeFanOut(this.recipients(opts));
       return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
     const payload = this.packets.encode(data);
@@ -241,8 +241,21 @@ export class RoomcastAdapter extends ServingAdapter {
       const head = [kind, flags, rooms, offset ? [...except, RECOVERY + offset] : except, attachments];
       this.order(number === undefined ? { emit: head } : { publish: [number, head] }, text);
     }
-    this.node.outgoing.flushBeforeFanOut(this, opts.rooms);
-    this.replay.broadcast(event, opts);
+    const recipients = this.recipients(opts);
+    this.node.outgoing.flushBeforeFanOut(recipients);
+    // Socket.IO would build a WebSocket frame for nobody.
+    if (recipients > 0) {
+      this.replay.broadcast(event, opts);
+    }
+  }
+
+  /** An upper bound for the local sockets that are selected. */
+  private recipients({ rooms }: BroadcastOptions): number {
+    let recipients = rooms.size === 0 ? this.sids.size : 0;
+    for (const room of rooms) {
+      recipients += this.rooms.get(room)?.size ?? 0;
+    }
+    return recipients;
   }
 
   override persistSession(session: any): void {

@@ -28,11 +28,6 @@ interface Sender {
   send(records: Entry[]): string[];
 }
 
-interface LocalRooms {
-  readonly rooms: ReadonlyMap<string, ReadonlySet<string>>;
-  readonly sids: ReadonlyMap<string, unknown>;
-}
-
 export class Outgoing {
   /** In the order of the calls. */
   private unsent: { from: Sender; records: Entry[] }[] = [];
@@ -72,11 +67,7 @@ export class Outgoing {
   }
 
   /** Called before a broadcast is written to local clients. If that takes long, the other servers deliver at the same time. */
-  flushBeforeFanOut({ rooms, sids }: LocalRooms, selected: Set<string>): void {
-    let recipients = selected.size === 0 ? sids.size : 0;
-    for (const room of selected) {
-      recipients += rooms.get(room)?.size ?? 0;
-    }
+  flushBeforeFanOut(recipients: number): void {
     if (recipients > LARGE_ROOM && !this.isEmpty()) {
       this.flush();
     }
