@@ -1,5 +1,5 @@
 // `just bench-soak`: does the memory of a server level off? Two servers stay for the whole run, while users, emitters and a third server
-// come and go. A rest follows, in which all retention times expire. Linux only.
+// come and go. A rest follows, in which the retention of messages and members ends. Linux only.
 //
 // Speed is not measured, so the users are official clients with `keepUp`, and not the load generator of the other benchmarks.
 
@@ -13,7 +13,7 @@ const HELP = `just bench-soak [options]
 
   --language NAME  ${LANGUAGES.join(", ")}; default is rust
   --minutes N      the duration of the load; default is 60
-  --rest N         the minutes of rest after it; default is 16, which outlasts the longest retention time
+  --rest N         the minutes of rest after it; default is 16, which outlasts the retention of messages and members
   --pace N         multiplies all rates; default is 1
   --worker FILE    a built bench-worker, for Rust; by default it is built
   --python FILE    an interpreter that has roomcast and uvicorn, for Python; by default it is built`;

@@ -43,6 +43,9 @@ const USEFUL_MS: u64 = 5_000;
 const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
 /// The delay between dials of such an address, on top of the normal backoff.
 const REVISIT_MS: u64 = 15_000;
+/// If its server has crashed, the delay grows to this fraction of the time since. Each dial in progress holds a connection's memory, and a
+/// successor usually has another address, or dials by itself.
+const ENDED_REVISIT_DIVISOR: u64 = 8;
 /// The maximum number of addresses in the warning that this server is alone.
 const MAX_TRIED: usize = 8;
 
@@ -315,9 +318,10 @@ impl Dialer {
     /// The addresses of lost links that are due for another dial.
     pub(crate) fn remembered(&self, now_ms: u64) -> Vec<SocketAddr> {
         let is_due = |address: &Address| {
-            let away_ms = address.down_ms.map(|down_ms| now_ms.saturating_sub(down_ms));
-            away_ms.is_some_and(|away_ms| away_ms < REMEMBERED_MS)
-                && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS)
+            let Some(down_ms) = address.down_ms else { return false };
+            let away_ms = now_ms.saturating_sub(down_ms);
+            let grown_ms = if address.has_ended { away_ms / ENDED_REVISIT_DIVISOR } else { 0 };
+            away_ms < REMEMBERED_MS && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS.max(grown_ms))
         };
         self.addresses.iter().filter(|(_, address)| is_due(address)).map(|(addr, _)| *addr).collect()
     }
@@ -600,6 +604,25 @@ mod tests {
         dialer.left(addr(2));
         assert_eq!(dialer.remembered(20_000), [addr(1)]);
         assert!(dialer.remembered(20_000 + REMEMBERED_MS).is_empty());
+    }
+
+    #[test]
+    fn the_address_of_a_crashed_server_is_dialled_ever_more_rarely() {
+        let mut dialer = Dialer::default();
+        for port in [1, 2] {
+            dialer.link_up(addr(port), &NodeId::new("a").unwrap(), 0);
+            dialer.link_down(addr(port), true, 0);
+        }
+        dialer.server_ended(addr(2));
+        let mut due = |last_ms: u64, now_ms: u64| {
+            for port in [1, 2] {
+                dialer.at(addr(port)).backoff.next_ms = last_ms;
+            }
+            dialer.remembered(now_ms).len()
+        };
+        assert_eq!(due(60_000, 60_000 + REVISIT_MS), 2);
+        assert_eq!(due(3_600_000, 3_600_000 + REVISIT_MS), 1, "a partition may end at any time");
+        assert_eq!(due(3_600_000, 4_200_000), 2);
     }
 
     #[test]

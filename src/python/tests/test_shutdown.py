@@ -276,13 +276,16 @@ def test_a_leaving_worker_forwards_messages_and_lets_polls_go_elsewhere(witness)
     client.link = leaving
     posted = client.request("POST", b'42["say","still heard"]').status
     polled = client.request("GET").status
-    # On a stalled machine, the worker may have left by now.
-    if (posted, polled) != (200, 503):
-        assert ask(server, server.pids[0])["members"] == []
-        return
     client.link = own_link
-    assert client.said() == "still heard"
+    if (posted, polled) == (200, 503):
+        assert client.said() == "still heard"
+    else:
+        assert ask(server, server.pids[0])["members"] == [], "only a worker that has left may fail, as it can on a stalled machine"
     client.close()
+    leaving.close()
+    server.signal()
+    server.wait()
+    assert complaints(server) + complaints(witness) == []
 
 
 @pytest.mark.parametrize("name", slow("uvicorn", "gevent"))
