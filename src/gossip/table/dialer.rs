@@ -321,7 +321,8 @@ impl Dialer {
             let Some(down_ms) = address.down_ms else { return false };
             let away_ms = now_ms.saturating_sub(down_ms);
             let grown_ms = if address.has_ended { away_ms / ENDED_REVISIT_DIVISOR } else { 0 };
-            away_ms < REMEMBERED_MS && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS.max(grown_ms))
+            away_ms < REMEMBERED_MS
+                && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS.max(grown_ms))
         };
         self.addresses.iter().filter(|(_, address)| is_due(address)).map(|(addr, _)| *addr).collect()
     }
