@@ -31,7 +31,7 @@ impl UndecidedPoll {
     /// Finishes the binding's request `id`, with an error if the poll is a retry. Must be called in the server's runtime.
     pub fn decide(self, id: u64, queue: Arc<Queue>) {
         tasks::spawn(async move {
-            let is_repeated = self.0.is_repeated().await;
+            let is_repeated = self.0.repeats_previous().await;
             queue.finish(
                 id,
                 if is_repeated { Err("a poll response was lost".into()) } else { Ok(Vec::new()) },

@@ -92,7 +92,7 @@ impl AnyServer {
                 if let Some(uri) = with_session(request.uri(), id, &session) {
                     *request.uri_mut() = uri;
                 }
-                if !check.is_repeated().await {
+                if !check.repeats_previous().await {
                     return self.sessions.serve(session, is_poll, request, next).await;
                 }
                 // The client must notice that it has lost messages, so its session is closed as if it had sent a close packet.

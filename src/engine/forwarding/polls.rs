@@ -59,7 +59,7 @@ pub(crate) enum PollCheck {
 pub(crate) struct Unconfirmed(Vec<watch::Receiver<Progress>>);
 
 impl PollCheck {
-    pub(crate) async fn is_repeated(self) -> bool {
+    pub(crate) async fn repeats_previous(self) -> bool {
         let Self::Undecided(Unconfirmed(responses)) = self else { return matches!(self, Self::Repeated) };
         let confirmed = async {
             for mut response in responses {
@@ -281,12 +281,12 @@ mod tests {
             sleep(RECEIPT_TIMEOUT / 2).await;
             late.send_replace(Progress::Confirmed);
         });
-        assert!(!check.is_repeated().await, "it does not wait for its own receipt");
+        assert!(!check.repeats_previous().await, "it does not wait for its own receipt");
 
         let _silent = polls.serve("silent", Progress::Responded);
         let began = Instant::now();
         let checks = [polls.check("silent", ""), polls.check("silent", "")];
-        let [first, second] = checks.map(PollCheck::is_repeated);
+        let [first, second] = checks.map(PollCheck::repeats_previous);
         assert_eq!(tokio::join!(first, second), (true, true));
         assert_eq!(began.elapsed(), RECEIPT_TIMEOUT);
     }
