@@ -20,7 +20,7 @@ use crate::{DEADLINE, Outcome, print};
 const BYTES: usize = 256;
 /// Rooms whose clients connect at the same time, because each upgrade waits for a timer of the server.
 const ROOMS_AT_A_TIME: usize = 50;
-/// tokio's timers fire up to this late, which is no latency of the servers.
+/// The maximum delay of a tokio timer. It must not count as server latency.
 const TIMER_ERROR: Duration = Duration::from_millis(2);
 
 #[derive(Deserialize)]
@@ -60,7 +60,7 @@ struct Layout {
     prefix: String,
     /// The number of consecutive servers that the members are on.
     spread: usize,
-    /// A sender that is no member, this many servers after the first member. Without one, the members take turns.
+    /// Places a separate sender on the server at this offset from the first member's. With `None`, the members send in turn.
     sender: Option<usize>,
 }
 
