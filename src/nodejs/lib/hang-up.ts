@@ -56,8 +56,8 @@ export function prepareHangUp(session: Session): void {
   const { transport } = session;
   if (transport?.name === "polling") {
     session.once("upgrade", () => session.transport && omitCloseFrame(session.transport));
-    // JavaScript clients reconnect after a close packet, and report it as `transport close`. They send a `t` with letters, and so do only
-    // roomcast's own clients, which reconnect too.
+    // JavaScript clients reconnect after a close packet, and report it as `transport close`. A `t` with letters identifies them,
+    // and roomcast's own Python and Java clients, which also reconnect.
     if (session.protocol === 4 && !/[^\d.]/.test(String(session.request?._query?.t ?? ""))) {
       omitClosePacket(transport);
     }
