@@ -33,6 +33,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Earlier socket ids", "engine/replay/protocol.rs", "MAX_IDS"),
     ("Wait of `rejoin`", "engine/replay/rounds.rs", "VERDICT_MS"),
     ("Records of dropped messages", "engine/replay/losses.rs", "MAX_RECORDS"),
+    ("Old records of dropped messages", "engine/replay/losses.rs", "MAX_OLD_RECORDS"),
     ("Unconfirmed flushes", "engine/replay/replicas.rs", "MAX_SPANS"),
     ("Emitters whose last number", "engine/replay/emitters.rs", "MAX_ORIGINS"),
     ("Emitters whose last offset", "nodejs/lib/recovery/emitter-offsets.ts", "SESSION_EMITTERS"),

@@ -162,6 +162,7 @@ impl Replay {
         }
         if state.timers.fire(Timer::Expiry, now_ms) {
             state.log.expire(self.log_time_ms() - self.time_ms());
+            state.log.age_losses(now);
             state.emitters.expire();
             if state.emitters.new_origins >= EMITTERS_PER_CHECKPOINT {
                 state.emitters.new_origins = 0;

@@ -149,8 +149,8 @@ struct RoomLog {
     bytes: usize,
 }
 
-/// Inputs: [`add`](Self::add), [`add_loss`](Self::add_loss), and [`expire`](Self::expire) regularly. Outputs: [`lists`](Self::lists) and
-/// [`losses`](Self::losses) of a room.
+/// Inputs: [`add`](Self::add), [`add_loss`](Self::add_loss), and regularly [`expire`](Self::expire) and
+/// [`age_losses`](Self::age_losses). Outputs: [`lists`](Self::lists) and [`losses`](Self::losses) of a room.
 #[derive(Debug, Default)]
 pub(super) struct ReplayLog {
     rooms: RoomMap<RoomLog>,
@@ -260,6 +260,11 @@ impl ReplayLog {
         if rooms.len() < rooms.capacity() / 4 {
             rooms.shrink_to_fit();
         }
+    }
+
+    /// See [`Losses::age`].
+    pub(super) fn age_losses(&mut self, now: Stamp) {
+        self.old_losses.age(now);
     }
 
     /// Above the limit, evicts the oldest messages from the largest rooms.

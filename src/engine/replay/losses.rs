@@ -1,7 +1,7 @@
 //! The record of messages that the replay log no longer lists (pure).
 //!
-//! Invariant: a loss only becomes coarser. It names its room and its origin at first, then only its room, and at the memory limit only a
-//! bucket of rooms. A coarser loss may cost a needless reload, but never hides a message.
+//! Invariant: a loss only becomes coarser. It names its room and its origin at first, then only its room, and in the end only a bucket of
+//! rooms. A coarser loss may cost a needless reload, but never hides a message.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,12 @@ use crate::base::ids::{InstanceId, RoomKey};
 
 /// The maximum number of records. Cost: about 60 bytes each.
 const MAX_RECORDS: usize = 1 << 18;
+/// The number of records that stay exact at any age. Without this limit, short-lived rooms would fill all records in time.
+const MAX_OLD_RECORDS: usize = 4096;
+/// The age from which a record is old, in microseconds. Only a client that was absent for longer can be affected.
+const OLD_US: u64 = 600_000_000;
+/// The pause between two searches for old records, in microseconds.
+const AGING_PAUSE_US: u64 = 60_000_000;
 /// The most origins with a record in one room.
 const MAX_ORIGINS: usize = 64;
 /// The number of buckets. Cost: 16 bytes each. In a handover, a key below this number stands for a bucket.
@@ -31,6 +37,7 @@ struct Record {
 pub(super) struct Losses<const LIMIT: usize = MAX_RECORDS> {
     records: BTreeMap<Key, Record>,
     buckets: Vec<(Stamp, Incomplete)>,
+    last_aging: Stamp,
 }
 
 impl<const LIMIT: usize> Losses<LIMIT> {
@@ -44,7 +51,15 @@ impl<const LIMIT: usize> Losses<LIMIT> {
             self.limit_origins(room);
         }
         if self.records.len() > LIMIT {
-            self.compact();
+            self.compact(LIMIT - LIMIT / 8, Stamp(u64::MAX));
+        }
+    }
+
+    /// Makes old records coarser, if there are many. Call it regularly.
+    pub(super) fn age(&mut self, now: Stamp) {
+        if self.records.len() > MAX_OLD_RECORDS && now.us_since(self.last_aging) >= AGING_PAUSE_US {
+            self.last_aging = now;
+            self.compact(MAX_OLD_RECORDS, now.minus_us(OLD_US));
         }
     }
 
@@ -82,15 +97,16 @@ impl<const LIMIT: usize> Losses<LIMIT> {
         }
     }
 
-    /// Frees an eighth of the records. The oldest ones lose their origin, and their room only if there are too many rooms.
-    fn compact(&mut self) {
-        let target = LIMIT - LIMIT / 8;
-        let mut oldest_first: Vec<_> =
-            self.records.iter().map(|(key, record)| (record.stamp, *key)).collect();
+    /// Reduces the records up to the stamp `until` to `target`. The oldest ones lose their origin, and their room only if there are too many
+    /// rooms.
+    fn compact(&mut self, target: usize, until: Stamp) {
+        let stamps = self.records.iter().map(|(key, record)| (record.stamp, *key));
+        let mut oldest_first: Vec<_> = stamps.filter(|(stamp, _)| *stamp <= until).collect();
+        let newer = self.records.len() - oldest_first.len();
         let rooms = oldest_first.chunk_by(|(_, a), (_, b)| a.0 == b.0).count();
         oldest_first.sort_unstable_by_key(|(stamp, _)| *stamp);
         for (_, key) in oldest_first {
-            if self.records.len() <= target {
+            if self.records.len() <= newer + target {
                 return;
             }
             if rooms > target {
@@ -154,6 +170,33 @@ mod tests {
             Some(loss(2, 270_000)),
             "a cursor can cover the newest one"
         );
+    }
+
+    #[test]
+    fn short_lived_rooms_level_off_and_recent_absences_stay_exact() {
+        const PER_MINUTE: u64 = 1_000;
+        let mut losses = <Losses>::default();
+        let stamp = |index: u64| (index + 1) * AGING_PAUSE_US / PER_MINUTE;
+        for index in 0..60 * PER_MINUTE {
+            losses.add(room(index), loss(1, stamp(index)));
+            losses.age(Stamp(stamp(index)));
+        }
+        assert_eq!(losses.records.len(), MAX_OLD_RECORDS + 10 * PER_MINUTE as usize);
+        for index in 0..60 * PER_MINUTE {
+            assert!(losses.of(room(index)).any(|loss| loss.stamp.0 >= stamp(index)), "{index}");
+        }
+        let is_old = |loss: Loss| loss.stamp.0 < stamp(50 * PER_MINUTE);
+        assert!((100_000..120_000).all(|index| losses.of(room(index)).all(is_old)));
+    }
+
+    #[test]
+    fn long_lived_rooms_keep_their_own_records_at_any_age() {
+        let mut losses = <Losses>::default();
+        for index in 0..30_000 {
+            losses.add(room(index % 3_000), loss((index / 3_000) as u8, index + 1));
+        }
+        losses.age(Stamp(100 * OLD_US));
+        assert!(losses.records.len() <= MAX_OLD_RECORDS && losses.buckets.is_empty());
     }
 
     #[test]
