@@ -10,8 +10,10 @@ use crate::base::ids::RoomKey;
 use crate::quic::wire::{FrameError, MIN_FRAME_LIMIT_BYTES, RoomsPart, encode_rooms};
 use crate::rooms::local::LocalRooms;
 
-/// The maximum bytes of retained updates. A link that needs older ones sends a snapshot instead.
+/// The maximum memory of retained updates, in bytes. A link that needs older ones sends a snapshot instead.
 const UPDATES_BYTES: usize = 1 << 20;
+/// The memory of an update beside its frame: its slot in the queue, and two allocations. For a single room, that is nine tenths of it.
+const OVERHEAD_BYTES: usize = 128;
 /// The maximum number of rooms in an update. If more rooms change at once, all links send a snapshot.
 const UPDATE_ROOMS: usize = 32 * 1024;
 const _: () = assert!(UPDATE_ROOMS * size_of::<RoomKey>() <= MIN_FRAME_LIMIT_BYTES / 2);
@@ -31,7 +33,7 @@ pub(crate) struct InterestLog {
     pub(crate) version: u64,
     /// The most recent updates.
     updates: VecDeque<Bytes>,
-    /// The total size of `updates`.
+    /// The memory of `updates`.
     bytes: usize,
 }
 
@@ -74,12 +76,12 @@ impl InterestLog {
         // Cannot fail: an update is far below the frame limits.
         let Ok(update) = update else { return };
         self.version += 1;
-        self.bytes += update.len();
+        self.bytes += update.len() + OVERHEAD_BYTES;
         self.updates.push_back(update);
         while self.bytes > UPDATES_BYTES
             && let Some(oldest) = self.updates.pop_front()
         {
-            self.bytes -= oldest.len();
+            self.bytes -= oldest.len() + OVERHEAD_BYTES;
         }
     }
 
@@ -170,7 +172,7 @@ mod tests {
             log.rooms.adjust(key(1 << 40 | room), 1, 1);
             log.flush();
         }
-        assert!(log.bytes <= UPDATES_BYTES);
+        assert!(log.bytes <= UPDATES_BYTES && log.updates.len() < UPDATES_BYTES / OVERHEAD_BYTES);
         assert!(matches!(read(&log.next(&mut behind, 2).frames)[0].0, RoomsPart::Snapshot { .. }));
     }
 }
