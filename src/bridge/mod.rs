@@ -3,19 +3,19 @@
 //! A binding calls the bridge directly. The bridge never calls a binding: it appends a message to a bounded [`Queue`], and wakes it.
 
 // host        starts, drains and stops a server or an emitter
-// namespace   the adapter for a binding that selects the recipients itself
-// clients     the adapter for a binding that is told the recipients
-// cluster     queries, presence and server events for such a binding
+// nodejs      the adapter for Node.js, which selects the recipients itself
+// python      the adapter for Python, which is told the recipients
+// cluster     queries, presence and server events for Python
 // forwarding  requests for the sessions of other servers
 
-mod clients;
 mod cluster;
 mod forwarding;
 mod host;
 mod log;
 mod messages;
-mod namespace;
+mod nodejs;
 mod options;
+mod python;
 mod queue;
 mod reports;
 mod responses;
@@ -24,7 +24,6 @@ mod system;
 mod unanswered;
 mod workers;
 
-pub use self::clients::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
 pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session, take_requests};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
@@ -34,10 +33,11 @@ pub use self::forwarding::sockets::Connection;
 pub use self::forwarding::{ForwardedRequest, RequestOrigin, forward, forward_upgrade};
 pub use self::host::{Host, Launch, Role};
 pub use self::log::{log_to_queue, log_to_stderr, open_log};
-pub use self::namespace::Namespace;
-pub use self::namespace::presence::WatchedRoom;
-pub use self::namespace::replay::ReplaySession;
+pub use self::nodejs::Namespace;
+pub use self::nodejs::presence::WatchedRoom;
+pub use self::nodejs::replay::ReplaySession;
 pub use self::options::Options;
+pub use self::python::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::queue::{Queue, records};
 pub use self::reports::{
     check_event, count_unreadable, has_older, report_backlog, set_listening, upload_warning,

@@ -1,4 +1,4 @@
-//! The adapter for a binding that lets Rust keep the rooms and select the recipients, as Python does.
+//! The adapter for Python, which lets Rust keep the rooms and select the recipients.
 //!
 //! The binding is told which bytes to write to which clients, also for its own emits. So it needs no join times and no replay gate, and a
 //! command or query from another server does not wait for its event loop.

@@ -1,4 +1,4 @@
-//! The adapter for a binding that keeps its own clients and rooms, and selects the recipients itself, as Socket.IO in Node.js does.
+//! The adapter for Node.js. Socket.IO keeps its own clients and rooms there, and selects the recipients itself.
 
 mod inbound;
 pub(super) mod presence;
