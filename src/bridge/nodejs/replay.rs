@@ -77,7 +77,7 @@ impl Namespace {
         self.handle.engine.replay.on_unreadable(&self.handle.ns, &borrowed(rooms));
     }
 
-    /// Whether a legacy server is linked, whose pages would mistake an offset-like last argument for an offset.
+    /// Whether a legacy server is linked, whose clients would mistake an offset-like last argument for an offset.
     pub fn needs_escape(&self) -> bool {
         self.handle.engine.replay.has_legacy_peer()
     }
@@ -146,7 +146,7 @@ impl ReplaySession {
         self.session.joined(&names(rooms));
     }
 
-    /// The client leaves a room, or would if it were a member. Returns whether the page must discard a ticket.
+    /// The client leaves a room, or would if it were a member. Returns whether it must discard a ticket.
     pub fn left(&self, room: String) -> bool {
         self.session.leave(&[Some(room.into())])
     }

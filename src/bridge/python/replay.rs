@@ -80,7 +80,7 @@ impl Clients {
         });
     }
 
-    /// Writes an event without an offset. A page of 0.2.0 gets it escaped if it would take the last argument for one.
+    /// Writes an event without an offset. A client of 0.2.0 gets it escaped if it would take the last argument for one.
     pub(super) fn write_plain(&self, clients: &[Client], payload: &Bytes, attachments: &[u32]) -> bool {
         let is_legacy =
             |client: &Client| client.sink.replay.get().is_some_and(|it| it.version == Version::Legacy);

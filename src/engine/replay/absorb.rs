@@ -1,4 +1,4 @@
-//! Logs the messages that a backfill has fetched, and gives connected pages what they have missed.
+//! Logs the messages that a backfill has fetched, and gives connected clients what they have missed.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ impl Replay {
         });
     }
 
-    /// Gates some emitters for all pages, until a backfill has fetched their earlier messages.
+    /// Gates some emitters for all clients, until a backfill has fetched their earlier messages.
     pub(super) fn repair(&self, state: &mut State, origins: HashSet<InstanceId>) {
         if origins.is_empty() {
             return;
@@ -82,7 +82,7 @@ impl Replay {
         }
     }
 
-    /// The positions of pages have passed emitter messages from `oldest` on, which a separate cluster had accepted. Connected pages get
+    /// The positions of clients have passed emitter messages from `oldest` on, which a separate cluster had accepted. Connected clients get
     /// them now, unless they may have expired.
     fn revoke_coverage(&self, state: &mut State, oldest: Stamp, now: Stamp) {
         state.ledger.horizon.lost_until = now;

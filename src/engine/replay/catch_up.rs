@@ -20,7 +20,7 @@ use crate::base::ids::{InstanceId, RoomKey};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;
-/// The page gets a progress report after this many replayed messages. If the replay is interrupted, it must deduplicate at most as many.
+/// The client gets a progress report after this many replayed messages. If the replay is interrupted, it must deduplicate at most as many.
 const REPORT_EVERY: usize = 1024;
 /// For this time after the client has connected, namespace-wide broadcasts that exclude some rooms are held back, while the application
 /// joins these rooms.
@@ -148,7 +148,7 @@ impl SessionState {
                 || progress.is_complete && catch_up.issuer.is_some_and(|issuer| !cx.vouches_for(issuer));
             let new_reason = match catch_up.reported {
                 Some(reported) => {
-                    // The horizon can grow with every step, so it counts once. After that, the page learns of lost servers like all
+                    // The horizon can grow with every step, so it counts once. After that, the client learns of lost servers like all
                     // connected ones.
                     let is_due = progress.is_complete && !catch_up.is_judged;
                     judge_again(
@@ -358,7 +358,7 @@ impl SessionState {
         keep
     }
 
-    /// Reports the page's cursor in the rooms that are not live.
+    /// Reports the client's cursor in the rooms that are not live.
     fn report_progress(&mut self) {
         self.unreported = 0;
         for room in self.rooms.values().filter(|room| room.progress.is_some() && !room.range.sent.is_empty())

@@ -13,7 +13,7 @@ const LAST_STAMP: u64 = (1 << 53) - 1;
 /// A step forward of more than this is no network delay: the clocks of two machines differ, or one has jumped.
 const JUMP_US: u64 = 100_000;
 
-/// A reading of the logical clock. Arithmetic saturates, because stamps come from other servers and from pages.
+/// A reading of the logical clock. Arithmetic saturates, because stamps come from other servers and from clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Stamp(pub(super) u64);

@@ -74,7 +74,7 @@ impl SessionState {
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
     }
 
-    /// Whether a logged message is addressed to this client. A room that the page was in a moment ago still excludes it from the messages
+    /// Whether a logged message is addressed to this client. A room that the client was in a moment ago still excludes it from the messages
     /// in its gap, because the application may join that room later.
     pub(super) fn is_addressed(&self, message: &Message) -> bool {
         let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end);
@@ -94,7 +94,7 @@ impl SessionState {
         kind == self.target.kind() && (self.target.opens_envelopes() || !is_envelope(kind, payload))
     }
 
-    /// Notifies the page instead of sending a message that it cannot read. Returns whether it can.
+    /// Notifies the client instead of sending a message that it cannot read. Returns whether it can.
     pub(super) fn check_readable(&mut self, message: &Message, cx: &Context<'_>) -> bool {
         let is_readable = self.can_read(message.kind, &message.payload);
         if !is_readable {
@@ -103,11 +103,11 @@ impl SessionState {
         is_readable
     }
 
-    /// Whether the page has certainly received a multi-room message through one of its rooms. In doubt it is sent, and the page drops a
+    /// Whether the client has certainly received a multi-room message through one of its rooms. In doubt it is sent, and the client drops a
     /// duplicate.
     pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
         let (offset, local) = (message.offset, self.target.local_origin());
-        // Such a page also has one cursor for all rooms.
+        // Such a client also has one cursor for all rooms.
         let is_legacy = !self.version.drops_duplicates();
         // An adapter that delivers by itself selects the clients later, when this one may have left the room.
         let may_be_queued = local.is_some() && self.gap_end.is_some_and(|end| message.stamp >= end);
@@ -139,7 +139,7 @@ impl SessionState {
         message.rooms.len() > 1 && message.rooms().filter(is_intact).any(has)
     }
 
-    /// Notifies the page that messages for all its rooms may have been lost on their way to it.
+    /// Notifies the client that messages for all its rooms may have been lost on their way to it.
     pub(super) fn report_gap(&mut self, reason: Incomplete, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
         self.report_loss(reason, |_, _| true, cx);
@@ -159,7 +159,7 @@ impl SessionState {
             if let Some(catch_up) = &mut room.catch_up {
                 catch_up.reason.get_or_insert(reason);
                 if !self.version.has_controls() {
-                    // Such a page would mistake the event for the end of the replay.
+                    // Such a client would mistake the event for the end of the replay.
                     continue;
                 }
                 catch_up.reported = Some(cx.now);
@@ -209,7 +209,7 @@ impl SessionState {
     /// Requests a backfill for the rooms in which `gate` has begun a catch-up and returned true.
     fn suspend(&mut self, cx: &Context<'_>, gate: impl Fn(&mut Room) -> bool) {
         let local = self.target.local_origin();
-        // The page must no longer treat these rooms as live.
+        // The client must no longer treat these rooms as live.
         self.control.live.clear();
         self.control.position = None;
         self.control.emitters = None;
@@ -230,7 +230,7 @@ impl SessionState {
         self.need = Some(Need::Replay);
     }
 
-    /// Moves the page's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
+    /// Moves the client's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
     pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
         if cx.log.last_except <= self.position || !self.version.has_controls() {
             return;

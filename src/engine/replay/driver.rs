@@ -24,7 +24,7 @@ const IDLE_MS: u64 = 1_000;
 const BUSY_MS: u64 = 50;
 /// The driver yields to other tasks after this many sessions.
 const SESSIONS_PER_TURN: usize = 8;
-/// After this many new emitters, a checkpoint lets the pages drop them from their cursors.
+/// After this many new emitters, a checkpoint lets the clients drop them from their cursors.
 const EMITTERS_PER_CHECKPOINT: usize = 50;
 
 impl Replay {
@@ -74,7 +74,7 @@ impl Replay {
         }
     }
 
-    /// Gives every page its position as soon as possible, because this server is about to close its clients.
+    /// Gives every client its position as soon as possible, because this server is about to close its clients.
     pub(crate) fn request_checkpoint(&self) {
         self.apply(&mut self.state.lock(), Input::Checkpoint);
     }

@@ -63,7 +63,7 @@ impl Replay {
         }
     }
 
-    /// Notifies every page that messages were lost.
+    /// Notifies every client that messages were lost.
     pub(super) fn report_gap(&self, state: &mut State) {
         state.log.whole_after = state.clock.next(self.router.clock.now_us());
         if self.may_report(state) {
@@ -124,11 +124,11 @@ impl Replay {
         }
     }
 
-    /// Limits the reports to one a second. Otherwise the driver notifies every page at the end of that second.
+    /// Limits the reports to one a second. Otherwise the driver notifies every client at the end of that second.
     fn may_report(&self, state: &mut State) -> bool {
         state.has_unreported_gap = !state.timers.fire(Timer::GapReport, self.router.clock.now_ms());
         if state.has_unreported_gap {
-            // A page that leaves before the report has a cursor beyond the lost messages.
+            // A client that leaves before the report has a cursor beyond the lost messages.
             state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
         }
         !state.has_unreported_gap

@@ -1,9 +1,9 @@
 //! How far this server has each emitter's messages (pure).
 //!
-//! A page has one cursor for all its live rooms, so it must get an emitter's messages without a hole. Each message names its predecessor,
+//! A client has one cursor for all its live rooms, so it must get an emitter's messages without a hole. Each message names its predecessor,
 //! and servers compare their newest numbers in every backfill. A server that is behind fetches the difference from the other's journal.
 //!
-//! Invariant: an origin's `last` grows only by the next message, or with a [`Continuity::Hole`], which gates the origin for all pages until a
+//! Invariant: an origin's `last` grows only by the next message, or with a [`Continuity::Hole`], which gates the origin for all clients until a
 //! backfill has fetched what their rooms lack.
 
 use std::collections::VecDeque;
@@ -68,7 +68,7 @@ struct Origin {
     has_hole: bool,
     /// Whether a message has arrived from the emitter itself.
     is_direct: bool,
-    /// The coverage that pages got before this server knew the origin.
+    /// The coverage that clients got before this server knew the origin.
     unknown_until: Stamp,
     version: u64,
 }
@@ -122,7 +122,7 @@ impl Emitters {
         self.accept(summary.newest, summary.newest.number, summary.last_arrival) == Continuity::Hole
     }
 
-    /// Whether pages got a coverage that a summary proves wrong, because its server was in another cluster then. True once for each origin.
+    /// Whether clients got a coverage that a summary proves wrong, because its server was in another cluster then. True once for each origin.
     pub(super) fn is_refuted_by(&mut self, summary: &Summary) -> bool {
         let Some(origin) = self.origins.get_mut(&summary.newest.origin) else { return false };
         let is_refuted =
@@ -148,7 +148,7 @@ impl Emitters {
         }
     }
 
-    /// The coverage for pages. `None` in a cluster without emitters.
+    /// The coverage for clients. `None` in a cluster without emitters.
     pub(super) fn covered(&self) -> Option<Stamp> {
         (self.covered > Stamp::ZERO && !self.is_empty()).then_some(self.covered)
     }

@@ -151,7 +151,7 @@ impl Replay {
     /// Fetches the emitter messages that a server has and this one lacks. Mostly, their direct copies are just in flight.
     async fn fetch_journals(&self, peer: &Arc<Peer>, summaries: &[Summary]) -> Option<()> {
         let behind: Vec<_> = self.with_state(|state, _| {
-            // A new server leaves the past where it is. The backfills of its pages fetch what their rooms need.
+            // A new server leaves the past where it is. The backfills of its clients fetch what their rooms need.
             let is_new = state.rounds.settled() == Stamp::ZERO && state.sessions.is_empty();
             summaries
                 .iter()

@@ -17,7 +17,7 @@ use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::Replay;
 use crate::peers::peer::count;
 
-/// A client whose page has sent the field `roomcast`. Dropping it ends the session.
+/// A client that has sent the field `roomcast`. Dropping it ends the session.
 pub(crate) struct Session {
     replay: Arc<Replay>,
     pub(crate) id: SessionId,
@@ -136,7 +136,7 @@ impl Session {
         });
     }
 
-    /// The client leaves rooms, or would if it were a member. Returns whether the page must discard a ticket.
+    /// The client leaves rooms, or would if it were a member. Returns whether it must discard a ticket.
     pub(crate) fn leave(&self, rooms: &[RoomName]) -> bool {
         let had_ticket = self.change(rooms, |session, cx| {
             session.pass_excepted(cx);

@@ -19,7 +19,7 @@ use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::router::Replica;
 
-/// The maximum number of instances. Above it, the oldest ends are forgotten, and pages with a position from these servers get the verdict
+/// The maximum number of instances. Above it, the oldest ends are forgotten, and clients with a position from these servers get the verdict
 /// [`Lost`](super::Incomplete::Lost).
 const MAX_INSTANCES: usize = 4096;
 /// For this time after an end, in microseconds, logs may have messages of the instance.

@@ -242,7 +242,7 @@ impl Replay {
         })
     }
 
-    /// Adds the servers that ended before this one learned of them. Pages may have their tickets.
+    /// Adds the servers that ended before this one learned of them. Clients may have their tickets.
     fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: Stamp) {
         let peers = self.router.peers();
         for (id, Clock { ahead_us, known_us }) in clocks.into_iter().take(MAX_CLOCKS) {

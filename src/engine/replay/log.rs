@@ -108,7 +108,7 @@ pub(super) struct List {
 impl List {
     /// The messages after a cursor and above a floor.
     pub(super) fn after(&self, cursor: Option<u64>, floor: Floor) -> impl Iterator<Item = &Arc<Entry>> {
-        // Arrivals need not grow with the numbers, but a page that needs no message of an origin needs no earlier one either.
+        // Arrivals need not grow with the numbers, but a client that needs no message of an origin needs no earlier one either.
         let is_old = |entry: &Arc<Entry>| {
             let Message { offset, arrival, .. } = entry.message;
             Some(offset.number) <= cursor || floor.covers(offset, arrival)
@@ -157,7 +157,7 @@ pub(super) struct ReplayLog {
     old_losses: Losses,
     pub(super) bytes: usize,
     pub(super) limit: usize,
-    /// A page with a position from this stamp on gets no replay of a message that excludes a room.
+    /// A client with a position from this stamp on gets no replay of a message that excludes a room.
     pub(super) last_except: Stamp,
     /// Broadcasts to a whole namespace go to every server. This log has had all of them after this stamp.
     pub(super) whole_after: Stamp,
@@ -172,7 +172,7 @@ impl ReplayLog {
     pub(super) fn add(&mut self, message: Message, at_ms: i64) -> (Arc<Entry>, bool) {
         let (offset, bytes) = (message.offset, message.bytes());
         if !message.except.is_empty() {
-            // For older pages and servers, positions do not cover the messages of emitters.
+            // For older clients and servers, positions do not cover the messages of emitters.
             let kept_us = if offset.stamp().is_some() {
                 0
             } else {

@@ -1,7 +1,7 @@
 //! Replay: a client that reconnects to any server receives the broadcasts that it has missed, and a verdict on whether they are complete. A
-//! *page* is the client-side state that survives reconnects: its cursor, its position and its tickets.
+//! client keeps its cursor, its position and its tickets across reconnects.
 //!
-//! Invariant: "complete" is proven and never estimated. Every live server has responded, and no message that the page lacks can have
+//! Invariant: "complete" is proven and never estimated. Every live server has responded, and no message that the client lacks can have
 //! disappeared. `docs/contract.md` has the guarantees, `docs/protocol.md` the client protocol, and `docs/design/replay.md`
 //! the reasons.
 //!
@@ -19,7 +19,7 @@
 //! | [`drops`] | tells clients of messages that a server has dropped |
 //! | [`verdict`], [`ledger`], [`log`], [`losses`], [`clock`] | the completeness decision, and its inputs |
 //! | [`protocol`], [`offset`], [`ticket`] | the client-facing formats |
-//! | [`legacy`], [`legacy_page`] | servers and pages of 0.2.0 |
+//! | [`legacy`], [`legacy_client`] | servers and clients of 0.2.0 |
 //!
 //! One lock covers all of it, and comes before the locks of adapters and routes.
 
@@ -37,7 +37,7 @@ mod handle;
 mod handover;
 mod ledger;
 mod legacy;
-mod legacy_page;
+mod legacy_client;
 mod log;
 mod losses;
 pub(crate) mod offset;
@@ -120,7 +120,7 @@ pub struct MissedConfig {
 }
 
 impl MissedConfig {
-    /// Pages drop an origin from their cursor after ten minutes.
+    /// Clients drop an origin from their cursor after ten minutes.
     pub(crate) const LONGEST: Duration = Duration::from_secs(300);
 }
 
@@ -179,7 +179,7 @@ struct State {
     legacy_peers: HashSet<InstanceId>,
     /// When this server first published or issued a ticket, on its monotonic clock.
     active_since_us: Option<u64>,
-    /// Whether messages were lost too soon after the last report to the pages.
+    /// Whether messages were lost too soon after the last report to the clients.
     has_unreported_gap: bool,
     /// For how long this process had been stalled in total when the driver last looked.
     stalled: Duration,
@@ -228,7 +228,7 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether a loss is of an emitter's messages that the page's coverage includes. A server that was stalled gets them late, and its
+    /// Whether a loss is of an emitter's messages that the client's coverage includes. A server that was stalled gets them late, and its
     /// record has that time.
     fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
         let arrival = loss.offset.and_then(|offset| self.emitters.arrived_by(offset));
@@ -364,7 +364,7 @@ impl State {
         self.active_since_us.get_or_insert(now_us);
     }
 
-    /// Whether this server was active before it knew of a peer. If both were, each side's pages lack the messages of the other.
+    /// Whether this server was active before it knew of a peer. If both were, each side's clients lack the messages of the other.
     fn was_apart_from(&self, peer: &Peer) -> bool {
         self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
     }
@@ -395,7 +395,7 @@ impl State {
 }
 
 impl Replay {
-    /// This server has another incarnation now. Pages may have tickets of the earlier one.
+    /// This server has another incarnation now. Clients may have tickets of the earlier one.
     pub(crate) fn renew_origin(&self, own: InstanceId) {
         self.with_state(|state, now| {
             let id = std::mem::replace(&mut state.own, own);
@@ -427,11 +427,11 @@ impl Replay {
         }
     }
 
-    /// Messages from another server or an emitter were lost. Every connected page is notified before it gets a later message.
+    /// Messages from another server or an emitter were lost. Every connected client is notified before it gets a later message.
     pub(crate) fn on_gap(&self, from: &Peer) {
         let state = &mut *self.state.lock();
         if from.slot == PeerSlot::EMITTER {
-            // An emitter has no log from which a page that is away could get them.
+            // An emitter has no log from which a client that is away could get them.
             state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
             self.apply(state, Input::Checkpoint);
         }

@@ -3,8 +3,8 @@
 //! | form | who gets it |
 //! |---|---|
 //! | `[event, ...args]` | clients without replay, and the log |
-//! | `[event, ...args, {"~": OFFSET}]` | other servers, and pages of 0.2.0 |
-//! | `["~rc", OFFSET, event, ...args]` | pages with version 2 of the client protocol |
+//! | `[event, ...args, {"~": OFFSET}]` | other servers, and clients of 0.2.0 |
+//! | `["~rc", OFFSET, event, ...args]` | clients with version 2 of the client protocol |
 //!
 //! User data can imitate the second form, so an event without an offset gets an empty one there if its last argument looks like one. It
 //! cannot imitate the third.
@@ -48,7 +48,7 @@ impl Offset {
         Some(Self { origin: parse_origin(origin)?, number: number.parse().ok()? })
     }
 
-    /// The number, if it is a stamp of the logical clock. Only then does a page's position say anything about the message.
+    /// The number, if it is a stamp of the logical clock. Only then does a client's position say anything about the message.
     pub(super) fn stamp(self) -> Option<Stamp> {
         (self.number >= FIRST_STAMP).then_some(Stamp(self.number))
     }
@@ -126,7 +126,7 @@ impl<'a> Encoded<'a> {
         Some((offset, parts.concat().into()))
     }
 
-    /// The event with an empty offset, if a page of 0.2.0 would take its last argument for an offset.
+    /// The event with an empty offset, if a client of 0.2.0 would take its last argument for an offset.
     pub(crate) fn escaped(self) -> Option<Bytes> {
         self.trailer().and_then(|_| self.with_trailer(None))
     }

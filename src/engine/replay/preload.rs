@@ -1,6 +1,6 @@
 //! A new server fetches the broadcasts to whole namespaces from just before its start (pure).
 //!
-//! In a deploy, a page can reconnect to a server that has started during its gap. With these messages in the log, its namespace is replayed
+//! In a deploy, a client can reconnect to a server that has started during its gap. With these messages in the log, its namespace is replayed
 //! at the connect, as on an older server, and later messages to other rooms do not overtake it.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::rooms::RoomMap;
 
 /// How far back a server fetches, and for how long after its start. That is twice the longest reconnection delay of socket.io-client.
 const WINDOW_US: u64 = 10_000_000;
-/// A page's coverage of emitters lags behind its position by less than this.
+/// A client's coverage of emitters lags behind its position by less than this.
 const COVERAGE_LAG_US: u64 = 1_000_000;
 
 /// Its size is limited by the namespaces that a server opens within [`WINDOW_US`].

@@ -1,4 +1,4 @@
-//! The client protocol: the resume request that a page sends when it connects, and the control events that it receives (pure).
+//! The client protocol: the resume request that a client sends when it connects, and the control events that it receives (pure).
 //! `docs/protocol.md` describes it.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::base::ids::InstanceId;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
 
-/// The most origins in a cursor, groups, and earlier ids of a page. A field with more is malformed, except that the oldest ids are ignored.
+/// The most origins in a cursor, groups, and earlier ids of a client. A field with more is malformed, except that the oldest ids are ignored.
 const MAX_ORIGINS: usize = 4096;
 const MAX_GROUPS: usize = 1024;
 const MAX_IDS: usize = 64;
@@ -25,24 +25,24 @@ pub(crate) type RoomName = Option<Arc<str>>;
 /// The version of the client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Version {
-    /// Pages of 0.2.0. See [`legacy_page`](super::legacy_page).
+    /// Clients of 0.2.0. See [`legacy_client`](super::legacy_client).
     Legacy = 1,
     Current = 2,
 }
 
-/// The field `roomcast` in the `auth` of a page.
+/// The field `roomcast` in the `auth` of a client.
 pub(crate) struct ResumeRequest {
     pub(super) version: Version,
     /// The client's earlier socket ids.
     pub(super) was: Vec<String>,
     /// The first one was live last.
     pub(super) groups: Vec<Group>,
-    /// Whether the page may have been in rooms for which it has no ticket here.
+    /// Whether the client may have been in rooms for which it has no ticket here.
     pub(super) is_partial: bool,
     pub(super) is_malformed: bool,
 }
 
-/// Rooms in which a page has the same cursor and position.
+/// Rooms in which a client has the same cursor and position.
 pub(super) struct Group {
     pub(super) position: Option<Offset>,
     pub(super) away_ms: Option<u64>,
@@ -108,7 +108,7 @@ impl ResumeRequest {
     }
 }
 
-/// The pending control event for a page. A room's later updates replace earlier ones, so this stays small while a client does not read.
+/// The pending control event for a client. A room's later updates replace earlier ones, so this stays small while a client does not read.
 #[derive(Debug, Default)]
 pub(super) struct Control {
     /// The first control event announces that the server speaks version 2, even if it is empty.

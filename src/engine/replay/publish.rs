@@ -231,7 +231,7 @@ impl Replay {
         self.deliver_logged(&mut state, logged, late_us, |gate| deliver(&plain, gate))
     }
 
-    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the pages.
+    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the clients.
     fn log_from_emitter(
         &self,
         state: &mut State,
@@ -250,7 +250,7 @@ impl Replay {
                 // An emitter that was paused before it saw the acknowledgement sends the message again to new servers, however much later.
                 let age_ms = (now.us_since(arrival) / 1000).cast_signed();
                 let message = Message { arrival, stamp: message.stamp.min(arrival), ..message };
-                // It expires at once only if older pages may have forgotten it, because a jump of the stamps inflates the age.
+                // It expires at once only if older clients may have forgotten it, because a jump of the stamps inflates the age.
                 let is_forgotten =
                     u128::from(age_ms.cast_unsigned()) > super::MissedConfig::LONGEST.as_millis();
                 let (entry, is_new) =

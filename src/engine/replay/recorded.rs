@@ -245,7 +245,7 @@ fn trailers_and_wrapped_events_match_the_released_bytes() {
     }
 }
 
-/// Only pages read these.
+/// Only clients read these.
 #[test]
 fn control_events_match_the_released_bytes() {
     let mut recording = Recording::of("replay control");
@@ -271,9 +271,9 @@ fn control_events_match_the_released_bytes() {
     }
 }
 
-/// Only pages write it, so it has no recorded line.
+/// Only clients write it, so it has no recorded line.
 #[test]
-fn the_resume_request_of_a_released_page_is_read() {
+fn the_resume_request_of_a_released_client_is_read() {
     let request = ResumeRequest::read(&json!({
         "v": 2, "was": ["earlier"], "more": true, "tickets": [[null, "x"], ["lobby", "y"]], "seen": {}, "away": 9,
         "groups": [{ "rooms": 1, "position": "-vv8_f7_.1797000000000000", "seen": { "AQIDBAUG": 7 } }, { "rooms": 1, "away": 300 }],

@@ -186,7 +186,7 @@ impl Rounds {
     }
 
     fn next_checkpoint_ms(&self, Now { ledger, has_sessions, .. }: &Now<'_>) -> u64 {
-        // After a server has ended, pages need a later position to survive a crash.
+        // After a server has ended, clients need a later position to survive a crash.
         let is_outdated = |stamp| {
             (ledger.safe_position() > stamp && ledger.has_replica())
                 || ledger.horizon.lost_until.max(ledger.horizon.unkept_until) > stamp

@@ -21,7 +21,7 @@ use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, RESPONSE_BYTES, decode_body};
 
-/// The most bytes in a response with journals. A server that is further behind fetches only what its pages need.
+/// The most bytes in a response with journals. A server that is further behind fetches only what its clients need.
 const JOURNAL_BYTES: usize = 4 << 20;
 
 /// A part that is not encoded yet.

@@ -1,6 +1,6 @@
 //! The replay state of one client: its rooms, and the delivery gate of each (pure).
 //!
-//! Invariant: the page's cursor and position never pass a message that it has not been sent, unless it has been sent the reason. So a room is gated
+//! Invariant: the client's cursor and position never pass a message that it has not been sent, unless it has been sent the reason. So a room is gated
 //! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
 //! [`delivery`](super::delivery) applies the gates, and [`catch_up`](super::catch_up) opens them.
 
@@ -24,10 +24,10 @@ use crate::rooms::RoomMap;
 /// After a plain join, `rejoin` can still request the replay for at least this time. A command from another server can overtake the
 /// application's handler.
 const REDEEM_MS: u64 = 10_000;
-/// A ticket still excludes its client from replayed messages if its position is at most this far behind the page's newest one, in
+/// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
 /// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
 const RECENT_US: u64 = 100_000_000;
-/// How much earlier than its stopwatch shows a page may have lost its connection, in microseconds: the handshake takes time too.
+/// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
 const STOPWATCH_SLACK_US: u64 = 500_000;
 
 /// The connection of a client, as its adapter provides it. The methods are called under the replay lock, and must not wait.
@@ -60,14 +60,14 @@ pub(super) struct Waiter {
     pub(super) end: Box<dyn FnOnce(Result<(), Incomplete>) + Send>,
 }
 
-/// A valid ticket that the client has not redeemed yet, with the page's state in that room.
+/// A valid ticket that the client has not redeemed yet, with the client's state in that room.
 pub(super) struct Claim {
     name: RoomName,
     pub(super) range: ReplayRange,
     pub(super) ticket: Ticket,
     /// The server that gave the position, or else the ticket.
     issuer: InstanceId,
-    /// Whether the page was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
+    /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
     pub(super) is_recent: bool,
 }
 
@@ -79,7 +79,7 @@ pub(super) enum RoomGate {
     Closed,
 }
 
-/// A room's progress towards being live on the page. It needs a backfill that began after the join was announced to the cluster.
+/// A room's progress towards being live on the client. It needs a backfill that began after the join was announced to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The adapter is registering the join.
@@ -88,21 +88,21 @@ pub(super) enum Stage {
     Due,
     Requested(RoundId),
     Live,
-    /// Joined without `rejoin`, while the page still has a gap here. Until this time, the page keeps its old state.
+    /// Joined without `rejoin`, while the client still has a gap here. Until this time, it keeps its old state.
     Unredeemed(u64),
 }
 
-/// What a page is told at the end of a replay.
+/// What a client is told at the end of a replay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Report {
     /// The server has begun the replay by itself.
     #[default]
     OnlyLoss,
-    /// The page waits for it.
+    /// The client waits for it.
     Verdict,
 }
 
-/// Which messages a page may lack. Only their losses count.
+/// Which messages a client may lack. Only their losses count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Lack {
     #[default]
@@ -121,7 +121,7 @@ pub(super) struct CatchUp {
     pub(super) report: Report,
     pub(super) lack: Lack,
     pub(super) reason: Option<Incomplete>,
-    /// The stamp at which the page last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
+    /// The stamp at which the client last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
     /// loss.
     pub(super) reported: Option<Stamp>,
     /// Whether the replay has been judged with the responses of all servers.
@@ -142,11 +142,11 @@ pub(super) struct Room {
     pub(super) progress: Option<Arc<Progress>>,
     /// Whether the membership began before the client was connected.
     pub(super) is_resumed: bool,
-    /// Whether the page has a ticket. A page of 0.2.0 only gets one from `rejoin`.
+    /// Whether the client has a ticket. A client of 0.2.0 only gets one from `rejoin`.
     pub(super) has_ticket: bool,
-    /// Set if the replay of the page's gap was skipped after a plain join. A later `rejoin` reports it.
+    /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
-    /// Whether the page got the verdict "incomplete" on this connection, so the cursor may have passed messages that the page lacks.
+    /// Whether the client got the verdict "incomplete" on this connection, so the cursor may have passed messages that the client lacks.
     pub(super) has_holes: bool,
     /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
     pub(super) is_join_misdated: bool,
@@ -405,7 +405,7 @@ impl SessionState {
         reason.map_or(Ok(false), Err)
     }
 
-    /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a page that
+    /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a client that
     /// gets a message or an acknowledgement without its ticket would take its next reconnect for a first join.
     #[cfg(feature = "bridge")]
     pub(super) fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
@@ -432,7 +432,7 @@ impl SessionState {
     }
 
     /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
-    /// page is notified.
+    /// client is notified.
     pub(super) fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);

@@ -15,7 +15,7 @@ use crate::quic::wire::PayloadKind;
 const OWN: InstanceId = InstanceId([1; 6]);
 const OTHER: InstanceId = InstanceId([2; 6]);
 const EMITTER: InstanceId = InstanceId([3; 6]);
-/// When the page joined. Its position is a second later.
+/// When the client joined. Its position is a second later.
 const JOINED: Stamp = Stamp(clock::FIRST_STAMP);
 const SECOND: u64 = 1_000_000;
 
@@ -93,7 +93,7 @@ impl Server {
         message
     }
 
-    /// A page reconnects with a ticket for the namespace and a forged one for a room.
+    /// A client reconnects with a ticket for the namespace and a forged one for a room.
     fn reconnect(&self, seen: Json) -> SessionState {
         let ticket = Ticket { issuer: OWN, since: Since::Stamp(JOINED) }.sign(&self.keys, "/", None);
         let group = json!({ "rooms": 2, "position": format!("{}.{}", origin_name(OWN), JOINED.0 + SECOND), "seen": seen });
@@ -119,7 +119,7 @@ impl Server {
         session.step(&self.cx())
     }
 
-    /// Takes the messages and verdicts that the page was sent.
+    /// Takes the messages and verdicts that the client was sent.
     fn sent(&self) -> Json {
         let shown = |event: Json| match event[1]["rejoined"].get(0) {
             Some(verdict) => Some(json!(verdict[1].as_str().unwrap_or("complete"))),
@@ -176,7 +176,7 @@ fn a_cursor_covers_a_message_whose_list_is_gone() {
 }
 
 #[test]
-fn a_page_with_a_full_buffer_catches_up_from_the_log() {
+fn a_client_with_a_full_buffer_catches_up_from_the_log() {
     let mut server = Server::new();
     let mut session = server.reconnect(json!({}));
     server.step(&mut session, &[]);

@@ -1,6 +1,6 @@
 //! Tickets: signed statements that a client has been a member of a room since some time (pure).
 //!
-//! A page chooses its own cursor, so only the ticket keeps it from reading messages from before it joined. A ticket is base64url of the
+//! A client chooses its own cursor, so only the ticket keeps it from reading messages from before it joined. A ticket is base64url of the
 //! issuing server (6 bytes), the time (8 bytes) and a tag (10 bytes). The tag is HMAC-SHA256 with a key of the cluster, and also covers the
 //! namespace, the room and the kind of the time.
 

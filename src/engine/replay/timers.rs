@@ -6,7 +6,7 @@ pub(super) enum Timer {
     Peers,
     /// Drops expired messages.
     Expiry,
-    /// Reports message loss to the pages.
+    /// Reports message loss to the clients.
     GapReport,
 }
 

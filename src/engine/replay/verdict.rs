@@ -1,7 +1,7 @@
 //! Decides whether a replay is complete (pure).
 //!
 //! Once every live server has responded to a backfill, the log has everything that the cluster still holds. The replay is then complete
-//! unless a message that the page lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
+//! unless a message that the client lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
 
 use std::sync::Arc;
 
@@ -45,14 +45,14 @@ impl Incomplete {
     }
 }
 
-/// The highest number that a page has received from each origin: a version vector.
+/// The highest number that a client has received from each origin: a version vector.
 pub(super) type Cursor = HashMap<InstanceId, u64>;
 
-/// The entry of a cursor that stands for all emitters: the page has their messages that had reached any server by this stamp. It travels in
+/// The entry of a cursor that stands for all emitters: the client has their messages that had reached any server by this stamp. It travels in
 /// the cursor, so that older servers ignore it.
 pub(super) const ALL_EMITTERS: InstanceId = InstanceId([0xff; 6]);
 
-/// The stamps up to which a page needs no message, whatever its cursor says about their origin.
+/// The stamps up to which a client needs no message, whatever its cursor says about their origin.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Floor {
     pub(super) servers: Stamp,
@@ -114,18 +114,18 @@ impl Horizon {
 pub(super) struct ReplayRange {
     /// The stamp of the join, from the ticket.
     pub(super) since: Stamp,
-    /// The page has every message up to this stamp. 0 if no server has given it a position.
+    /// The client has every message up to this stamp. 0 if no server has given it a position.
     pub(super) position: Stamp,
-    /// An estimate of the position from the page's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
+    /// An estimate of the position from the client's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
     pub(super) estimate: Stamp,
-    /// The cursor that the page has sent. Rooms share it.
+    /// The cursor that the client has sent. Rooms share it.
     pub(super) claimed: Arc<Cursor>,
     /// The cursor of this connection.
     pub(super) sent: Cursor,
 }
 
 impl ReplayRange {
-    /// The highest number of an origin that the page has.
+    /// The highest number of an origin that the client has.
     pub(super) fn cursor(&self, origin: InstanceId) -> Option<u64> {
         self.claimed.get(&origin).max(self.sent.get(&origin)).copied()
     }
@@ -135,7 +135,7 @@ impl ReplayRange {
         *sent = number.max(*sent);
     }
 
-    /// Whether the page had a message when it connected, according to its cursor.
+    /// Whether the client had a message when it connected, according to its cursor.
     pub(super) fn is_claimed(&self, offset: Offset) -> bool {
         self.claimed.get(&offset.origin).is_some_and(|last| offset.number <= *last)
     }
@@ -144,12 +144,12 @@ impl ReplayRange {
         self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
     }
 
-    /// Whether the page needed no replay of a message, according to its cursor or its position.
+    /// Whether the client needed no replay of a message, according to its cursor or its position.
     pub(super) fn was_settled(&self, offset: Offset, arrival: Stamp) -> bool {
         self.is_claimed(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
     }
 
-    /// Whether the page has a message already.
+    /// Whether the client has a message already.
     pub(super) fn has(&self, offset: Offset, arrival: Stamp) -> bool {
         self.is_behind_cursor(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
     }
@@ -192,7 +192,7 @@ pub(super) fn judge(
     }
 }
 
-/// Like [`judge`], for a page that got the verdict "incomplete" at the stamp `reported` and is still reading its replay: only later
+/// Like [`judge`], for a client that got the verdict "incomplete" at the stamp `reported` and is still reading its replay: only later
 /// messages count. It receives unlogged messages live, as they arrive.
 pub(super) fn judge_again(
     range: &ReplayRange,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_counts_only_if_the_page_lacks_the_message() {
+    fn a_loss_counts_only_if_the_client_lacks_the_message() {
         let verdict = |stamp, origin: Option<InstanceId>| {
             let offset = origin.map(|origin| Offset { origin, number: stamp });
             judge(

@@ -1,4 +1,4 @@
-//! Everything in which a page of 0.2.0 differs (pure). It has one cursor for all rooms and a stopwatch, and its only control is the event
+//! Everything in which a client of 0.2.0 differs (pure). It has one cursor for all rooms and a stopwatch, and its only control is the event
 //! `rejoined`.
 
 use socketioxide_core::Value;
@@ -6,29 +6,29 @@ use socketioxide_core::Value;
 use super::protocol::{Control, RoomName, Version, event};
 use crate::quic::wire::PayloadKind;
 
-/// The event with which such a page gets its ticket and its verdict.
+/// The event with which such a client gets its ticket and its verdict.
 const REJOINED: &str = "rejoined";
 
 impl Version {
-    /// Whether the page has a state for each room, which controls change. Otherwise it gets a ticket only with a verdict, and takes any
+    /// Whether the client has a state for each room, which controls change. Otherwise it gets a ticket only with a verdict, and takes any
     /// verdict for the end of the replay.
     pub(super) fn has_controls(self) -> bool {
         self != Self::Legacy
     }
 
-    /// Whether the page drops a message that it has already got.
+    /// Whether the client drops a message that it has already got.
     pub(super) fn drops_duplicates(self) -> bool {
         self != Self::Legacy
     }
 
-    /// Whether the page expects the formats of 0.2.0 servers: an offset as the last argument, and a ticket with the issuer's clock.
+    /// Whether the client expects the formats of 0.2.0 servers: an offset as the last argument, and a ticket with the issuer's clock.
     pub(super) fn has_legacy_formats(self) -> bool {
         self == Self::Legacy
     }
 }
 
 impl Control {
-    /// A page of 0.2.0 gets one event for each room that it has left or has a verdict for.
+    /// A client of 0.2.0 gets one event for each room that it has left or has a verdict for.
     pub(super) fn flush_legacy(&mut self, kind: PayloadKind, send: impl Fn(Value) -> bool) -> bool {
         let send = |room: &RoomName, ticket: Option<&String>, is_complete: bool| {
             event(kind, REJOINED, &(room.as_deref(), ticket, is_complete)).is_none_or(&send)
