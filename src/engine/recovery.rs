@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::router::{Router, VOLATILE};
+use super::router::Router;
 use crate::base::ids::InstanceId;
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{BroadcastHeader, ENGINE_SENDER, RESERVED, header_size};
 
 /// The number in an offset is the Unix time in milliseconds times this, plus a step below 1,024.

@@ -18,9 +18,10 @@ use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NamespaceId, RoomKey};
 use crate::engine::Gate;
 use crate::engine::presence::PresenceSource;
-use crate::engine::router::{Pushes, RouterConfig, VOLATILE};
+use crate::engine::router::{Pushes, RouterConfig};
 use crate::peers::link::LinkHost;
 use crate::peers::peer::LinkState;
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{
     BroadcastHeader, FrameError, FrameLimits, Header, Heartbeat, LENGTH_BYTES, Op, PayloadKind, RoomsPart,
     decode_body, decode_header, decode_keys, encode_body, frame_len,

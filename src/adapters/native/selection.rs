@@ -9,12 +9,10 @@ use smallvec::{SmallVec, smallvec};
 
 use super::{ClientId, Filter, Inner};
 use crate::base::ids::{IdError, NodeId, RoomKey};
-use crate::engine::router::{Receipt, VOLATILE};
+use crate::engine::router::Receipt;
 use crate::engine::{CLOSE, OutgoingRequest, Targets, everyone};
+use crate::quic::wire::flags::{BROADCAST, VOLATILE};
 use crate::quic::wire::{BroadcastHeader, FrameError, Names, Op, PayloadKind};
-
-/// The frame flag for "all but one": the socket in the header is excluded. Without this flag, that socket is the only one selected.
-pub(super) const BROADCAST: u8 = 0x02;
 
 /// Why a message, command or request about clients was not sent. It had no effect on any server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::acks::{AckSender, collect};
-use super::selection::BROADCAST;
 use super::{ClientId, Entry, Filter, Inner};
 use crate::base::ids::NodeId;
 use crate::engine::{Reply, Request};
 use crate::peers::peer::count;
+use crate::quic::wire::flags::BROADCAST;
 use crate::quic::wire::{Op, PayloadKind};
 
 impl<'a> Filter<'a> {

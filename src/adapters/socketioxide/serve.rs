@@ -25,8 +25,9 @@ use crate::engine::{
 };
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, decode_value, is_envelope};
+use crate::quic::wire::flags::SOCKET_ID;
 use crate::quic::wire::{
-    BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SOCKET_ID, SocketRecord, parts,
+    BroadcastHeader, EndStatus, FrameError, Op, PayloadKind, RoomRecord, SocketRecord, parts,
 };
 
 impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {

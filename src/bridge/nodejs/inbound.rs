@@ -12,8 +12,8 @@ use super::Namespace;
 use crate::bridge::messages::{Broadcast, Message};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::SnapshotSink;
-use crate::engine::router::VOLATILE;
 use crate::engine::{Adapter, Gate, Reply, Request};
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind};
 
 impl Adapter for Namespace {

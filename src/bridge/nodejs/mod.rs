@@ -25,12 +25,12 @@ use crate::base::tasks;
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::{Publication, Source};
-use crate::engine::router::VOLATILE;
 use crate::engine::{Adapter, AdapterHandle, OutgoingRequest, Reply, Targets, everyone};
 use crate::node::Node;
 use crate::peers::peer::count;
 use crate::quic::wire::acks::{NoAck, encode_ack};
 use crate::quic::wire::events::{check_encoded, decode_value};
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, RoomRecord, SocketRecord, parts};
 
 /// The adapter for one namespace of a Socket.IO server. If several Socket.IO servers share a node, each treats the others as remote

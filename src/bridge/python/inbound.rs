@@ -14,12 +14,12 @@ use super::{Client, Clients};
 use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
 use crate::engine::replay::Session;
-use crate::engine::router::VOLATILE;
 use crate::engine::router::counters::Warning;
 use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, is_envelope};
-use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, SOCKET_ID, SocketRecord, parts};
+use crate::quic::wire::flags::{SOCKET_ID, VOLATILE};
+use crate::quic::wire::{BroadcastHeader, EndStatus, Op, PayloadKind, SocketRecord, parts};
 use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The name with which Node.js asks for sockets in its own format, and the prefix of their data in the response.

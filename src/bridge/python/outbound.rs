@@ -17,7 +17,8 @@ use crate::bridge::responses::collect;
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
-use crate::quic::wire::{BroadcastHeader, Op, SOCKET_ID};
+use crate::quic::wire::flags::SOCKET_ID;
+use crate::quic::wire::{BroadcastHeader, Op};
 
 /// An encoded event with its recipients.
 pub struct Event {

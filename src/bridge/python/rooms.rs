@@ -6,10 +6,7 @@ use serde_json::Value;
 use super::{Client, Clients};
 use crate::base::hash::HashMap;
 use crate::engine::replay::RoomName;
-
-/// The flag of a message whose numeric room names are all numbers. Without this flag and [`TEXTS`], they mean both rooms.
-const NUMBERS: u8 = 16;
-const TEXTS: u8 = 32;
+use crate::quic::wire::flags::{NUMBERS, TEXTS};
 
 /// A room as the application names it.
 pub struct Room {

@@ -22,16 +22,12 @@ use crate::base::hash::HashSet;
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::Replay;
-use crate::engine::router::{Copies, Receipt, Replica, VOLATILE};
+use crate::engine::router::{Copies, Receipt, Replica};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
 use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::flags::{FIRST_MESSAGE, HAS_TRAILER, VOLATILE};
 use crate::quic::wire::{BroadcastHeader, PayloadKind, RESERVED};
-
-/// The bit in the flags of a broadcast whose last argument is an offset, or an empty one. Older servers ignore it.
-pub(super) const HAS_TRAILER: u8 = 0x80;
-/// The bit in the flags of an emitter's first replayable message. Only emitters and servers of 0.3.0 depend on it.
-pub(super) const FIRST_FLAG: u8 = 0x40;
 
 /// The source of a broadcast.
 #[derive(Debug, Clone, Copy)]
@@ -144,7 +140,7 @@ impl Replay {
                 let mut trailed = with_trailer();
                 let Some(stamp) = offset.stamp() else {
                     state.emitted = offset.number;
-                    trailed.flags |= if offset.number == 1 { FIRST_FLAG } else { 0 };
+                    trailed.flags |= if offset.number == 1 { FIRST_MESSAGE } else { 0 };
                     return (deliver(None), self.router.emit(ns, route, trailed, &wire));
                 };
                 let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
@@ -243,7 +239,7 @@ impl Replay {
         state.clock_sync.note_use();
         // The numbers of an older emitter are not consecutive, but its link keeps the order and reports gaps.
         let follows = from.lacks(Extension::Retention)
-            && (state.emitters.mark_direct(offset.origin, now) || flags & FIRST_FLAG != 0);
+            && (state.emitters.mark_direct(offset.origin, now) || flags & FIRST_MESSAGE != 0);
         let previous = if follows { 0 } else { offset.number.saturating_sub(1) };
         match state.emitters.accept(offset, previous, now) {
             Continuity::Known(arrival) => {

@@ -18,13 +18,13 @@ use super::ledger::{End, Host, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::protocol::{Control, ResumeRequest, Version};
-use super::publish::{FIRST_FLAG, HAS_TRAILER};
 use super::ticket::{Since, Ticket};
 use super::verdict::{ALL_EMITTERS, Cursor, Horizon, Incomplete, Loss};
 use super::{client_hash, legacy};
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::quic::tls::ClusterSecret;
 use crate::quic::wire::PayloadKind;
+use crate::quic::wire::flags::{FIRST_MESSAGE, HAS_TRAILER};
 use crate::quic::wire::recorded::Recording;
 
 const A: InstanceId = InstanceId([1, 2, 3, 4, 5, 6]);
@@ -61,7 +61,7 @@ fn names_flags_and_hashes_match_the_released_bytes() {
     let mut recording = Recording::of("replay constant");
     recording.check_bytes("event", REQUEST);
     recording.check_bytes("trailer flag", [HAS_TRAILER]);
-    recording.check_bytes("first message flag", [FIRST_FLAG]);
+    recording.check_bytes("first message flag", [FIRST_MESSAGE]);
     recording.check_body("client hash", &client_hash("AAAAAAAAAAAAAAHs"));
     let instance = InstanceId::new(&NodeId::new("a").unwrap(), Incarnation(STAMP));
     recording.check_body("instance", &instance);

@@ -38,6 +38,7 @@ use crate::base::trace::Tracer;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{
     BroadcastHeader, Budget, Frame, FrameError, FrameLimits, Header, MIN_FRAME_LIMIT_BYTES, header_size,
 };
@@ -48,8 +49,6 @@ use crate::rooms::peer_set::PeerSet;
 use crate::rooms::routes::{Queues, RoutesConfig};
 use crate::rooms::state::Rooms;
 
-/// The broadcast flag of a volatile message.
-pub(crate) const VOLATILE: u8 = 0x04;
 /// The late-join buffer may take a quarter of the frame memory budget.
 const LATE_JOIN_DIVISOR: usize = 4;
 /// When frames exceed the memory budget, an extra 1/256 of it is freed. Otherwise every further emit would have to evict frames.

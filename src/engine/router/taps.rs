@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::VOLATILE;
 use crate::base::ids::NodeId;
 use crate::peers::peer::count;
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The maximum number of taps on a server. Further requests are rejected and counted.

@@ -27,9 +27,10 @@ use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
 use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
-use crate::engine::router::{Pushes, Receipt, Router, VOLATILE};
+use crate::engine::router::{Pushes, Receipt, Router};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::flags::{BROADCAST, VOLATILE};
 use crate::quic::wire::{
     BroadcastHeader, EndStatus, Frame, FrameError, Header, Names, Op, PayloadKind, RequestHeader,
 };
@@ -495,7 +496,7 @@ impl Rpc {
 
 /// Selects all clients of a namespace.
 pub(crate) fn everyone(ns: &str, kind: PayloadKind) -> BroadcastHeader<'_> {
-    BroadcastHeader { ns, kind, flags: 0x02, ..BroadcastHeader::default() }
+    BroadcastHeader { ns, kind, flags: BROADCAST, ..BroadcastHeader::default() }
 }
 
 /// By how much the timestamp of an emitter's command may be too late, in microseconds.

@@ -210,8 +210,7 @@ pub(crate) enum PayloadKind {
 pub(crate) struct BroadcastHeader<'a> {
     pub(crate) ns: &'a str,
     pub(crate) kind: PayloadKind,
-    /// The Socket.IO broadcast flags, as bits: `0x02` broadcast, `0x04` volatile, `0x08` not compressed for clients. Node.js servers also
-    /// use `0x10` and `0x20` to mark which rooms are numbers and which are strings: see `src/nodejs/lib/rooms.ts`.
+    /// The bits of [`flags`](super::flags).
     pub(crate) flags: u8,
     /// The rooms. If empty, the message is for all clients of the namespace.
     #[serde(borrow, deserialize_with = "list::read")]

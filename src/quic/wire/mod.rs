@@ -31,6 +31,7 @@ mod broadcast;
 #[cfg(feature = "events")]
 pub(crate) mod events;
 pub(crate) mod extensions;
+pub(crate) mod flags;
 mod frame;
 mod header;
 pub(crate) mod header_size;
@@ -63,9 +64,6 @@ pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The lower bound for a server's frame size limit, in bytes. Servers exchange their rooms and clients in frames of up to about half this
 /// size, however low the message size limit is.
 pub(crate) const MIN_FRAME_LIMIT_BYTES: usize = 512 * 1024;
-/// The flag of a command whose only room is meant as a socket id. It selects no other members of a room with that name.
-#[cfg(any(feature = "bridge", feature = "socketioxide"))]
-pub(crate) const SOCKET_ID: u8 = 0x40;
 /// The maximum number of rooms, of excluded rooms and of attachments in one frame. For older versions, the limits in [`header_size`] apply.
 pub(crate) const MAX_ROOMS: usize = 65_536;
 /// The maximum sequence number of the first frame on a link. This limit keeps sequence numbers from overflowing.
