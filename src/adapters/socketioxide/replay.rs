@@ -45,7 +45,7 @@ impl Sessions {
     /// Removes the entries of disconnected sockets.
     pub(super) fn clean_up(&mut self, is_local: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
-        self.legacy = self.by_socket.values().filter(|(_, version, _)| *version == Version::Legacy).count();
+        self.legacy = self.by_socket.values().filter(|(_, version, _)| version.needs_escape()).count();
         self.early.retain(|sid, _| is_local(*sid));
     }
 }
@@ -109,7 +109,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             sessions.has_middleware |= !is_connected;
             sessions.by_socket.remove(&sid);
             if let Some(session) = &session {
-                sessions.legacy += usize::from(session.version == Version::Legacy);
+                sessions.legacy += usize::from(session.version.needs_escape());
                 sessions.by_socket.insert(sid, (session.id, session.version, Arc::downgrade(session)));
             }
             sessions.early.remove(&sid)
@@ -221,7 +221,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ) -> Result<(), Vec<SocketError>> {
         let (is_volatile, mut errors) = (opts.has_flag(BroadcastFlags::Volatile), Vec::new());
         for sid in self.local.sockets(opts) {
-            let is_legacy = self.session(sid).is_some_and(|session| session.version == Version::Legacy);
+            let is_legacy = self.session(sid).is_some_and(|session| session.version.needs_escape());
             let mut only = BroadcastOptions::new(sid);
             if is_volatile {
                 only.add_flag(BroadcastFlags::Volatile);

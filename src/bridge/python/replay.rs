@@ -12,7 +12,7 @@ use super::{Client, Clients, Room};
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
 use crate::engine::replay::offset::Encoded;
-use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, Session, Version};
+use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, Session};
 use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::PayloadKind;
 
@@ -83,7 +83,7 @@ impl Clients {
     /// Writes an event without an offset. A client of 0.2.0 gets it escaped if it would take the last argument for one.
     pub(super) fn write_plain(&self, clients: &[Client], payload: &Bytes, attachments: &[u32]) -> bool {
         let is_legacy =
-            |client: &Client| client.sink.replay.get().is_some_and(|it| it.version == Version::Legacy);
+            |client: &Client| client.sink.replay.get().is_some_and(|it| it.version.needs_escape());
         let write = Write { payload, attachments, ack: None };
         let encoded = Encoded { kind: self.kind, attachments, payload };
         let Some(escaped) = clients.iter().any(is_legacy).then(|| encoded.escaped()).flatten() else {

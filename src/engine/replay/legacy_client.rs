@@ -1,8 +1,10 @@
 //! Everything in which a client of 0.2.0 differs (pure). It has one cursor for all rooms and a stopwatch, and its only control is the event
 //! `rejoined`.
 
+use bytes::Bytes;
 use socketioxide_core::Value;
 
+use super::offset::Encoded;
 use super::protocol::{Control, RoomName, Version, event};
 use crate::quic::wire::PayloadKind;
 
@@ -24,6 +26,19 @@ impl Version {
     /// Whether the client expects the formats of 0.2.0 servers: an offset as the last argument, and a ticket with the issuer's clock.
     pub(super) fn has_legacy_formats(self) -> bool {
         self == Self::Legacy
+    }
+
+    /// Whether the client must get an event without an offset in its [escaped](Encoded::escaped) form.
+    #[cfg(any(feature = "bridge", feature = "socketioxide"))]
+    pub(crate) fn needs_escape(self) -> bool {
+        self.has_legacy_formats()
+    }
+}
+
+impl Encoded<'_> {
+    /// The event with an empty offset, if a client of 0.2.0 would take its last argument for an offset.
+    pub(crate) fn escaped(self) -> Option<Bytes> {
+        self.trailer().and_then(|_| self.with_trailer(None))
     }
 }
 

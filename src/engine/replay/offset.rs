@@ -126,18 +126,13 @@ impl<'a> Encoded<'a> {
         Some((offset, parts.concat().into()))
     }
 
-    /// The event with an empty offset, if a client of 0.2.0 would take its last argument for an offset.
-    pub(crate) fn escaped(self) -> Option<Bytes> {
-        self.trailer().and_then(|_| self.with_trailer(None))
-    }
-
     /// The value of a packet for another `payload` with the same attachments.
     pub(crate) fn value_of(self, payload: &Bytes) -> Option<Value> {
         decode_value(self.kind, self.attachments, payload).ok()
     }
 
     /// The offset in the last argument, and the bytes before that argument.
-    fn trailer(self) -> Option<(Option<Offset>, &'a [u8])> {
+    pub(super) fn trailer(self) -> Option<(Option<Offset>, &'a [u8])> {
         let (event, _) = self.split()?;
         let (before, text) = if self.kind == PayloadKind::SocketIoText {
             let event = event.strip_suffix(TEXT_END)?;
