@@ -1,6 +1,7 @@
 //! The message format: a sequence number with flags, a length, and JSON up to the measured size.
 
 use crate::Outcome;
+use crate::payload::MAX;
 
 /// Header size in bytes: the word and the length.
 pub(crate) const HEAD: usize = 12;
@@ -10,8 +11,6 @@ pub(crate) const BACK: u64 = 1 << 63;
 pub(crate) const STREAM: u64 = 1 << 62;
 /// Probes whether a receiver is listening.
 pub(crate) const PROBE: u64 = 1 << 61;
-/// The maximum message size, in bytes. A larger length is invalid.
-pub(crate) const MAX: usize = 1 << 20;
 
 /// One message, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,14 @@
 
 use std::sync::LazyLock;
 
+/// The maximum message size, in bytes. A larger length is invalid.
+pub(crate) const MAX: usize = 1 << 20;
 /// The size of a record with its comma, in bytes.
 const RECORD_BYTES: usize = 80;
 /// A message begins at one of these records. The number is prime, so that consecutive messages use them all.
 const STARTS: usize = 4093;
 /// Enough records for the largest message from the last start.
-const RECORDS: usize = STARTS + crate::message::MAX / RECORD_BYTES;
+const RECORDS: usize = STARTS + MAX / RECORD_BYTES;
 
 static CORPUS: LazyLock<String> = LazyLock::new(|| (0..RECORDS as u64).map(record).collect());
 
@@ -38,7 +40,7 @@ mod tests {
 
     #[test]
     fn payloads_are_json_of_the_given_size_and_differ() {
-        for bytes in [244, 4084, crate::message::MAX] {
+        for bytes in [244, 4084, MAX] {
             let payloads = [0, 1, STARTS as u64 - 1].map(|number| {
                 let mut payload = Vec::new();
                 write(number, bytes, &mut payload);

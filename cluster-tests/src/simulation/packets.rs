@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::platform::RefusedAt;
 use super::trace;
 use crate::network::{Rule, between};
+
+/// When the first ICMP "port unreachable" arrives at a probing socket.
+pub(super) type RefusedAt = Arc<Mutex<Option<Duration>>>;
 
 /// The base latency of every packet, before rules add to it.
 pub(super) const LATENCY: Range<Duration> = Duration::from_millis(4)..Duration::from_millis(8);

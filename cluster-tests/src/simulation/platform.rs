@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use roomcast::platform::{CpuTimes, Platform, ProbeSocket, Refusal};
 
+use super::packets::RefusedAt;
 use super::socket::Socket;
 
 pub(super) struct SimulatedOs {
@@ -47,9 +48,6 @@ struct Probe {
     to: SocketAddr,
     refused_at: RefusedAt,
 }
-
-/// When the first ICMP "port unreachable" arrives at a probing socket.
-pub(super) type RefusedAt = Arc<Mutex<Option<Duration>>>;
 
 impl ProbeSocket for Probe {
     fn probe(&mut self) -> Option<Refusal> {

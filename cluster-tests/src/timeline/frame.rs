@@ -1,10 +1,11 @@
 //! Draws the heading with the verdict, the time axis and the legend (pure).
 
-use super::lanes::DETAILED;
 use super::scale::{LEFT, MERGE, PLOT, Scale};
 use super::svg::{Rect, Svg, seconds, shorten, wrap};
 use crate::checker::Violation;
 
+/// Up to this number of servers, a lane has one row for each peer. With more, all peers share a row.
+pub(super) const DETAILED: usize = 6;
 /// The left margin, in pixels.
 pub(super) const MARGIN: usize = 12;
 /// The maximum number of violations whose text is printed.

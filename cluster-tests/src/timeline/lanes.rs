@@ -6,15 +6,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::Range;
 
-use super::frame::{MARGIN, badge};
-use super::model::{Kind, Lane, Mark, Model, Span, State, Track};
+use super::frame::{DETAILED, MARGIN, badge};
+use super::model::{Kind, Lane, Mark, Model, Span, Track};
 use super::notes::server_list;
 use super::scale::{Cell, LEFT, MERGE, PLOT, Scale};
+use super::state::State;
 use super::svg::{Rect, Svg, seconds, tooltip, wrap};
 use crate::checker::Violation;
-
-/// Up to this number of servers, a lane has one row for each peer. With more, all peers share a row.
-pub(super) const DETAILED: usize = 6;
 
 // Heights, in pixels.
 const NETWORK: usize = 28;

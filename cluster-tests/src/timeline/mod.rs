@@ -12,6 +12,7 @@ mod lanes;
 mod model;
 mod notes;
 mod scale;
+mod state;
 mod svg;
 
 use self::model::Model;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Play;
 use super::notes::{self, Action, NetworkRule};
+use super::state::State;
 use crate::history::{Entry, What};
 
 pub(super) struct Model {
@@ -46,22 +47,6 @@ pub(super) struct Span {
     pub(super) to: Option<Duration>,
     pub(super) state: State,
     pub(super) detail: String,
-}
-
-/// The state of a process, a link or a network path. Within each group, a later variant is worse.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum State {
-    Running,
-    Leaving,
-    Frozen,
-
-    Up,
-    Suspect,
-    Down,
-    Dead,
-
-    Degraded,
-    Cut,
 }
 
 /// An event without a duration.
@@ -267,23 +252,6 @@ impl Track {
             Some(span) if span.from < at => span.to = Some(at),
             Some(_) => drop(self.0.pop()),
             None => {}
-        }
-    }
-}
-
-impl State {
-    /// The word in tooltips, which is also the CSS class.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Leaving => "leaving",
-            Self::Frozen => "frozen",
-            Self::Up => "up",
-            Self::Suspect => "suspect",
-            Self::Down => "down",
-            Self::Dead => "dead",
-            Self::Degraded => "degraded",
-            Self::Cut => "cut",
         }
     }
 }

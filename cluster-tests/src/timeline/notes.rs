@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::model::State;
+use super::state::State;
 use crate::history::named_servers;
 
 /// The meaning of a [`What::Did`](crate::history::What::Did).

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use super::model::State;
+use super::state::State;
 use super::*;
 use crate::checker::violations;
 use crate::cluster::{Cluster, Postmortem, Setup};
