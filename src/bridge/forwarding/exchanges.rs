@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -110,14 +110,7 @@ impl Exchanges {
         tasks::spawn(async move {
             while let Some((mut stream, client)) = streams.recv().await {
                 stream.is_served = true;
-                let all = Arc::clone(&all);
-                let service = service_fn(move |request| Arc::clone(&all).serve(request, client));
-                tasks::spawn(async {
-                    _ = http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), service)
-                        .with_upgrades()
-                        .await
-                });
+                tasks::spawn(Arc::clone(&all).serve_stream(stream, client));
             }
         });
         exchanges
@@ -220,6 +213,15 @@ impl Exchanges {
         });
         self.open.lock().insert(number, Handle { sender, windows: Arc::clone(&windows) });
         (Exchange { all: Arc::clone(self), number, windows }, inbox)
+    }
+
+    async fn serve_stream(
+        self: Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        client: SocketAddr,
+    ) {
+        let service = service_fn(move |request| Arc::clone(&self).serve(request, client));
+        let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades().await;
     }
 
     async fn serve(
@@ -357,3 +359,6 @@ fn listed(headers: &HeaderMap) -> Vec<(String, String)> {
         .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()))
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,118 @@
+//! The owner's side of an exchange, in virtual time. The test plays both the forwarding server and the binding.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+use tokio::time::sleep;
+
+use super::*;
+use crate::bridge::queue::tests::headers;
+
+const MAX_UPLOAD_BYTES: usize = 16 << 10;
+/// The number of the first exchange.
+const FIRST: u64 = 0;
+/// Four such messages fill a window.
+const QUARTER_BYTES: usize = WINDOW_BYTES as usize / 4 - OVERHEAD_BYTES;
+
+#[tokio::test(start_paused = true)]
+async fn a_response_reaches_the_other_server_without_invalid_headers() {
+    let (owner, mut stream) = connect();
+    stream.write_all(&post(2)).await.unwrap();
+    let [request] = &messages(&owner).await[..] else { panic!("one request") };
+    assert_eq!(request["query"], "sid=a");
+    assert_eq!(request["isBroken"], false);
+
+    let sent = [("x-kept", "1"), ("x-invalid", "a\nb"), ("content-length", "99")];
+    owner.respond(FIRST, 200, sent.map(|(name, value)| (name.into(), value.into())).into(), "ok".into());
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("x-kept: 1\r\n") && !response.contains("x-invalid"), "{response}");
+    assert!(response.contains("content-length: 2\r\n") && response.ends_with("\r\n\r\nok"), "{response}");
+    assert_eq!(steps(&owner).await, ["closed"]);
+    assert!(owner.open.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_above_the_limit_is_marked_as_broken() {
+    for (bytes, is_broken) in [(MAX_UPLOAD_BYTES, false), (MAX_UPLOAD_BYTES + 1, true)] {
+        let (owner, mut stream) = connect();
+        stream.write_all(&post(bytes)).await.unwrap();
+        assert_eq!(messages(&owner).await[0]["isBroken"], is_broken);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_request_is_closed() {
+    let (owner, mut stream) = connect();
+    stream.write_all(&post(2)).await.unwrap();
+    assert_eq!(steps(&owner).await, ["request"]);
+    drop(stream);
+    assert_eq!(steps(&owner).await, ["closed"]);
+    assert!(!owner.send(FIRST, "late"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_wait_for_credit_and_a_binding_without_any_is_stalled() {
+    let (owner, mut websocket) = upgrade().await;
+    for _ in 0..6 {
+        websocket.send(Frame::binary(vec![0; QUARTER_BYTES])).await.unwrap();
+    }
+    assert_eq!(steps(&owner).await, ["message"; 4]);
+    owner.credit(FIRST, QUARTER_BYTES);
+    assert_eq!(steps(&owner).await, ["message"]);
+    sleep(STALL_TIME).await;
+    assert_eq!(steps(&owner).await, ["stalled", "closed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_window_becomes_writable_and_an_end_follows_the_last_message() {
+    let (owner, mut websocket) = upgrade().await;
+    let has_room = [1, 2, 3, 4].map(|byte| owner.send(FIRST, vec![byte; QUARTER_BYTES]));
+    assert_eq!(has_room, [true, true, true, false]);
+    assert_eq!(steps(&owner).await, ["writable"]);
+    owner.send(FIRST, vec![5]);
+    owner.end(FIRST);
+    for byte in 1..=5 {
+        assert_eq!(websocket.next().await.unwrap().unwrap().into_data()[0], byte);
+    }
+    assert!(websocket.next().await.unwrap().is_err(), "no close frame");
+}
+
+fn connect() -> (Arc<Exchanges>, DuplexStream) {
+    let owner = Arc::new(Exchanges {
+        queue: Queue::new(usize::MAX, || {}),
+        router: Weak::new(),
+        open: Mutex::default(),
+        last: AtomicU64::new(FIRST),
+        max_upload_bytes: MAX_UPLOAD_BYTES,
+    });
+    let (near, far) = duplex(1 << 20);
+    tasks::spawn(Arc::clone(&owner).serve_stream(far, ([127, 0, 0, 1], 1).into()));
+    (owner, near)
+}
+
+async fn upgrade() -> (Arc<Exchanges>, WebSocketStream<DuplexStream>) {
+    let (owner, stream) = connect();
+    let accept = async {
+        assert_eq!(steps(&owner).await, ["request"]);
+        owner.respond(FIRST, 101, Vec::new(), Bytes::new());
+    };
+    let (handshake, ()) = tokio::join!(tokio_tungstenite::client_async("ws://owner/", stream), accept);
+    (owner, handshake.unwrap().0)
+}
+
+fn post(bytes: usize) -> Vec<u8> {
+    let head = format!("POST /?sid=a HTTP/1.1\r\nconnection: close\r\ncontent-length: {bytes}\r\n\r\n");
+    (head + &"x".repeat(bytes)).into()
+}
+
+/// The messages for the binding, once all tasks wait.
+async fn messages(owner: &Exchanges) -> Vec<Value> {
+    sleep(Duration::from_millis(1)).await;
+    headers(&owner.queue)
+}
+
+async fn steps(owner: &Exchanges) -> Vec<Value> {
+    messages(owner).await.iter().map(|message| message["step"].clone()).collect()
+}
