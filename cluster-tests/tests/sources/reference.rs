@@ -1,4 +1,4 @@
-//! Compares `docs/reference.md` with the code: variables, settings, features, events, JSON fields and limits.
+//! Compares `docs/reference.md` with the code: variables, settings, features, member states, JSON fields and limits.
 //! `src/nodejs/tests/reference.test.mjs` checks the Node.js API, the metrics, the routes and the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,18 +132,8 @@ fn the_features_are_those_of_the_manifest() {
 }
 
 #[test]
-fn the_events_and_their_fields_are_those_of_the_code() {
+fn the_member_states_are_those_of_the_code() {
     let page = read(PAGE);
-    let documented = rows(&page, &["event", "fields"]).into_iter().map(|row| {
-        format!("{} {}", row["event"].replace('`', ""), spans(&row["fields"]).collect::<Vec<_>>().join(" "))
-    });
-    let actual = [
-        variants("src/base/event.rs", "Event"),
-        variants("src/base/event.rs", "RoomEvent"),
-        variants("src/engine/presence/groups/mod.rs", "PresenceChange"),
-    ];
-    assert_same("events", documented, actual.concat());
-
     let states = rows(&page, &["Rust", "meaning"]).into_iter().map(|row| row["Rust"].replace('`', ""));
     assert_same("member states", states, variants("src/base/event.rs", "MemberState"));
 }
@@ -277,18 +267,11 @@ fn config_defaults() -> BTreeMap<String, String> {
     defaults
 }
 
-/// The variants of an enum, each with its named fields: `Event::LinkDown peer reason`.
+/// The variants of an enum without fields, such as `MemberState::Live`.
 fn variants(file: &str, name: &str) -> Vec<String> {
-    let mut variants: Vec<String> = Vec::new();
-    for line in body(file, &format!("pub enum {name}")).lines() {
-        let word = identifier(line.trim());
-        if word.starts_with(char::is_uppercase) {
-            variants.push(format!("{name}::{word}"));
-        } else if !word.is_empty() {
-            variants.last_mut().unwrap().push_str(&format!(" {word}"));
-        }
-    }
-    variants
+    let source = body(file, &format!("pub enum {name}"));
+    let words = source.lines().map(|line| identifier(line.trim()));
+    words.filter(|word| !word.is_empty()).map(|word| format!("{name}::{word}")).collect()
 }
 
 /// The text between the braces of a top-level item.

@@ -22,12 +22,9 @@ const OPTIONS = [
   ["", "NodeOptions", "dist/node.js"],
   ["closeInSlices.", "Slices", "dist/clients.js"],
   ["closeOnSignal.", "ShutdownOptions", "dist/signals.js"],
-  ["rejoin.", "RejoinOptions"],
-  ["flush.", "FlushOptions"],
-  ["watchPresence.", "PresenceOptions"],
-  ["informPresence.", "InformOptions"],
-  ["Cluster.", "ClusterOptions", "dist/testing/index.js"],
 ];
+/** Only the generated API reference describes these, from their doc comments. */
+const API_OPTIONS = ["RejoinOptions", "FlushOptions", "PresenceOptions", "InformOptions", "ClusterOptions"];
 /** Labels whose values come from the configuration. */
 const FREE_LABELS = ["version", "cluster", "node", "peer", "source"];
 
@@ -58,6 +55,20 @@ test("the reference lists exactly the declared options", () => {
   const [parameter] = declaration("Emitter").members.find(ts.isConstructorDeclaration).parameters;
   const ofEmitter = names(checker.getTypeAtLocation(parameter)).filter((name) => !declared.includes(name));
   assertSame([...options().keys()], [...declared, ...ofEmitter.map((name) => `Emitter.${name}`)]);
+});
+
+test("the remaining options have doc comments, with the defaults of the code", () => {
+  const properties = (type) => checker.getPropertiesOfType(checker.getTypeAtLocation(declaration(type)));
+  for (const type of API_OPTIONS) {
+    for (const property of properties(type)) {
+      assert.notEqual(ts.displayPartsToString(property.getDocumentationComment(checker)), "", `the doc comment of ${type}.${property.name}`);
+    }
+  }
+  const defaults = new Map(constantDefaults("dist/testing/index.js"));
+  for (const property of properties("ClusterOptions")) {
+    const tag = property.getJsDocTags(checker).find(({ name }) => name === "default");
+    assert.equal(ts.displayPartsToString(tag?.text), String(defaults.get(property.name) ?? ""), `the default of ${property.name}`);
+  }
 });
 
 test("the documented defaults of options are those of the code", async () => {

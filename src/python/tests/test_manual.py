@@ -1,10 +1,12 @@
 """Runs the Python code of the manual as it is printed."""
 
+import inspect
 import os
 import re
 import signal
 
 import pytest
+import roomcast
 from harness import REPOSITORY, free_port, js_clients, python, serve, until
 
 pytestmark = pytest.mark.slow
@@ -29,6 +31,17 @@ def blocks(page):
 def start(folder, source, **env):
     (folder / "printed.py").write_text(source)
     return serve("uvicorn", "printed:app", "--app-dir", folder, env={"ROOMCAST_CLUSTER": folder.name.replace("_", "-"), **env})
+
+
+def test_the_reference_lists_exactly_the_settings_of_a_manager():
+    documented = set()
+    for table in re.findall(r"(?:^\|.*\n)+", (REPOSITORY / "docs/reference.md").read_text(), re.MULTILINE):
+        header, _, *rows = [[cell.strip(" `") for cell in line.split("|")] for line in table.splitlines()]
+        if "Python" in header and "default" in header:
+            documented |= {row[header.index("Python")] for row in rows} - {""}
+    # Only the API reference describes the arguments for jobs.
+    for_jobs = {"write_only", "auto_flush", "serializer", "json"}
+    assert documented == set(inspect.signature(roomcast.Manager).parameters) - for_jobs
 
 
 def test_the_first_example_connects_two_workers_without_settings(tmp_path):
