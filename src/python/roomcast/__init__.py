@@ -1,5 +1,21 @@
-"""Client managers for python-socketio and Flask-SocketIO that need neither Redis nor sticky
-sessions.
+"""Client managers for python-socketio and Flask-SocketIO, without Redis or sticky sessions.
+
+- A server passes an `AsyncManager` or a `Manager` as its `client_manager`.
+- A job or a script emits through a manager with `write_only=True`.
+- A Python client gets replay from `keep_up`, and presence lists from `list_presence`.
+- A test partitions, kills and restarts servers with `roomcast.testing`.
+
+Errors derive from `Error`, apart from those for invalid arguments. The logger is called `roomcast`.
+Paths such as `docs/replay.md` name pages of the manual.
+
+Example:
+    ```python
+    import roomcast
+    import socketio
+
+    sio = socketio.AsyncServer(async_mode="asgi", client_manager=roomcast.AsyncManager())
+    app = socketio.ASGIApp(sio)  # uvicorn app:app --workers 4
+    ```
 """
 
 from typing import TYPE_CHECKING
@@ -7,9 +23,11 @@ from typing import TYPE_CHECKING
 from . import client
 from ._errors import Error, IncompleteError, LostError, StartError
 from ._events import ClusterEvent, Member
+from ._messages import MemberState
 from ._native import VERSION
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
-from ._replay import Verdict
+from ._replay import Verdict, VerdictReason
+from ._rooms import Rooms
 from .client import IncompleteReason, keep_up, list_presence
 
 if TYPE_CHECKING:
@@ -36,13 +54,17 @@ __all__ = [
     "LostError",
     "Manager",
     "Member",
+    "MemberState",
     "PresenceChange",
     "PresenceCount",
     "PresenceList",
+    "Rooms",
     "StartError",
     "Verdict",
+    "VerdictReason",
     "client",
     "keep_up",
     "list_presence",
 ]
 __version__ = VERSION
+"""The version of this package."""

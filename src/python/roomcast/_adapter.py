@@ -13,7 +13,7 @@ from ._emitters import Emitter
 from ._errors import Error, warn_of_emit, warn_once
 from ._namespace import Client, Namespace
 from ._private import Function, Internals
-from ._rooms import name_of, names_of, rooms_in
+from ._rooms import Rooms, name_of, names_of, rooms_in
 from ._running import Running, Server
 from ._runtime import call
 from ._test_clients import TestClients
@@ -83,8 +83,8 @@ class Adapter:
         event: str,
         data: Any,
         path: str | None,
-        to: Any,
-        skip: Any,
+        to: Rooms | None,
+        skip: Rooms | None,
         callback: Function | None,
         is_local: bool,
     ) -> None:
@@ -127,7 +127,7 @@ class Adapter:
         await self.send(path, lambda _, native: native.join_elsewhere(name_of(sid), name_of(room)))
 
     async def rejoin(
-        self, sid: str, rooms: Any, path: str | None, since: object
+        self, sid: str, rooms: Rooms, path: str | None, since: object
     ) -> _replay.Verdict:
         since_ms = _replay.unix_ms(since)
         if not self.core.options.keep_missed:

@@ -9,7 +9,7 @@ from ._adapter import Adapter
 from ._errors import Error, IncompleteError
 from ._events import Member, ServerHandler, members_of, to_json
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList, Watches, clients_of
-from ._rooms import name_of, names_of
+from ._rooms import Rooms, name_of, names_of
 
 T = TypeVar("T")
 
@@ -25,12 +25,14 @@ class Cluster:
             raise KeyError(f"the client {sid!r} is not connected to this worker")
         found[0].native.set_data(found[1].number, to_json(data))
 
-    async def count(self, room: Any, path: str | None, timeout: float) -> int:
+    async def count(self, room: Rooms | None, path: str | None, timeout: float) -> int:
         return await self._ask(
             path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int
         )
 
-    async def clients(self, room: Any, path: str | None, timeout: float) -> list[ClientInfo]:
+    async def clients(
+        self, room: Rooms | None, path: str | None, timeout: float
+    ) -> list[ClientInfo]:
         return await self._ask(
             path, timeout, lambda ns, id, ms: ns.clients(id, _selected(room), ms), clients_of
         )
@@ -61,7 +63,7 @@ class Cluster:
     def inform(
         self,
         event: str,
-        rooms: Any,
+        rooms: Rooms | None,
         prefix: str | None,
         key: str | None,
         fields: Sequence[str] | None,
@@ -148,5 +150,5 @@ class Cluster:
         return server.watches
 
 
-def _selected(rooms: Any) -> list[str] | None:
+def _selected(rooms: Rooms | None) -> list[str] | None:
     return None if rooms is None else [str(name) for name in names_of(rooms)]

@@ -16,25 +16,66 @@ _emit_warnings: dict[str, tuple[float, int]] = {}
 
 
 class StartError(Error):
-    """This process cannot join the cluster. The message says what to set."""
+    """This process cannot join the cluster. The message names the wrong or missing setting.
+
+    At the start of uvicorn or gunicorn, it ends the whole service. If a reload can explain it, as
+    with a UDP port in use, the worker first retries for 45 s, or for gunicorn's graceful timeout
+    and 15 s. Under other web servers, each request that needs the cluster fails with it.
+
+    It is also raised if the installed python-socketio or python-engineio is not supported.
+
+    Example:
+        ```python
+        try:
+            roomcast.Manager(write_only=True, secret="short").start()
+        except roomcast.StartError as error:
+            print(error)
+        ```
+    """
 
 
 class LostError(Error):
-    """Some servers have not confirmed all messages, which may still arrive."""
+    """A flush has failed: some servers have not confirmed all messages, which may still arrive.
 
-    #: After a server's flush: the ids of those servers. It lists itself if it could not send.
+    Example:
+        ```python
+        try:
+            await manager.flush()
+        except roomcast.LostError as error:
+            print("not confirmed by", error.missing)
+        ```
+    """
+
     missing: Sequence[str] = ()
+    """The ids of those servers, with this one's if it could not send. Empty in a job."""
 
 
 class IncompleteError(Error):
-    """Some servers have not responded in time, or their handlers have failed."""
+    """Some servers have not responded in time, or their handlers have failed.
+
+    `count`, `clients` and `call_servers` raise it.
+
+    Example:
+        ```python
+        try:
+            count = await manager.count("lobby")
+        except roomcast.IncompleteError as error:
+            count = error.partial
+        ```
+    """
 
     def __init__(self, missing: list[str], partial: Any) -> None:
+        """Stores the outcome of a request.
+
+        Args:
+            missing: The ids of the servers without a response.
+            partial: The result without those servers.
+        """
         super().__init__(missing, partial)
-        #: The ids of those servers.
-        self.missing = missing
-        #: The result without them.
-        self.partial = partial
+        self.missing: list[str] = missing
+        """The ids of the servers without a response."""
+        self.partial: Any = partial
+        """The result without those servers, of the type that the method returns."""
 
     def __str__(self) -> str:
         return f"no response from the servers {', '.join(self.missing)}"

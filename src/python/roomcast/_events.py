@@ -8,10 +8,11 @@ import json
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from . import _messages
 from ._errors import logger
+from ._messages import MemberState
 from ._node import LEFT, Node
 from ._runtime import Task, call
 
@@ -21,29 +22,70 @@ MAX_WAITING = 65_536
 
 @dataclasses.dataclass(frozen=True)
 class Member:
-    """A server of the cluster, as this server sees it."""
+    """A server of the cluster, as this server sees it. `members` returns these.
+
+    Example:
+        ```python
+        for member in manager.members():
+            print(member.id, member.address, member.state)
+        ```
+    """
 
     id: str
-    #: Its UDP address.
+    """Its server id."""
     address: str
-    #: `live`, `suspect`, `unreachable`, `leaving` or `dead`.
-    state: str
+    """Its UDP address, as `ip:port`."""
+    state: MemberState
+    """`live`, `suspect`, `unreachable`, `leaving` or `dead`."""
+
+    if TYPE_CHECKING:
+        # Programs for 0.4.0 may pass any `str` as the state.
+        def __init__(self, id: str, address: str, state: str) -> None: ...
 
 
 @dataclasses.dataclass(frozen=True)
 class ClusterEvent:
-    #: A server has joined or restarted, has a new state, or has left; or messages were lost. Later
-    #: versions may add types.
+    """A change in the cluster, for the handlers of `on_cluster_event`.
+
+    Example:
+        ```python
+        @manager.on_cluster_event
+        def on_cluster_event(event: roomcast.ClusterEvent) -> None:
+            if event.type == "state" and event.state == "dead":
+                print(event.server, "is gone")
+        ```
+    """
+
     type: Literal["join", "state", "leave", "lost"]
-    #: The id of that server. It is this one's if it has dropped messages while it was blocked.
+    """What has happened. Later versions may add types.
+
+    - `join`: a server has joined or restarted.
+    - `state`: a server has a new state.
+    - `leave`: a server has been removed from the members.
+    - `lost`: messages to or from a server are lost for good.
+    """
     server: str
-    #: For `join`.
+    """The id of that server. It is this one's if it has dropped messages while it was blocked."""
     address: str | None = None
-    #: For `state`, for example `dead`.
-    state: str | None = None
-    #: For `lost`: the number of messages, and whether this server was their sender.
+    """For `join`, the server's UDP address."""
+    state: MemberState | None = None
+    """For `state`, the new state. Every server that leaves becomes `dead`, also in a shutdown."""
     messages: int = 0
+    """For `lost`, the number of messages."""
     outgoing: bool = False
+    """For `lost`, whether this server was their sender."""
+
+    if TYPE_CHECKING:
+        # Programs for 0.4.0 may pass any `str` as the state.
+        def __init__(
+            self,
+            type: Literal["join", "state", "leave", "lost"],
+            server: str,
+            address: str | None = None,
+            state: str | None = None,
+            messages: int = 0,
+            outgoing: bool = False,
+        ) -> None: ...
 
 
 @dataclasses.dataclass(frozen=True)

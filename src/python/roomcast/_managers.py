@@ -19,6 +19,7 @@ from ._hooks import ServerHooks
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
 from ._private import Internals
 from ._replay import Verdict
+from ._rooms import Rooms
 from ._runtime import run
 
 _OnClusterEvent = TypeVar("_OnClusterEvent", bound=Callable[[ClusterEvent], object])
@@ -46,26 +47,69 @@ class _Base:
         find_workers: bool = True,
         handle_shutdown: bool = True,
         auto_flush: bool = True,
-        serializer: Any = "default",
+        serializer: str | type = "default",
         json: Any = None,
     ) -> None:
         """The workers of one application on one machine need no arguments.
 
-        Those from `cluster` to `queue_bytes` replace the `ROOMCAST_*` variable of the same name.
+        Each argument from `cluster` to `queue_bytes` replaces the environment variable of the same
+        name, such as `ROOMCAST_CLUSTER`. Its default applies if neither is set. A size is a number
+        of bytes, or a string such as `"64MiB"`. `docs/reference.md` lists the variables that have
+        no argument.
 
-        :param write_only: For a job or script, which emits but has no clients.
-        :param keep_missed: Whether to keep broadcasts for `rejoin`. Set it on all servers and jobs.
-        :param cluster: The name of the cluster. Without a secret, it joins all processes of this
-            user on this machine that use it.
-        :param callback_timeout: How many seconds the callback of an emit waits for a client of
-            another worker.
-        :param find_workers: Whether to look for the application's other workers on this machine.
-        :param handle_shutdown: Whether to send the clients away when the web server ends. Otherwise
-            call `stop`.
-        :param auto_flush: Whether each emit of a job waits for the servers' confirmation. Otherwise
-            call `flush`.
-        :param serializer: The servers' serializer, for a manager without a server.
-        :param json: The JSON module, for a manager without a server.
+        An invalid setting, such as a short secret, raises `StartError` when the manager starts.
+
+        Args:
+            write_only: Whether this is the manager of a job or script, which has no clients. It
+                needs the servers' `cluster` name on one machine, or else their `secret` and
+                `seeds`. It can emit, count and list clients, and send server events, but cannot
+                watch presence. Such managers with equal settings share a connection, and may be
+                created before a fork.
+            keep_missed: Whether to keep broadcasts in the replay log, for `rejoin`. Set it on all
+                servers and jobs.
+            cluster: The cluster name: 1 to 63 letters, digits or `-`, case-insensitive. Servers of
+                other clusters are rejected. Without a secret, a name joins all processes of this
+                user on this machine that use it. Default: `"roomcast"`, but then only processes
+                that listen on the same address find each other without seeds.
+            secret: The cluster secret: 32 to 1,024 bytes in hexadecimal, as `roomcast keygen`
+                prints it. Default: without `listen` and `seeds`, the workers on one machine share a
+                generated one.
+            seeds: Where to look for other servers, each as `host:port` or `host:first-last`. A
+                string may hold several, separated by commas. A server ignores its own address, so
+                all can have the same list. Default: none.
+            listen: The UDP address for other servers: `ip:port`, or `:port` for all IPv4 addresses.
+                Of a range such as `0.0.0.0:7946-7953`, each worker takes the first free port. Allow
+                two for each, because workers overlap in a reload. Default: any free port. Workers
+                with a generated secret use only the loopback interface.
+            advertise: The address that other servers dial: `ip:port` or `ip`. Default: `POD_IP`,
+                else the listen address, or for `0.0.0.0` the local address that routes to a seed.
+            id: The server id, unique in the cluster: 1 to 63 letters, digits, `-`, `_` or `.`.
+                Default: `POD_NAME`, else a random one.
+            also_accept: Further secrets to accept during a rotation. Default: none.
+            memory_bytes: The memory for all messages to other servers. At the limit, the oldest
+                messages in the longest queue are dropped and reported as lost. Default: 64 MiB.
+            client_memory_bytes: The memory for the backlog of this worker's slow clients. At the
+                limit, the client with the longest backlog is disconnected. Default: 64 MiB.
+            max_frame_bytes: The largest message between servers, including its room names: from
+                16 MiB to 1 GiB. Use the same value on all servers. Default: 16 MiB.
+            queue_bytes: The memory for messages from other servers that wait while this worker is
+                blocked. Further ones are dropped and reported as lost. Default: 64 MiB.
+            callback_timeout: How many seconds the callback of an emit waits for a client of another
+                worker. The server's `call` has its own timeout.
+            find_workers: Whether to look for the application's other workers on this machine.
+            handle_shutdown: Whether the manager shuts down with the web server. Otherwise call
+                `stop`.
+            auto_flush: Whether each emit of a job waits up to 2 s for the servers' confirmation,
+                and logs a warning without it. For many messages, pass `False` and call `flush` at
+                the end. A normal exit also flushes, for up to 5 s.
+            serializer: For a manager without a server, the servers' serializer: `"default"`,
+                `"msgpack"` or a packet class. All servers and jobs must use the same one.
+            json: For a manager without a server, the servers' JSON module, with `dumps` and
+                `loads`. Default: that of python-socketio.
+
+        Raises:
+            TypeError: If an argument that takes a string, or a list of them, gets another type.
+            ValueError: If a size, `callback_timeout` or `serializer` is invalid.
         """
         super().__init__()
         engine: dict[str, object] = {
@@ -99,7 +143,10 @@ class _Base:
 
     @property
     def host_id(self) -> str:
-        """The name of this worker in the Admin UI."""
+        """The name of this worker in the Admin UI, by default its host name and process id.
+
+        It is not the server id, which is `members()[0].id`.
+        """
         return self._core.host_id
 
     @host_id.setter
@@ -107,6 +154,16 @@ class _Base:
         self._core.host_id = name
 
     def set_server(self, server: Any) -> None:
+        """Attaches the manager to its server. Only python-socketio calls this.
+
+        Args:
+            server: The server that was given this manager as its `client_manager`.
+
+        Raises:
+            TypeError: If a `socketio.AsyncServer` has a `Manager`, or another server an
+                `AsyncManager`.
+            StartError: If the installed python-socketio is not supported.
+        """
         socketio.Manager.set_server(self, server)
         if inspect.iscoroutinefunction(server.emit) != self._core.is_async:
             raise TypeError(
@@ -119,54 +176,134 @@ class _Base:
         self._adapter.attach(internals)
 
     def pre_disconnect(self, sid: str, namespace: str) -> Any:
+        """Marks a client as disconnecting. Only python-socketio calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            The client's Engine.IO session id.
+        """
         with self._adapter.locked():
             if found := self._adapter.find(sid, namespace):
                 found[0].native.disconnecting(found[1].number)
             return socketio.Manager.pre_disconnect(self, sid, namespace)
 
     def get_rooms(self, sid: str, namespace: str) -> list[Hashable]:
+        """Lists the rooms of a client of this worker. The server's `rooms` calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            Its rooms, including that of its own `sid`. Empty for a client of another worker.
+
+        Example:
+            ```python
+            print(manager.get_rooms(sid, "/"))
+            ```
+        """
         found = self._adapter.find(sid, namespace)
         return list(found[1].rooms.values()) if found else []
 
     def set_data(self, sid: str, data: Any, namespace: str | None = None) -> None:
-        """Sets the JSON value, of at most 1,024 bytes, that all servers see of a client of this
-        worker. Raises `KeyError` for any other.
+        """Sets the data that all servers see of a client, in `clients` and in presence lists.
+
+        Args:
+            sid: The session id of a client of this worker.
+            data: A JSON value of at most 1,024 bytes, which replaces the previous one. Presence
+                lists read their `key` and `fields` from a dict.
+            namespace: The client's namespace. By default, it is looked up.
+
+        Raises:
+            KeyError: If the client is not connected to this worker.
+            TypeError: If JSON cannot represent `data`.
+            ValueError: If `data` contains NaN or infinity.
+            Error: If `data` is too large.
+
+        Example:
+            ```python
+            @sio.event
+            def connect(sid, environ, auth):
+                manager.set_data(sid, {"user": auth["user"]})
+            ```
         """
         self._cluster.set_data(sid, data, namespace)
 
     def inform_presence(
         self,
         event: str,
-        rooms: Any = None,
+        rooms: Rooms | None = None,
         *,
         prefix: str | None = None,
         key: str | None = None,
         fields: Sequence[str] | None = None,
         namespace: str | None = None,
     ) -> None:
-        """Pushes the list of each selected room to its clients, where `listPresence` reads it.
+        """Pushes the presence list of each selected room to the clients in that room.
 
-        Call it on every server.
+        Clients read it with `listPresence` in JavaScript, or `list_presence` in Python. Call this
+        on every server, before or after its start. A second call with the same event and namespace
+        replaces the first. See `docs/presence.md`.
 
-        :param rooms: A room, or a list of rooms.
-        :param prefix: Selects the rooms whose names begin with this.
-        :param key: The field of the clients' data that groups them. Clients without it are left
-            out. By default, the key is the `sid`.
-        :param fields: The fields that clients see of an entry, from one of its clients. By default,
-            they see its number of clients.
+        Args:
+            event: The name of the event that carries the lists.
+            rooms: A room or several.
+            prefix: Selects the rooms whose names begin with this.
+            key: The field of the clients' data that groups them into entries. Clients without a
+                string or a number there are left out. By default, the key is the `sid`.
+            fields: The fields that clients see of an entry, from the data of one of its clients. By
+                default, they see its number of clients.
+            namespace: The namespace of the rooms, by default `/`.
+
+        Raises:
+            ValueError: If both `rooms` and `prefix` are missing.
+            TypeError: If `prefix` or `key` is not a string, or `fields` are not strings.
+            Error: If `event` is a reserved name, such as `disconnect`.
+
+        Example:
+            ```python
+            manager.inform_presence("people", "lobby", key="user")
+            manager.inform_presence("cards", prefix="team:", key="user", fields=["colour"])
+            ```
         """
         self._cluster.inform(event, rooms, prefix, key, fields, namespace)
 
     def members(self) -> list[Member]:
-        """The servers of the cluster, this one first.
+        """Lists the servers of the cluster, as this one sees them. It sends no request.
 
-        Empty unless this process is a server that has joined.
+        Returns:
+            The servers, this one first. Empty in a job, and until this server has joined.
+
+        Example:
+            ```python
+            live = [member.id for member in manager.members() if member.state == "live"]
+            ```
         """
         return self._cluster.members()
 
     def on_cluster_event(self, handler: _OnClusterEvent) -> _OnClusterEvent:
-        """A decorator for a handler that hears of servers that join and leave, and of lost
-        messages.
+        """Registers a handler for servers that join, change state or leave, and for lost messages.
+
+        Handlers run one at a time, in the order of the events. An exception is logged. See
+        `docs/share-state.md`.
+
+        Args:
+            handler: Gets each `ClusterEvent`. With an `AsyncManager`, it may be a coroutine
+                function.
+
+        Returns:
+            The same handler, so this method is a decorator.
+
+        Example:
+            ```python
+            @manager.on_cluster_event
+            def on_cluster_event(event):
+                if event.type == "lost":
+                    print(f"lost {event.messages} messages to or from {event.server}")
+            ```
         """
         self._core.handlers.cluster.append(handler)
         return handler
@@ -174,11 +311,31 @@ class _Base:
     def on_server_event(
         self, event: str, namespace: str | None = None
     ) -> Callable[[_OnServerEvent], _OnServerEvent]:
-        """A decorator for the handler of an event from other servers.
+        """Registers the handler for an event from `emit_to_servers` or `call_servers`.
 
-        It gets the sender's id and the data, and returns the answer.
+        The handler gets the sender's id and the data. Several arguments from Node.js arrive as a
+        list. Its result, a JSON value, is the response to `call_servers`. With an `AsyncManager`,
+        it may be a coroutine function.
 
-        Handlers run one at a time, in the order of the events.
+        Handlers run one at a time, in the order of the events, so start a task for slow work. An
+        exception is logged, and the caller gets an `IncompleteError`. See `docs/share-state.md`.
+
+        Args:
+            event: The name of the event.
+            namespace: The namespace of the event, by default `/`.
+
+        Returns:
+            A decorator, which returns the handler unchanged.
+
+        Raises:
+            TypeError: If `event` is not a string, as when the decorator lacks its parentheses.
+
+        Example:
+            ```python
+            @manager.on_server_event("add")
+            def add(server, numbers):
+                return sum(numbers)
+            ```
         """
         if not isinstance(event, str):
             raise TypeError(
@@ -199,20 +356,61 @@ class _Base:
 
 
 class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
-    """The manager for `socketio.AsyncServer`."""
+    """The client manager for `socketio.AsyncServer`.
+
+    It sends each broadcast directly to the servers that have members in its rooms, and forwards
+    each request to the worker that owns its session. `Manager` takes the same arguments, and has
+    the same methods without `await`.
+
+    Create all managers during the startup, in the same order in every worker. One that is created
+    later needs its own `cluster` name.
+
+    Example:
+        ```python
+        import roomcast
+        import socketio
+
+        manager = roomcast.AsyncManager(keep_missed=True)
+        sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager)
+        app = socketio.ASGIApp(sio)
+        ```
+
+        A job emits without a server. Here, the servers have `ROOMCAST_CLUSTER=chat`:
+
+        ```python
+        manager = roomcast.AsyncManager(write_only=True, cluster="chat", keep_missed=True)
+        await manager.emit("said", "the report is ready", to="lobby")
+        ```
+    """
 
     async def start(self) -> None:
-        """Joins the cluster now.
+        """Joins the cluster now. It has no effect if the manager has already joined.
 
-        Otherwise uvicorn or gunicorn does, or the first request, or the first emit inside a web
-        server. Raises `StartError`.
+        Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
+        at the first Socket.IO request, emit or presence watch. Call this at the application's
+        startup to be reachable earlier, for jobs, server events or the status port.
+
+        Raises:
+            StartError: If a setting is wrong or missing, or the UDP port is in use.
+
+        Example:
+            ```python
+            await manager.start()
+            print("joined as", manager.members()[0].id)
+            ```
         """
         await self._core.start()
 
     async def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages.
+        """Disconnects this worker's clients in batches, drains its queues, and leaves the cluster.
 
-        Refuses clients until `start`.
+        The worker then refuses clients until `start`. With `handle_shutdown=True`, the default, a
+        graceful shutdown needs no such call. `docs/shutdown.md` has the time limits.
+
+        Example:
+            ```python
+            await manager.stop()
+            ```
         """
         await self._core.stop(for_good=True)
 
@@ -221,9 +419,26 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         In a server, call it between an emit and the acknowledgement to the message's author. With
         `keep_missed`, no crash of a single server or host can then leave a client with a complete
-        replay but without the message. It takes one round trip, which concurrent calls share.
+        replay but without the message. It takes one round trip, which concurrent calls share. See
+        `docs/contract.md`.
 
-        Raises `LostError` after `timeout` seconds, or after a loss since the last flush.
+        In a job with `auto_flush=False`, call it after the last emit.
+
+        Args:
+            timeout: How many seconds to wait for the other servers.
+
+        Raises:
+            LostError: After `timeout`, or if a message was lost since the last flush.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            @sio.event
+            async def say(sid, text):
+                await sio.emit("said", text, to="lobby")
+                await manager.flush()
+                return "ok"
+            ```
         """
         await self._core.flush(_options.seconds("timeout", timeout))
 
@@ -232,15 +447,46 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         event: str,
         data: Any = None,
         namespace: str | None = None,
-        room: Any = None,
+        room: Rooms | None = None,
         skip_sid: str | Sequence[str] | None = None,
         callback: Callable[..., object] | None = None,
-        to: Any = None,
+        to: Rooms | None = None,
         ignore_queue: bool = False,
         **kwargs: Any,
     ) -> None:
-        """Emits to a client, a room or a list of rooms on all servers, or else to the whole
-        namespace.
+        """Emits an event to clients on all servers.
+
+        A job calls this directly, and a server through its own `emit`. An event with a reserved
+        name, such as `disconnect`, is dropped with a warning.
+
+        In a job, it waits for the servers' confirmation: see `auto_flush`. While no server runs,
+        messages are retained for 15 s, with a warning.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            namespace: The namespace of the recipients, by default `/`.
+            room: The same as `to`, which takes precedence.
+            skip_sid: The session id of a client to leave out, or a list of them.
+            callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
+                of another worker for `callback_timeout` seconds. If too many callbacks wait, the
+                client or room with the most loses its oldest one, which is logged.
+            to: A session id, a room, or several of them. By default, the whole namespace. An empty
+                list reaches nobody here, but the server's `emit` takes it for the whole namespace.
+            ignore_queue: Whether to reach only the clients of this worker.
+            **kwargs: Ignored, as in python-socketio.
+
+        Raises:
+            TypeError: If the serializer cannot encode `data`, or a room is not hashable.
+            StartError: If a job has no way to find the servers, or its first emit finds none at its
+                seeds within 10 s.
+            Error: If the message exceeds `max_frame_bytes`, and there are other servers.
+
+        Example:
+            ```python
+            await manager.emit("said", "hello", to="lobby")
+            await manager.emit("moved", (3, 4), to=["team:red", "team:blue"], skip_sid=sid)
+            ```
         """
         await self._adapter.emit(
             event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
@@ -251,49 +497,147 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     async def enter_room(
         self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
     ) -> None:
+        """Adds a client of any server to a room, without a replay.
+
+        The server's `enter_room` calls this. For a client of another worker, the command goes to
+        that worker. An unknown client is no error.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace. `None` is `/`.
+            room: The room, which is any hashable value: see `Rooms`.
+            eio_sid: Ignored. It is part of python-socketio's signature.
+
+        Example:
+            ```python
+            await manager.enter_room(sid, "/", "lobby")
+            ```
+        """
         await self._adapter.enter_room(sid, namespace, room)
 
     async def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
+        """Removes a client of any server from a room. The server's `leave_room` calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace. `None` is `/`.
+            room: The room.
+
+        Example:
+            ```python
+            await manager.leave_room(sid, "/", "lobby")
+            ```
+        """
         await self._adapter.leave_room(sid, namespace, room)
 
     async def close_room(self, room: Hashable, namespace: str | None = None) -> None:
+        """Removes all clients from a room, on all servers. The server's `close_room` calls this.
+
+        Args:
+            room: The room.
+            namespace: The namespace of the room, by default `/`.
+
+        Raises:
+            ValueError: If `room` is the session id of a client of this worker.
+
+        Example:
+            ```python
+            await manager.close_room("game:7")
+            ```
+        """
         await self._adapter.close_room(room, namespace)
 
     async def rejoin(
         self,
         sid: str,
-        room: Any,
+        room: Rooms,
         namespace: str | None = None,
         *,
         since: datetime | float | None = None,
     ) -> Verdict:
-        """Puts a client into a room or several, and replays the broadcasts that it has missed.
+        """Adds a client to rooms, and replays the broadcasts that it has missed there.
 
-        By default, the namespace is the client's. A client of another worker only joins.
+        Call it instead of `enter_room`, usually in the connect handler. It needs `keep_missed=True`
+        and a client with `keepUp` or `keep_up`, and is a plain join otherwise. The client joins
+        whatever the verdict. See `docs/replay.md`.
 
-        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
-        client joins whatever the verdict.
+        The reason is `pending` if the verdict takes more than 3 s, and for a client of another
+        worker, which only joins.
 
-        :param since: Nothing is replayed from before this time, for example when the user was last
-            admitted.
+        Args:
+            sid: The client's session id.
+            room: A room or several.
+            namespace: By default, the client's namespace if it is on this worker, and else `/`.
+            since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For
+                example, pass the time when the user was last admitted to the room.
+
+        Returns:
+            A verdict that is true if the replay is complete, and otherwise has a `reason`.
+
+        Raises:
+            ValueError: If `since` is not such a time, for example one in milliseconds.
+
+        Example:
+            ```python
+            @sio.event
+            async def connect(sid, environ, auth):
+                verdict = await manager.rejoin(sid, "lobby")
+                if not verdict:
+                    print(f"{sid} lacks messages: {verdict.reason}")
+            ```
         """
         return await self._adapter.rejoin(sid, room, namespace, since)
 
     async def count(
-        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
     ) -> int:
-        """The number of clients in a room, a list of rooms or the whole namespace, on all servers.
+        """Counts clients on all servers. It also works in a job.
 
-        Raises `IncompleteError`.
+        A client whose disconnect handler is running does not count.
+
+        Args:
+            room: A room or several. By default, the whole namespace.
+            namespace: The namespace, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            The number of clients.
+
+        Raises:
+            IncompleteError: If a server does not respond in time.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            print(await manager.count("lobby"), "clients are in the lobby")
+            ```
         """
         return await self._cluster.count(room, namespace, timeout)
 
     async def clients(
-        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
     ) -> list[ClientInfo]:
-        """The clients in a room, a list of rooms or the whole namespace, on all servers.
+        """Lists clients on all servers, with their data and rooms. It also works in a job.
 
-        Raises `IncompleteError`.
+        A client whose disconnect handler is running is left out.
+
+        Args:
+            room: A room or several. By default, the whole namespace.
+            namespace: The namespace, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            One entry for each client.
+
+        Raises:
+            IncompleteError: If a server does not respond in time.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            for client in await manager.clients("lobby"):
+                print(client.sid, client.server, client.data)
+            ```
         """
         return await self._cluster.clients(room, namespace, timeout)
 
@@ -307,8 +651,34 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     ) -> PresenceList:
         """Keeps a list of a room's clients on all servers up to date, until it is closed.
 
-        :param key: The field of the clients' data that groups them. Clients without it are left
-            out. By default, the key is the `sid`.
+        Call it when the worker starts or later, not at import time. See `docs/presence.md`.
+
+        Args:
+            room: One room.
+            on_change: Gets each batch of changes after the initial list. Changes are coalesced
+                while it runs, and an exception is logged. With an `AsyncManager`, it may be a
+                coroutine function.
+            key: The field of the clients' data that groups them into entries. Clients without a
+                string or a number there are left out. By default, the key is the `sid`.
+            namespace: The namespace of the room, by default `/`.
+
+        Returns:
+            The live list, which already has the initial `entries`.
+
+        Raises:
+            Error: If this process is not a web worker, such as a job.
+            TypeError: If `key` is not a string.
+
+        Example:
+            ```python
+            def on_change(changes):
+                for change in changes:
+                    print(change.key, change.type)
+
+            people = await manager.watch_presence("lobby", on_change, key="user")
+            print(list(people.entries))
+            people.close()
+            ```
         """
         return await self._cluster.watch_list(room, on_change, key, namespace)
 
@@ -319,55 +689,192 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         *,
         namespace: str | None = None,
     ) -> PresenceCount:
-        """Like `watch_presence`, for only the number of clients."""
+        """Keeps the number of a room's clients on all servers up to date, until it is closed.
+
+        It is cheaper than `watch_presence`. Call it when the worker starts or later, not at import
+        time.
+
+        Args:
+            room: One room.
+            on_change: Gets each number after the initial one. Changes are coalesced while it runs,
+                and an exception is logged. With an `AsyncManager`, it may be a coroutine function.
+            namespace: The namespace of the room, by default `/`.
+
+        Returns:
+            The live number, which already has the initial `count`.
+
+        Raises:
+            Error: If this process is not a web worker, such as a job.
+
+        Example:
+            ```python
+            visitors = await manager.watch_presence_count("lobby", print)
+            print(visitors.count)
+            visitors.close()
+            ```
+        """
         return await self._cluster.watch_count(room, on_change, namespace)
 
     async def emit_to_servers(
         self, event: str, data: Any = None, namespace: str | None = None
     ) -> None:
-        """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
+        """Emits an event to the `on_server_event` handlers of all other servers.
+
+        It does not wait for the handlers. It also works in a job. See `docs/share-state.md`.
+
+        Args:
+            event: The name of the event.
+            data: A JSON value.
+            namespace: The namespace of the handlers, by default `/`.
+
+        Raises:
+            TypeError: If JSON cannot represent `data`.
+            ValueError: If `data` contains NaN or infinity.
+
+        Example:
+            ```python
+            await manager.emit_to_servers("invalidate", {"user": "Ann"})
+            ```
+        """
         await self._cluster.emit_to_servers(event, data, namespace)
 
     async def call_servers(
         self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
     ) -> dict[str, Any]:
-        """Like `emit_to_servers`, and returns the result of each server's handler by the server's
-        id. Raises `IncompleteError`.
+        """Calls the `on_server_event` handlers of all other servers, and collects their results.
+
+        It also works in a job. See `docs/share-state.md`.
+
+        Args:
+            event: The name of the event.
+            data: A JSON value.
+            namespace: The namespace of the handlers, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            The results by server id. A server without a handler has no entry.
+
+        Raises:
+            IncompleteError: If a server does not respond in time, or its handler raises.
+            TypeError: If JSON cannot represent `data`.
+            ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
+
+        Example:
+            ```python
+            for server, total in (await manager.call_servers("add", [1, 2])).items():
+                print(server, total)
+            ```
         """
         return await self._cluster.call_servers(event, data, namespace, timeout)
 
     async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
+        """Disconnects a client of another worker, or removes a local client from its rooms.
+
+        In a server, use the server's `disconnect`, which also notifies a local client and runs the
+        disconnect handler. A job calls this directly.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace, by default `/`.
+            **kwargs: With `ignore_queue=True`, no other worker is asked. Others are ignored.
+
+        Example:
+            ```python
+            job = roomcast.AsyncManager(write_only=True, cluster="chat")
+            await job.disconnect(sid)
+            ```
+        """
         if kwargs.get("ignore_queue") or self._adapter.find(sid, namespace):
             await super().disconnect(sid, namespace or "/")
         else:
             await self._adapter.disconnect_elsewhere(sid, namespace)
 
     async def can_disconnect(self, sid: str, namespace: str) -> bool:
+        """Passes the disconnect of a remote client to its worker. Only python-socketio calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            Whether the client is connected to this worker, which then has to disconnect it.
+        """
         if self._adapter.find(sid, namespace):
             return bool(await super().can_disconnect(sid, namespace))
         await self._adapter.disconnect_elsewhere(sid, namespace)
         return False
 
     async def connect(self, sid: str, namespace: str) -> str | None:
+        """Registers a client's connection to a namespace. Only python-socketio calls this.
+
+        Args:
+            sid: The session id from `pre_connect`, or else the client's Engine.IO session id.
+            namespace: The namespace.
+
+        Returns:
+            The client's session id, or `None` if it cannot connect.
+        """
         with self._adapter.locked():
             return self._accept(await super().connect(sid, namespace), namespace)
 
 
 class Manager(_Base, socketio.Manager):  # type: ignore[misc]
-    """The manager for `socketio.Server` and Flask-SocketIO, with threads or gevent."""
+    """The client manager for `socketio.Server` and Flask-SocketIO, with threads or gevent.
+
+    It sends each broadcast directly to the servers that have members in its rooms, and forwards
+    each request to the worker that owns its session. `AsyncManager` takes the same arguments, and
+    has the same methods for asyncio. In Flask, the `sid` of a client is `request.sid`.
+
+    Create all managers during the startup, in the same order in every worker. One that is created
+    later needs its own `cluster` name.
+
+    Example:
+        ```python
+        import roomcast
+        from flask import Flask
+        from flask_socketio import SocketIO
+
+        app = Flask(__name__)
+        manager = roomcast.Manager(keep_missed=True)
+        socketio = SocketIO(app, async_mode="threading", client_manager=manager)
+        ```
+
+        A job emits without a server. Here, the servers have `ROOMCAST_CLUSTER=chat`:
+
+        ```python
+        manager = roomcast.Manager(write_only=True, cluster="chat", keep_missed=True)
+        manager.emit("said", "the report is ready", to="lobby")
+        ```
+    """
 
     def start(self) -> None:
-        """Joins the cluster now.
+        """Joins the cluster now. It has no effect if the manager has already joined.
 
-        Otherwise uvicorn or gunicorn does, or the first request, or the first emit inside a web
-        server. Raises `StartError`.
+        Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
+        at the first Socket.IO request, emit or presence watch. Call this at the application's
+        startup to be reachable earlier, for jobs, server events or the status port.
+
+        Raises:
+            StartError: If a setting is wrong or missing, or the UDP port is in use.
+
+        Example:
+            ```python
+            manager.start()
+            print("joined as", manager.members()[0].id)
+            ```
         """
         run(self._core.start())
 
     def stop(self) -> None:
-        """Sends the clients away in batches, and leaves the cluster without losing messages.
+        """Disconnects this worker's clients in batches, drains its queues, and leaves the cluster.
 
-        Refuses clients until `start`.
+        The worker then refuses clients until `start`. With `handle_shutdown=True`, the default, a
+        graceful shutdown needs no such call. `docs/shutdown.md` has the time limits.
+
+        Example:
+            ```python
+            manager.stop()
+            ```
         """
         run(self._core.stop(for_good=True))
 
@@ -376,9 +883,26 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         In a server, call it between an emit and the acknowledgement to the message's author. With
         `keep_missed`, no crash of a single server or host can then leave a client with a complete
-        replay but without the message. It takes one round trip, which concurrent calls share.
+        replay but without the message. It takes one round trip, which concurrent calls share. See
+        `docs/contract.md`.
 
-        Raises `LostError` after `timeout` seconds, or after a loss since the last flush.
+        In a job with `auto_flush=False`, call it after the last emit.
+
+        Args:
+            timeout: How many seconds to wait for the other servers.
+
+        Raises:
+            LostError: After `timeout`, or if a message was lost since the last flush.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            @sio.event
+            def say(sid, text):
+                sio.emit("said", text, to="lobby")
+                manager.flush()
+                return "ok"
+            ```
         """
         run(self._core.flush(_options.seconds("timeout", timeout)))
 
@@ -387,15 +911,46 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         event: str,
         data: Any = None,
         namespace: str | None = None,
-        room: Any = None,
+        room: Rooms | None = None,
         skip_sid: str | Sequence[str] | None = None,
         callback: Callable[..., object] | None = None,
-        to: Any = None,
+        to: Rooms | None = None,
         ignore_queue: bool = False,
         **kwargs: Any,
     ) -> None:
-        """Emits to a client, a room or a list of rooms on all servers, or else to the whole
-        namespace.
+        """Emits an event to clients on all servers.
+
+        A job calls this directly, and a server through its own `emit`. An event with a reserved
+        name, such as `disconnect`, is dropped with a warning.
+
+        In a job, it waits for the servers' confirmation: see `auto_flush`. While no server runs,
+        messages are retained for 15 s, with a warning.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            namespace: The namespace of the recipients, by default `/`.
+            room: The same as `to`, which takes precedence.
+            skip_sid: The session id of a client to leave out, or a list of them.
+            callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
+                of another worker for `callback_timeout` seconds. If too many callbacks wait, the
+                client or room with the most loses its oldest one, which is logged.
+            to: A session id, a room, or several of them. By default, the whole namespace. An empty
+                list reaches nobody here, but the server's `emit` takes it for the whole namespace.
+            ignore_queue: Whether to reach only the clients of this worker.
+            **kwargs: Ignored, as in python-socketio.
+
+        Raises:
+            TypeError: If the serializer cannot encode `data`, or a room is not hashable.
+            StartError: If a job has no way to find the servers, or its first emit finds none at its
+                seeds within 10 s.
+            Error: If the message exceeds `max_frame_bytes`, and there are other servers.
+
+        Example:
+            ```python
+            manager.emit("said", "hello", to="lobby")
+            manager.emit("moved", (3, 4), to=["team:red", "team:blue"], skip_sid=sid)
+            ```
         """
         run(
             self._adapter.emit(
@@ -406,47 +961,147 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def enter_room(
         self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None
     ) -> None:
+        """Adds a client of any server to a room, without a replay.
+
+        The server's `enter_room` calls this. For a client of another worker, the command goes to
+        that worker. An unknown client is no error.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace. `None` is `/`.
+            room: The room, which is any hashable value: see `Rooms`.
+            eio_sid: Ignored. It is part of python-socketio's signature.
+
+        Example:
+            ```python
+            manager.enter_room(sid, "/", "lobby")
+            ```
+        """
         run(self._adapter.enter_room(sid, namespace, room))
 
     def leave_room(self, sid: str, namespace: str | None, room: Hashable) -> None:
+        """Removes a client of any server from a room. The server's `leave_room` calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace. `None` is `/`.
+            room: The room.
+
+        Example:
+            ```python
+            manager.leave_room(sid, "/", "lobby")
+            ```
+        """
         run(self._adapter.leave_room(sid, namespace, room))
 
     def close_room(self, room: Hashable, namespace: str | None = None) -> None:
+        """Removes all clients from a room, on all servers. The server's `close_room` calls this.
+
+        Args:
+            room: The room.
+            namespace: The namespace of the room, by default `/`.
+
+        Raises:
+            ValueError: If `room` is the session id of a client of this worker.
+
+        Example:
+            ```python
+            manager.close_room("game:7")
+            ```
+        """
         run(self._adapter.close_room(room, namespace))
 
     def rejoin(
         self,
         sid: str,
-        room: Any,
+        room: Rooms,
         namespace: str | None = None,
         *,
         since: datetime | float | None = None,
     ) -> Verdict:
-        """Puts a client into a room or several, and replays the broadcasts that it has missed.
+        """Adds a client to rooms, and replays the broadcasts that it has missed there.
 
-        By default, the namespace is the client's. A client of another worker only joins.
+        Call it instead of `enter_room`, usually in the connect handler. It needs `keep_missed=True`
+        and a client with `keepUp` or `keep_up`, and is a plain join otherwise. The client joins
+        whatever the verdict. See `docs/replay.md`.
 
-        It needs `keep_missed=True` and a client with `keepUp`, and is a plain join otherwise. The
-        client joins whatever the verdict.
+        The reason is `pending` if the verdict takes more than 3 s, and for a client of another
+        worker, which only joins.
 
-        :param since: Nothing is replayed from before this time, for example when the user was last
-            admitted.
+        Args:
+            sid: The client's session id.
+            room: A room or several.
+            namespace: By default, the client's namespace if it is on this worker, and else `/`.
+            since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For
+                example, pass the time when the user was last admitted to the room.
+
+        Returns:
+            A verdict that is true if the replay is complete, and otherwise has a `reason`.
+
+        Raises:
+            ValueError: If `since` is not such a time, for example one in milliseconds.
+
+        Example:
+            ```python
+            @sio.event
+            def connect(sid, environ, auth):
+                verdict = manager.rejoin(sid, "lobby")
+                if not verdict:
+                    print(f"{sid} lacks messages: {verdict.reason}")
+            ```
         """
         return run(self._adapter.rejoin(sid, room, namespace, since))
 
-    def count(self, room: Any = None, namespace: str | None = None, *, timeout: float = 5) -> int:
-        """The number of clients in a room, a list of rooms or the whole namespace, on all servers.
+    def count(
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
+    ) -> int:
+        """Counts clients on all servers. It also works in a job.
 
-        Raises `IncompleteError`.
+        A client whose disconnect handler is running does not count.
+
+        Args:
+            room: A room or several. By default, the whole namespace.
+            namespace: The namespace, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            The number of clients.
+
+        Raises:
+            IncompleteError: If a server does not respond in time.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            print(manager.count("lobby"), "clients are in the lobby")
+            ```
         """
         return run(self._cluster.count(room, namespace, timeout))
 
     def clients(
-        self, room: Any = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
     ) -> list[ClientInfo]:
-        """The clients in a room, a list of rooms or the whole namespace, on all servers.
+        """Lists clients on all servers, with their data and rooms. It also works in a job.
 
-        Raises `IncompleteError`.
+        A client whose disconnect handler is running is left out.
+
+        Args:
+            room: A room or several. By default, the whole namespace.
+            namespace: The namespace, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            One entry for each client.
+
+        Raises:
+            IncompleteError: If a server does not respond in time.
+            ValueError: If `timeout` is not a positive number.
+
+        Example:
+            ```python
+            for client in manager.clients("lobby"):
+                print(client.sid, client.server, client.data)
+            ```
         """
         return run(self._cluster.clients(room, namespace, timeout))
 
@@ -460,8 +1115,34 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     ) -> PresenceList:
         """Keeps a list of a room's clients on all servers up to date, until it is closed.
 
-        :param key: The field of the clients' data that groups them. Clients without it are left
-            out. By default, the key is the `sid`.
+        Call it when the worker starts or later, not at import time. See `docs/presence.md`.
+
+        Args:
+            room: One room.
+            on_change: Gets each batch of changes after the initial list. Changes are coalesced
+                while it runs, and an exception is logged. With an `AsyncManager`, it may be a
+                coroutine function.
+            key: The field of the clients' data that groups them into entries. Clients without a
+                string or a number there are left out. By default, the key is the `sid`.
+            namespace: The namespace of the room, by default `/`.
+
+        Returns:
+            The live list, which already has the initial `entries`.
+
+        Raises:
+            Error: If this process is not a web worker, such as a job.
+            TypeError: If `key` is not a string.
+
+        Example:
+            ```python
+            def on_change(changes):
+                for change in changes:
+                    print(change.key, change.type)
+
+            people = manager.watch_presence("lobby", on_change, key="user")
+            print(list(people.entries))
+            people.close()
+            ```
         """
         return run(self._cluster.watch_list(room, on_change, key, namespace))
 
@@ -472,34 +1153,129 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         *,
         namespace: str | None = None,
     ) -> PresenceCount:
-        """Like `watch_presence`, for only the number of clients."""
+        """Keeps the number of a room's clients on all servers up to date, until it is closed.
+
+        It is cheaper than `watch_presence`. Call it when the worker starts or later, not at import
+        time.
+
+        Args:
+            room: One room.
+            on_change: Gets each number after the initial one. Changes are coalesced while it runs,
+                and an exception is logged. With an `AsyncManager`, it may be a coroutine function.
+            namespace: The namespace of the room, by default `/`.
+
+        Returns:
+            The live number, which already has the initial `count`.
+
+        Raises:
+            Error: If this process is not a web worker, such as a job.
+
+        Example:
+            ```python
+            visitors = manager.watch_presence_count("lobby", print)
+            print(visitors.count)
+            visitors.close()
+            ```
+        """
         return run(self._cluster.watch_count(room, on_change, namespace))
 
     def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
-        """Emits a JSON value to the handlers of all other servers: see `on_server_event`."""
+        """Emits an event to the `on_server_event` handlers of all other servers.
+
+        It does not wait for the handlers. It also works in a job. See `docs/share-state.md`.
+
+        Args:
+            event: The name of the event.
+            data: A JSON value.
+            namespace: The namespace of the handlers, by default `/`.
+
+        Raises:
+            TypeError: If JSON cannot represent `data`.
+            ValueError: If `data` contains NaN or infinity.
+
+        Example:
+            ```python
+            manager.emit_to_servers("invalidate", {"user": "Ann"})
+            ```
+        """
         run(self._cluster.emit_to_servers(event, data, namespace))
 
     def call_servers(
         self, event: str, data: Any = None, namespace: str | None = None, *, timeout: float = 5
     ) -> dict[str, Any]:
-        """Like `emit_to_servers`, and returns the result of each server's handler by the server's
-        id. Raises `IncompleteError`.
+        """Calls the `on_server_event` handlers of all other servers, and collects their results.
+
+        It also works in a job. See `docs/share-state.md`.
+
+        Args:
+            event: The name of the event.
+            data: A JSON value.
+            namespace: The namespace of the handlers, by default `/`.
+            timeout: How many seconds to wait for the other servers.
+
+        Returns:
+            The results by server id. A server without a handler has no entry.
+
+        Raises:
+            IncompleteError: If a server does not respond in time, or its handler raises.
+            TypeError: If JSON cannot represent `data`.
+            ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
+
+        Example:
+            ```python
+            for server, total in manager.call_servers("add", [1, 2]).items():
+                print(server, total)
+            ```
         """
         return run(self._cluster.call_servers(event, data, namespace, timeout))
 
     def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
+        """Disconnects a client of another worker, or removes a local client from its rooms.
+
+        In a server, use the server's `disconnect`, which also notifies a local client and runs the
+        disconnect handler. A job calls this directly.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace, by default `/`.
+            **kwargs: With `ignore_queue=True`, no other worker is asked. Others are ignored.
+
+        Example:
+            ```python
+            job = roomcast.Manager(write_only=True, cluster="chat")
+            job.disconnect(sid)
+            ```
+        """
         if kwargs.get("ignore_queue") or self._adapter.find(sid, namespace):
             super().disconnect(sid, namespace or "/")
         else:
             run(self._adapter.disconnect_elsewhere(sid, namespace))
 
     def can_disconnect(self, sid: str, namespace: str) -> bool:
+        """Passes the disconnect of a remote client to its worker. Only python-socketio calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            Whether the client is connected to this worker, which then has to disconnect it.
+        """
         if self._adapter.find(sid, namespace):
             return bool(super().can_disconnect(sid, namespace))
         run(self._adapter.disconnect_elsewhere(sid, namespace))
         return False
 
     def connect(self, sid: str, namespace: str) -> str | None:
+        """Registers a client's connection to a namespace. Only python-socketio calls this.
+
+        Args:
+            sid: The session id from `pre_connect`, or else the client's Engine.IO session id.
+            namespace: The namespace.
+
+        Returns:
+            The client's session id, or `None` if it cannot connect.
+        """
         with self._adapter.locked():
             if (internals := self._core.internals) and sid in internals.connected_early:
                 internals.connected_early.remove(sid)
@@ -509,15 +1285,42 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     # python-socketio changes its lists of pending clients without a lock.
 
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
+        """Registers a client before its connect handler runs. Only python-socketio calls this.
+
+        Args:
+            eio_sid: The client's Engine.IO session id.
+            namespace: The namespace.
+
+        Returns:
+            The client's session id, or `None` if it cannot connect.
+        """
         with self._adapter.locked():
             return super().pre_connect(eio_sid, namespace)
 
     def pre_disconnect(self, sid: str, namespace: str) -> Any:
+        """Marks a client as disconnecting. Only python-socketio calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            The client's Engine.IO session id.
+        """
         with self._adapter.locked():
             if internals := self._core.internals:
                 _disconnects.claim(sid, is_first=not internals.is_disconnected(sid, namespace))
             return super().pre_disconnect(sid, namespace)
 
     def is_connected(self, sid: str, namespace: str) -> bool:
+        """Checks for a client on this worker. Only python-socketio calls this.
+
+        Args:
+            sid: The client's session id.
+            namespace: The client's namespace.
+
+        Returns:
+            Whether the client is connected, and is not disconnecting.
+        """
         with self._adapter.locked():
             return bool(super().is_connected(sid, namespace))

@@ -1,6 +1,16 @@
 """The headers of the engine's messages, which `bridge/messages.rs` defines."""
 
-from typing import Literal, TypedDict
+from typing import Literal, TypeAlias, TypedDict
+
+MemberState: TypeAlias = Literal["live", "suspect", "unreachable", "leaving", "dead"]
+"""The state of a server, as another one sees it.
+
+- `live`: a link to the server is up.
+- `suspect`: the link has ended or is silent, but the server may still run.
+- `unreachable`: gossip reports the server as alive, but no link comes up.
+- `leaving`: the server has announced its shutdown. It is removed as soon as it has ended.
+- `dead`: both the link and gossip indicate that the server is gone.
+"""
 
 
 class Answer(TypedDict):
@@ -38,7 +48,7 @@ class _Event(TypedDict):
 
 class Event(_Event, total=False):
     address: str
-    state: str
+    state: MemberState
     messages: int
     outgoing: bool
 

@@ -6,7 +6,19 @@ CLIENT_MODULE: str
 CLIENT_SCRIPT: str
 CLIENT_CONTENT_TYPE: str
 
-class Error(RuntimeError): ...
+class Error(RuntimeError):
+    """The base class of roomcast's errors.
+
+    It is also raised itself, for example for a message or client data above its size limit.
+
+    Example:
+        ```python
+        try:
+            manager.set_data(sid, {"status": "x" * 2000})
+        except roomcast.Error as error:
+            print(error)
+        ```
+    """
 
 def check_event(name: str) -> None: ...
 def listeners(among: Sequence[int] | None) -> list[tuple[int, str, bool]]: ...

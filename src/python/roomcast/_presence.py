@@ -18,25 +18,49 @@ T = TypeVar("T")
 
 @dataclasses.dataclass(frozen=True)
 class ClientInfo:
-    """A client of any server."""
+    """A client of any server, from `clients` or a presence list.
+
+    Example:
+        ```python
+        names = [client.data.get("user") for client in await manager.clients("lobby")]
+        ```
+    """
 
     sid: str
-    #: The id of its server.
+    """Its session id."""
     server: str
-    #: The value of `set_data`, or in Node.js of `socket.data`. Initially `{}`.
+    """The id of its server."""
     data: Any
-    #: The names of its rooms. Empty in a presence list.
+    """The JSON value of `set_data`, or in Node.js of `socket.data`. Initially `{}`."""
     rooms: list[str]
+    """The names of its rooms, as strings. Empty in a presence list."""
 
 
 @dataclasses.dataclass(frozen=True)
 class PresenceChange:
-    #: `came` for the first client with this key, `left` for the last one, and `changed` for any
-    #: other, or for new data.
+    """A change of one entry in a `PresenceList`, for the callback of `watch_presence`.
+
+    Example:
+        ```python
+        def on_change(changes: list[roomcast.PresenceChange]) -> None:
+            for change in changes:
+                print(change.key, change.type, len(change.clients))
+
+        await manager.watch_presence("lobby", on_change, key="user")
+        ```
+    """
+
     type: Literal["came", "changed", "left"]
+    """What has happened.
+
+    - `came`: the first client with this key has joined.
+    - `changed`: another client with this key has joined or left, or a client has new data.
+    - `left`: the last client with this key has left.
+    """
     key: str
-    #: The clients with this key, in the order in which this server learned of them.
+    """The entry's key: the value of the watch's `key` field as a string, or else a `sid`."""
     clients: list[ClientInfo]
+    """The clients that now have this key, in the order in which this server learned of them."""
 
 
 def clients_of(listed: Iterable[dict[str, Any]] = ()) -> list[ClientInfo]:
@@ -47,16 +71,25 @@ class _Watch(ABC, Generic[T]):
     def __init__(
         self, node: Node, native: _native.Watch, on_change: Callable[[T], object] | None
     ) -> None:
-        #: The servers that had not responded when the watch began. Their clients arrive later, as
-        #: changes.
         self.missing: list[str] = []
+        """The ids of the servers that had not responded when the watch began.
+
+        Their clients arrive later, as changes.
+        """
         self._node = node
         self._native = native
         self._on_change = on_change
         self._is_closed = False
 
     def close(self) -> None:
-        """Ends the watch. It also ends when this server stops."""
+        """Ends the watch. It also ends when this server stops. A second call has no effect.
+
+        Example:
+            ```python
+            people = await manager.watch_presence("lobby")
+            people.close()
+            ```
+        """
         self._is_closed = True
         self._native.close()
 
@@ -105,10 +138,19 @@ class _Watch(ABC, Generic[T]):
 
 
 class PresenceList(_Watch[list[PresenceChange]]):
-    """The live list of a room's clients, from `watch_presence`."""
+    """The live list of a room's clients on all servers. `watch_presence` creates it.
 
-    #: The clients by key. Each change replaces the mapping, so it can be iterated at any time.
+    Example:
+        ```python
+        people = await manager.watch_presence("lobby", key="user")
+        for user, clients in people.entries.items():
+            print(user, "has", len(clients), "tabs")
+        people.close()
+        ```
+    """
+
     entries: Mapping[str, list[ClientInfo]] = {}
+    """The clients by key. Each change replaces the mapping, so it can be iterated at any time."""
 
     def _apply(
         self, response: list[tuple[str, list[dict[str, Any]]]]
@@ -135,9 +177,18 @@ class PresenceList(_Watch[list[PresenceChange]]):
 
 
 class PresenceCount(_Watch[int]):
-    """The live number of a room's clients, from `watch_presence_count`."""
+    """The live number of a room's clients on all servers. `watch_presence_count` creates it.
 
-    count = 0
+    Example:
+        ```python
+        visitors = await manager.watch_presence_count("lobby")
+        print(visitors.count)
+        visitors.close()
+        ```
+    """
+
+    count: int = 0
+    """The current number of clients."""
 
     def _apply(self, response: int) -> int:
         self.count = response

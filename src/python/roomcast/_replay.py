@@ -6,21 +6,39 @@ import dataclasses
 import datetime
 import hashlib
 import json
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from . import client
 from ._private import Environ, Headers
+
+VerdictReason: TypeAlias = Literal[client.IncompleteReason, "pending"]
+"""Why a `Verdict` is false: an `IncompleteReason`, or `pending`. Later versions may add reasons.
+
+`pending` means that a server has not responded for 3 s, or that the client is not connected to this
+worker. A client that is still connected here gets the final verdict later.
+"""
 
 _FILES = {"client.mjs": client.MODULE.encode(), "client.global.js": client.SCRIPT.encode()}
 
 
 @dataclasses.dataclass(frozen=True)
 class Verdict:
-    """The result of `rejoin`. It is true if the replay is complete."""
+    """The result of `rejoin`. It is true if the replay is complete.
 
-    #: Why it is incomplete: `expired`, `evicted`, `lost`, `unkept`, `invalid` or `pending`. Later
-    #: versions may add reasons.
-    reason: str | None = None
+    Example:
+        ```python
+        verdict = await manager.rejoin(sid, "lobby")
+        if not verdict:
+            print("messages are missing:", verdict.reason)
+        ```
+    """
+
+    reason: VerdictReason | None = None
+    """Why the replay is incomplete, or `None` if it is complete."""
+
+    if TYPE_CHECKING:
+        # Programs for 0.4.0 may pass any `str`.
+        def __init__(self, reason: str | None = None) -> None: ...
 
     def __bool__(self) -> bool:
         return self.reason is None

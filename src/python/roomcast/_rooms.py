@@ -12,10 +12,20 @@ import os
 import secrets
 import sys
 import uuid
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sized, ValuesView
-from typing import Any
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sized, ValuesView
+from typing import Any, TypeAlias
 
 from ._errors import warn_once
+
+Rooms: TypeAlias = Hashable | Iterable[Hashable]
+"""One room or several.
+
+A room is any hashable value, and `7` is another room than `"7"`. Node.js and Rust servers share the
+rooms that are strings or integers. Each client is also in the room of its own `sid`.
+
+Where an argument has this type, a list, tuple, set or generator is several rooms. A string, `bytes`
+or a `frozenset` is one room.
+"""
 
 PREFIX = "python:"
 _PROCESS = secrets.token_hex(8)

@@ -15,15 +15,22 @@ from . import _native
 
 __all__ = ["CONTENT_TYPE", "MODULE", "SCRIPT", "IncompleteReason", "keep_up", "list_presence"]
 
-#: An ES module that exports `keepUp` and `listPresence`.
 MODULE: Final[str] = _native.CLIENT_MODULE
-#: A classic script that defines `roomcast.keepUp` and `roomcast.listPresence`.
+"""The source of an ES module that exports `keepUp` and `listPresence`."""
 SCRIPT: Final[str] = _native.CLIENT_SCRIPT
-#: Browsers refuse a module without a JavaScript type.
+"""The source of a classic script that defines `roomcast.keepUp` and `roomcast.listPresence`."""
 CONTENT_TYPE: Final[str] = _native.CLIENT_CONTENT_TYPE
+"""The `Content-Type` for both. Browsers refuse a module without a JavaScript type."""
 
-#: Why a replay is incomplete: see `docs/replay.md`. Later versions may add reasons.
 IncompleteReason: TypeAlias = Literal["expired", "evicted", "lost", "unkept", "invalid"]
+"""Why a replay is incomplete. `docs/replay.md` has the remedies. Later versions may add reasons.
+
+- `expired`: the client was absent for longer than the replay log keeps messages.
+- `evicted`: the replay log was full, or a message was too large.
+- `lost`: servers crashed, were cut off or all stopped at once, or a message was unreadable.
+- `unkept`: a server or job runs without replay, or a client's buffer in Rust was full.
+- `invalid`: the client's tickets were unusable, or `keep_up` came too late.
+"""
 
 
 class _Client(Protocol):
@@ -39,37 +46,60 @@ _ClientT = TypeVar("_ClientT", bound=_Client)
 def keep_up(client: _ClientT, *, max_payload: int | None = None) -> _ClientT:
     """Replays the messages that a client misses while it reconnects, also to another server.
 
-    On the server, rooms are joined with `rejoin`. ::
+    The server needs `keep_missed=True`, and joins rooms with `rejoin`. Call this before the client
+    connects: otherwise the first replay of each room is reported as incomplete. It covers all
+    namespaces, lasts through `disconnect` and `connect`, and a second call has no effect. Replay
+    covers only what the client receives, so use `call` for a message that must arrive.
 
+    The client gets the event `rejoined` for each room, with these arguments:
+
+    - `room`: its name, or `None` for broadcasts to the whole namespace.
+    - `ticket`: a string, or `None` if the client has left the room.
+    - `is_complete`: whether the client has every message.
+    - `reason`: an `IncompleteReason` if it does not, and else `None`.
+
+    The client also changes in these ways:
+
+    - Handlers run one at a time, in the order of their events. They may block, await and use
+      `call`, but later events wait for them, so start long work with `start_background_task`. After
+      10 s, the client warns once. An exception is logged, and its event is not repeated. Callbacks
+      of `emit` do not wait for handlers.
+    - Events that have arrived are handled, also after the connection has ended. `emit` and `call`
+      raise as usual while it is down.
+    - At a backlog of 32 MiB, the client stops reading, unless it waits for an acknowledgement. At
+      64 MiB, it logs a warning and reconnects. Replay covers the gap.
+    - It reconnects after a server's shutdown, but not after the server has disconnected it from all
+      namespaces. To stop it, also while it reconnects, call its `shutdown`.
+    - The default `wait_timeout` is 5 s, also for reconnects, because `rejoin` can delay a connect
+      handler.
+
+    Args:
+        client: A `socketio.Client` or `AsyncClient`. With python-socketio 5.13 or newer, also a
+            `SimpleClient` or `AsyncSimpleClient`, where each `connect` starts without tickets.
+        max_payload: The server's limit for a packet, in bytes. The tickets of all rooms have to fit
+            into it, and the oldest rooms beyond it are reported as `invalid`. It is only used with
+            `transports=["websocket"]`, where python-engineio does not reveal the limit.
+            Default: 100,000.
+
+    Returns:
+        The same client.
+
+    Raises:
+        TypeError: If `client` is none of those.
+        ValueError: If `max_payload` is not a positive integer.
+        StartError: If the installed python-socketio is not supported.
+
+    Example:
+        ```python
         sio = roomcast.keep_up(socketio.Client())
 
         @sio.event
-        def rejoined(
-            room: str | None, ticket: str | None, is_complete: bool, reason: IncompleteReason | None
-        ) -> None:
+        def rejoined(room, ticket, is_complete, reason):
             if not is_complete:
                 print(f"messages are missing ({reason}): load {room} from the database")
 
-        sio.connect("https://chat.example")
-        sio.wait()
-
-    The event `rejoined` says for each room whether the client has every message. `room` is `None`
-    for broadcasts to the whole namespace, and `ticket` is `None` if the client has left the room.
-
-    Handlers then run one at a time, in the order of their events. They may block and use `call`,
-    but later events wait for them, so start long work with `start_background_task`.
-
-    Call it before the client connects: otherwise the first replay of each room is reported as
-    incomplete. It covers all namespaces, and a second call has no effect.
-
-    :param client: A `socketio.Client`, `AsyncClient`, `SimpleClient` or `AsyncSimpleClient`.
-    :param max_payload: The server's limit for a packet, in bytes, which bounds the number of rooms
-        that can resume. It is only used with `transports=["websocket"]`, where python-engineio does
-        not reveal the limit, and is 100,000 by default.
-    :returns: The same client.
-    :raises TypeError: If `client` is none of those.
-    :raises ValueError: If `max_payload` is not a positive integer.
-    :raises StartError: If the installed python-socketio is not supported.
+        sio.connect("http://127.0.0.1:8000", auth={"user": "Ann"})
+        ```
     """
     # Servers import this module only for its constants.
     import socketio
@@ -95,21 +125,32 @@ def list_presence(
     *,
     namespace: str = "/",
 ) -> Callable[[], None]:
-    """Maintains the presence lists of a client's rooms, from the event of `inform_presence`. ::
-
-        end = roomcast.list_presence(sio, "people", lambda people, room: print(room, people))
+    """Maintains the presence lists of a client's rooms, from the event of `inform_presence`.
 
     A client that leaves a room gets no more updates for it. The lists need no replay, but they need
     their events in order, so the client's handlers run one at a time, as with `keep_up`.
 
-    :param client: A `socketio.Client` or `AsyncClient`, connected or not.
-    :param event: The name that the server has passed to `inform_presence`.
-    :param show: Gets each new list, as a new dict from keys to values, and its room. With an
-        `AsyncClient`, it may be a coroutine function.
-    :param namespace: The namespace of the rooms. The client has to connect to it.
-    :returns: A function that ends the lists.
-    :raises TypeError: If `client` is none of those, or `show` is not callable.
-    :raises StartError: If the installed python-socketio is not supported.
+    Args:
+        client: A `socketio.Client` or `AsyncClient`, connected or not.
+        event: The name that the server has passed to `inform_presence`.
+        show: Gets each new list, as a new dict from keys to values, and its room. A value is the
+            entry's number of clients, or a dict with the server's `fields`. With an `AsyncClient`,
+            it may be a coroutine function.
+        namespace: The namespace of the rooms. The client has to connect to it.
+
+    Returns:
+        A function that ends the lists.
+
+    Raises:
+        TypeError: If `client` is none of those, or `show` is not callable.
+        StartError: If the installed python-socketio is not supported.
+
+    Example:
+        ```python
+        sio = socketio.Client()
+        end = roomcast.list_presence(sio, "people", lambda people, room: print(room, people))
+        sio.connect("http://127.0.0.1:8000", auth={"user": "Ann"})  # lobby {'Ann': 1}
+        ```
     """
     from ._client.presence import PresenceLists
     from ._client.receiver import Receiver

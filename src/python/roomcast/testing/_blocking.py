@@ -14,40 +14,124 @@ __tracebackhide__ = True
 
 
 class Client:
-    """A client from `Cluster.client`. If its server ends, it reconnects to the next running one."""
+    """A Socket.IO client from `Cluster.client`.
+
+    It buffers events until the test takes them. If its server ends, it reconnects to the next
+    running one. It acknowledges each event without data, unless `socket` has a handler for it.
+
+    Example:
+        ```python
+        ann = cluster.client(0)
+        bob = cluster.client(1)
+        ann.emit("say", "hello")
+        assert bob.next("said") == "hello"
+        ```
+    """
 
     def __init__(self, inner: AsyncClient) -> None:
         self._inner = inner
 
     @property
     def socket(self) -> Any:
-        """The `socketio.Client`. An event that has a handler there does not reach `next`."""
+        """The underlying `socketio.Client`, which runs in threads.
+
+        An event that has a handler there does not reach `next`.
+        """
         return self._inner.socket
 
     def emit(self, event: str, data: Any = None) -> None:
-        """Emits an event once the client is connected. A tuple is several arguments."""
+        """Emits an event, as soon as the client is connected.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+
+        Raises:
+            ClusterError: If the client is not connected within the cluster's `timeout`.
+
+        Example:
+            ```python
+            ann.emit("say", "hello")
+            ```
+        """
         block_on(self._inner.emit(event, data))
 
     def emit_with_ack(self, event: str, data: Any = None) -> Any:
-        """Emits an event, and returns its acknowledgement."""
+        """Emits an event, and waits for its acknowledgement.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+
+        Returns:
+            The acknowledgement's argument, a tuple if it has several, or `None` if it has none.
+
+        Raises:
+            ClusterError: If the connection or the acknowledgement takes longer than the cluster's
+                `timeout`.
+
+        Example:
+            ```python
+            assert ann.emit_with_ack("say", "hello") == "ok"
+            ```
+        """
         return block_on(self._inner.emit_with_ack(event, data))
 
     def next(self, event: str) -> Any:
-        """Takes the oldest event of this name, or waits for one.
+        """Takes the oldest buffered event of a name, or waits for one.
 
-        Returns its argument, or a tuple if it has several.
+        Args:
+            event: The name of the event.
+
+        Returns:
+            The event's argument, a tuple if it has several, or `None` if it has none.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`, or if more than 100,000 events were
+                buffered.
+
+        Example:
+            ```python
+            assert bob.next("said") == "hello"
+            ```
         """
         return block_on(self._inner.next(event))
 
     def count(self, event: str) -> int:
-        """The number of received events of this name that `next` has not taken."""
+        """Counts the buffered events of a name, without waiting.
+
+        Args:
+            event: The name of the event.
+
+        Returns:
+            The number of received events that `next` has not taken.
+
+        Raises:
+            ClusterError: If more than 100,000 events were buffered.
+
+        Example:
+            ```python
+            assert ann.count("error") == 0
+            ```
+        """
         return self._inner.count(event)
 
 
 class Cluster:
-    """The servers of a test, numbered from 0, with the ids `s0`, `s1` and so on.
+    """The servers of a synchronous test, each in its own process.
 
-    Create it with `start`. Times are in seconds.
+    Create it with `start`. The servers are numbered from 0, and have the ids `s0`, `s1` and so on.
+    Times are in seconds. A server that exits by itself fails the next wait, and a closed cluster
+    raises `ClusterError`.
+
+    Example:
+        ```python
+        with Cluster.start(2, "app:app") as cluster:
+            ann = cluster.client(0)
+            bob = cluster.client(1)
+            ann.emit("say", "hello")
+            assert bob.next("said") == "hello"
+        ```
     """
 
     def __init__(self, inner: AsyncCluster) -> None:
@@ -66,15 +150,36 @@ class Cluster:
     ) -> "Cluster":
         """Starts the servers, and waits until they are linked.
 
-        Use the result in `with`, or call `close`.
+        Use the result as a context manager, or call `close`. The managers are configured through
+        `ROOMCAST_*` variables, so do not pass them an `id`, `listen`, `advertise` or `seeds`.
 
-        :param server: The import string of an ASGI or WSGI application, like `"app:app"`, or a
-            command that starts one worker on `$PORT`.
-        :param cwd: The servers' working directory.
-        :param env: Further environment variables for the servers.
-        :param socketio_path: The path at which they serve Socket.IO.
-        :param timeout: How long a wait lasts before it raises `ClusterError`. A server gets at
-            least 60 s to start or to end.
+        Args:
+            count: The number of servers.
+            server: An import string such as `"app:app"`, which uvicorn serves for ASGI, and
+                gunicorn for threads or gevent. Or a command, as a string or a list, that starts one
+                worker on the port `$PORT` or the address `$HTTP`. Both are also environment
+                variables. There is no shell.
+            cwd: The servers' working directory, by default that of the test.
+            env: Environment variables for the servers, in addition to those of the test.
+            socketio_path: The path at which the servers serve Socket.IO.
+            timeout: How many seconds each wait of the cluster and its clients may take. A server
+                gets at least 60 s to start or to end.
+
+        Returns:
+            The running cluster.
+
+        Raises:
+            ClusterError: If a server ends, does not become ready, or does not use roomcast.
+            ValueError: If `count`, `cwd` or `timeout` is invalid, or `env` has a variable that the
+                cluster sets.
+            TypeError: If `server` or `env` has the wrong type.
+            NotImplementedError: On Windows.
+
+        Example:
+            ```python
+            with Cluster.start(2, "uvicorn app:app --port $PORT") as cluster:
+                print(cluster.url(0))
+            ```
         """
         inner = AsyncCluster(
             count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=True
@@ -83,7 +188,22 @@ class Cluster:
         return cls(inner)
 
     def url(self, server: int) -> str:
-        """The URL of a running server for clients. It changes with a restart."""
+        """Returns the URL of a running server, for your own clients. It changes with a restart.
+
+        Args:
+            server: The number of the server.
+
+        Returns:
+            A URL such as `http://127.0.0.1:41234`.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            print(cluster.url(0))
+            ```
+        """
         return self._inner.url(server)
 
     def client(
@@ -94,27 +214,87 @@ class Cluster:
         prepare: Callable[[Any], object] | None = None,
         **options: Any,
     ) -> Client:
-        """Connects an official client to a server.
+        """Connects an official client to a server, and waits until it is connected.
 
-        :param prepare: Gets the `socketio.Client` before it connects.
-        :param options: `auth`, `headers` and `transports`, which is `["websocket"]` by default, and
-            the arguments of `socketio.Client`.
+        Args:
+            server: The number of the server.
+            namespace: The namespace to connect to.
+            prepare: Gets the `socketio.Client` before it connects. `roomcast.keep_up` enables
+                replay.
+            **options: `auth`, `headers`, `socketio_path` and `transports`, which is `["websocket"]`
+                by default, and the arguments of `socketio.Client`.
+
+        Returns:
+            The connected client.
+
+        Raises:
+            ClusterError: If the server refuses the client, or does not accept it in time.
+            ValueError: If no such server runs.
+            ImportError: If `python-socketio[client]` is not installed.
+
+        Example:
+            ```python
+            ann = cluster.client(0, auth={"user": "Ann"}, prepare=roomcast.keep_up)
+            ```
         """
         return Client(
             block_on(self._inner.client(server, namespace=namespace, prepare=prepare, **options))
         )
 
     def partition(self, one: Iterable[int], other: Iterable[int]) -> None:
-        """Drops all packets between the servers in `one` and those in `other`, until `heal`."""
+        """Drops all packets between two groups of servers, until `heal`.
+
+        It adds to earlier faults. Clients still reach their servers.
+
+        Args:
+            one: The numbers of the servers on one side.
+            other: The numbers of those on the other side.
+
+        Raises:
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            cluster.partition([0], [1, 2])
+            ```
+        """
         block_on(self._inner.partition(one, other))
 
     def isolate(self, server: int) -> None:
-        """Drops all packets from and to a server, until `heal`. Its clients still reach it."""
+        """Drops all packets between a server and the others, until `heal`.
+
+        Its clients still reach it.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            cluster.isolate(0)
+            ```
+        """
         block_on(self._inner.isolate(server))
 
     def delay(self, one: Iterable[int], other: Iterable[int], seconds: float) -> None:
-        """Delays all packets between the servers in `one` and those in `other`, in each direction,
-        until `heal`.
+        """Delays all packets between two groups of servers, until `heal`.
+
+        It replaces an earlier delay between them, and keeps other faults.
+
+        Args:
+            one: The numbers of the servers on one side.
+            other: The numbers of those on the other side.
+            seconds: The delay in each direction.
+
+        Raises:
+            ValueError: If there is no such server, or `seconds` is not from 0 to 86,400.
+
+        Example:
+            ```python
+            cluster.delay([0], [1, 2], 0.05)
+            ```
         """
         block_on(self._inner.delay(one, other, seconds))
 
@@ -123,62 +303,194 @@ class Cluster:
     ) -> None:
         """Replaces the faults for the packets in one direction, until `heal`.
 
-        `loss` is a fraction from 0 to 1.
+        Args:
+            sender: The number of the server that sends the packets.
+            recipient: The number of the server that receives them.
+            cut: Whether to drop all packets.
+            loss: The fraction of packets to drop, from 0 to 1.
+            delay: The delay of each packet, in seconds.
+
+        Raises:
+            ValueError: If there is no such server, or `loss` or `delay` is out of range.
+
+        Example:
+            ```python
+            cluster.disturb(0, 1, loss=0.3, delay=0.05)
+            ```
         """
         block_on(self._inner.disturb(sender, recipient, cut=cut, loss=loss, delay=delay))
 
     def heal(self) -> None:
-        """Removes all network faults."""
+        """Removes all network faults. To wait for the links, call `converged`.
+
+        Example:
+            ```python
+            cluster.heal()
+            ```
+        """
         block_on(self._inner.heal())
 
     def freeze(self, server: int) -> None:
-        """Stalls a server with SIGSTOP, until `thaw`."""
+        """Stalls a server with SIGSTOP, until `thaw`.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            cluster.freeze(1)
+            ```
+        """
         block_on(self._inner.freeze(server))
 
     def thaw(self, server: int) -> None:
-        """Resumes a frozen server."""
+        """Resumes a frozen server.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            cluster.thaw(1)
+            ```
+        """
         block_on(self._inner.thaw(server))
 
     def kill(self, server: int) -> None:
-        """Ends a server with SIGKILL."""
+        """Crashes a server with SIGKILL, and waits until its clients have noticed.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it does not end in time.
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            cluster.kill(1)
+            ```
+        """
         block_on(self._inner.kill(server))
 
     def shut_down(self, server: int) -> None:
-        """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended."""
+        """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it does not end in time. It is then killed.
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            cluster.shut_down(1)
+            ```
+        """
         block_on(self._inner.shut_down(server))
 
     def restart(self, server: int) -> None:
-        """Starts a server again under its id, and waits until it is ready.
+        """Starts a server again under its id, at another address, and waits until it is ready.
 
-        One that still runs is killed first.
+        One that still runs is killed first. While a server is cut off or frozen, this waits only
+        for the start, because the new one may not become ready.
 
-        While a server is cut off or frozen, this waits only for the start, because the new one may
-        not become ready.
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it ends, or does not become ready in time.
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            cluster.restart(1)
+            ```
         """
         block_on(self._inner.restart(server))
 
     def converged(self) -> None:
-        """Waits until all servers that run and are not frozen are ready, linked, and list exactly
-        each other as live.
+        """Waits until the servers are ready, linked, and list exactly each other as live.
+
+        Only servers that run and are not frozen count.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`.
+
+        Example:
+            ```python
+            cluster.heal()
+            cluster.converged()
+            ```
         """
         block_on(self._inner.converged())
 
     def eventually(self, condition: Callable[[], object], what: str | None = None) -> None:
-        """Waits until a function returns a true value. `what` describes it in the error."""
+        """Waits until a condition holds.
+
+        Args:
+            condition: A function that is called repeatedly, until it returns a true value. With an
+                `AsyncCluster`, it may return an awaitable.
+            what: Describes the condition in the error. By default, its file and line do.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`.
+            TypeError: If `condition` is not such a function, or `what` is not a string.
+
+        Example:
+            ```python
+            cluster.eventually(lambda: bob.count("said") == 1, "Bob has the message")
+            ```
+        """
         block_on(self._inner.eventually(condition, what))
 
     def sleep(self, seconds: float) -> None:
-        """Lets time pass. It fails early if a server does."""
+        """Lets time pass, and fails early if a server does.
+
+        Args:
+            seconds: How long to wait. The cluster's `timeout` does not apply.
+
+        Raises:
+            ClusterError: If a server fails meanwhile.
+            ValueError: If `seconds` is not from 0 to 86,400.
+
+        Example:
+            ```python
+            cluster.sleep(0.5)
+            ```
+        """
         block_on(self._inner.sleep(seconds))
 
     def trace(self) -> str:
-        """The events of the network, the servers and the clients so far, and the end of each
-        server's output.
+        """Describes what has happened so far. The report of a failed test includes it.
+
+        Returns:
+            The events of the network, servers and clients, and the end of each server's output.
+
+        Example:
+            ```python
+            print(cluster.trace())
+            ```
         """
         return self._inner.trace()
 
     def close(self) -> None:
-        """Kills the servers, and ends the clients."""
+        """Kills the servers, and ends the clients. A second call has no effect.
+
+        If a server must run its shutdown code, as for coverage data, call `shut_down` first.
+
+        Example:
+            ```python
+            cluster.close()
+            ```
+        """
         block_on(self._inner.close())
 
     def __enter__(self) -> "Cluster":

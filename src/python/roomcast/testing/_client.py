@@ -25,9 +25,18 @@ CONNECT_OPTIONS = ["auth", "headers", "socketio_path", "transports"]
 
 
 class AsyncClient:
-    """A client from `AsyncCluster.client`.
+    """A Socket.IO client from `AsyncCluster.client`.
 
-    If its server ends, it reconnects to the next running one.
+    It buffers events until the test takes them. If its server ends, it reconnects to the next
+    running one. It acknowledges each event without data, unless `socket` has a handler for it.
+
+    Example:
+        ```python
+        ann = await cluster.client(0)
+        bob = await cluster.client(1)
+        await ann.emit("say", "hello")
+        assert await bob.next("said") == "hello"
+        ```
     """
 
     def __init__(self, connection: "Connection", waiter: Waiter) -> None:
@@ -36,18 +45,48 @@ class AsyncClient:
 
     @property
     def socket(self) -> Any:
-        """The `socketio.Client`, which runs in threads.
+        """The underlying `socketio.Client`, which runs in threads.
 
         An event that has a handler there does not reach `next`.
         """
         return self._connection.socket
 
     async def emit(self, event: str, data: Any = None) -> None:
-        """Emits an event once the client is connected. A tuple is several arguments."""
+        """Emits an event, as soon as the client is connected.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+
+        Raises:
+            ClusterError: If the client is not connected within the cluster's `timeout`.
+
+        Example:
+            ```python
+            await ann.emit("say", "hello")
+            ```
+        """
         await self._emit(event, data, None)
 
     async def emit_with_ack(self, event: str, data: Any = None) -> Any:
-        """Emits an event, and returns its acknowledgement."""
+        """Emits an event, and waits for its acknowledgement.
+
+        Args:
+            event: The name of the event.
+            data: Its argument. A tuple is several arguments, and `None` is no argument.
+
+        Returns:
+            The acknowledgement's argument, a tuple if it has several, or `None` if it has none.
+
+        Raises:
+            ClusterError: If the connection or the acknowledgement takes longer than the cluster's
+                `timeout`.
+
+        Example:
+            ```python
+            assert await ann.emit_with_ack("say", "hello") == "ok"
+            ```
+        """
         responses: list[tuple[Any, ...]] = []
         await self._emit(event, data, lambda *args: responses.append(args))
         await self._waiter.until(
@@ -57,9 +96,22 @@ class AsyncClient:
         return _unpack(responses[0])
 
     async def next(self, event: str) -> Any:
-        """Takes the oldest event of this name, or waits for one.
+        """Takes the oldest buffered event of a name, or waits for one.
 
-        Returns its argument, or a tuple if it has several.
+        Args:
+            event: The name of the event.
+
+        Returns:
+            The event's argument, a tuple if it has several, or `None` if it has none.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`, or if more than 100,000 events were
+                buffered.
+
+        Example:
+            ```python
+            assert await bob.next("said") == "hello"
+            ```
         """
         connection = self._connection
         await self._waiter.until(
@@ -73,7 +125,22 @@ class AsyncClient:
         return _unpack(connection.take(event))
 
     def count(self, event: str) -> int:
-        """The number of received events of this name that `next` has not taken."""
+        """Counts the buffered events of a name, without waiting.
+
+        Args:
+            event: The name of the event.
+
+        Returns:
+            The number of received events that `next` has not taken.
+
+        Raises:
+            ClusterError: If more than 100,000 events were buffered.
+
+        Example:
+            ```python
+            assert ann.count("error") == 0
+            ```
+        """
         self._check_full()
         return self._connection.count(event)
 

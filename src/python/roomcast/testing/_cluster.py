@@ -32,11 +32,22 @@ open_clusters: list["AsyncCluster"] = []
 
 
 class AsyncCluster:
-    """The servers of an asynchronous test, numbered from 0, with the ids `s0`, `s1` and so on.
+    """The servers of an asynchronous test, each in its own process.
 
-    Create it with `start`.
+    Create it with `start`. The servers are numbered from 0, and have the ids `s0`, `s1` and so on.
+    Times are in seconds. A server that exits by itself fails the next wait, and a closed cluster
+    raises `ClusterError`.
 
-    It works under asyncio and Trio, and belongs to no event loop. Times are in seconds.
+    It works under asyncio and Trio, belongs to no event loop, and its waits do not block one.
+
+    Example:
+        ```python
+        async with await AsyncCluster.start(2, "app:app") as cluster:
+            ann = await cluster.client(0)
+            bob = await cluster.client(1)
+            await ann.emit("say", "hello")
+            assert await bob.next("said") == "hello"
+        ```
     """
 
     def __init__(
@@ -76,9 +87,36 @@ class AsyncCluster:
     ) -> "AsyncCluster":
         """Starts the servers, and waits until they are linked.
 
-        Use the result in `async with`, or call `close`.
+        Use the result as a context manager, or call `close`. The managers are configured through
+        `ROOMCAST_*` variables, so do not pass them an `id`, `listen`, `advertise` or `seeds`.
 
-        The arguments are those of `Cluster.start`.
+        Args:
+            count: The number of servers.
+            server: An import string such as `"app:app"`, which uvicorn serves for ASGI, and
+                gunicorn for threads or gevent. Or a command, as a string or a list, that starts one
+                worker on the port `$PORT` or the address `$HTTP`. Both are also environment
+                variables. There is no shell.
+            cwd: The servers' working directory, by default that of the test.
+            env: Environment variables for the servers, in addition to those of the test.
+            socketio_path: The path at which the servers serve Socket.IO.
+            timeout: How many seconds each wait of the cluster and its clients may take. A server
+                gets at least 60 s to start or to end.
+
+        Returns:
+            The running cluster.
+
+        Raises:
+            ClusterError: If a server ends, does not become ready, or does not use roomcast.
+            ValueError: If `count`, `cwd` or `timeout` is invalid, or `env` has a variable that the
+                cluster sets.
+            TypeError: If `server` or `env` has the wrong type.
+            NotImplementedError: On Windows.
+
+        Example:
+            ```python
+            async with await AsyncCluster.start(2, "uvicorn app:app --port $PORT") as cluster:
+                print(cluster.url(0))
+            ```
         """
         cluster = cls(
             count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=False
@@ -87,7 +125,22 @@ class AsyncCluster:
         return cluster
 
     def url(self, server: int) -> str:
-        """The URL of a running server for clients. It changes with a restart."""
+        """Returns the URL of a running server, for your own clients. It changes with a restart.
+
+        Args:
+            server: The number of the server.
+
+        Returns:
+            A URL such as `http://127.0.0.1:41234`.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            print(cluster.url(0))
+            ```
+        """
         return self._server(server).url
 
     async def client(
@@ -98,7 +151,29 @@ class AsyncCluster:
         prepare: Callable[[Any], object] | None = None,
         **options: Any,
     ) -> AsyncClient:
-        """Connects an official client to a server. The arguments are those of `Cluster.client`."""
+        """Connects an official client to a server, and waits until it is connected.
+
+        Args:
+            server: The number of the server.
+            namespace: The namespace to connect to.
+            prepare: Gets the `socketio.Client` before it connects. `roomcast.keep_up` enables
+                replay.
+            **options: `auth`, `headers`, `socketio_path` and `transports`, which is `["websocket"]`
+                by default, and the arguments of `socketio.Client`.
+
+        Returns:
+            The connected client.
+
+        Raises:
+            ClusterError: If the server refuses the client, or does not accept it in time.
+            ValueError: If no such server runs.
+            ImportError: If `python-socketio[client]` is not installed.
+
+        Example:
+            ```python
+            ann = await cluster.client(0, auth={"user": "Ann"}, prepare=roomcast.keep_up)
+            ```
+        """
         name = f"client {len(self._connections)}"
         defaults = {
             "transports": ["websocket"],
@@ -126,16 +201,59 @@ class AsyncCluster:
         return AsyncClient(connection, self._waiter)
 
     async def partition(self, one: Iterable[int], other: Iterable[int]) -> None:
-        """Drops all packets between the servers in `one` and those in `other`, until `heal`."""
+        """Drops all packets between two groups of servers, until `heal`.
+
+        It adds to earlier faults. Clients still reach their servers.
+
+        Args:
+            one: The numbers of the servers on one side.
+            other: The numbers of those on the other side.
+
+        Raises:
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            await cluster.partition([0], [1, 2])
+            ```
+        """
         self._between(list(one), list(other), "all packets are lost", cut=True)
 
     async def isolate(self, server: int) -> None:
-        """Drops all packets from and to a server, until `heal`. Its clients still reach it."""
+        """Drops all packets between a server and the others, until `heal`.
+
+        Its clients still reach it.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            await cluster.isolate(0)
+            ```
+        """
         await self.partition([server], [other for other in range(self._count) if other != server])
 
     async def delay(self, one: Iterable[int], other: Iterable[int], seconds: float) -> None:
-        """Delays all packets between the servers in `one` and those in `other`, in each direction,
-        until `heal`.
+        """Delays all packets between two groups of servers, until `heal`.
+
+        It replaces an earlier delay between them, and keeps other faults.
+
+        Args:
+            one: The numbers of the servers on one side.
+            other: The numbers of those on the other side.
+            seconds: The delay in each direction.
+
+        Raises:
+            ValueError: If there is no such server, or `seconds` is not from 0 to 86,400.
+
+        Example:
+            ```python
+            await cluster.delay([0], [1, 2], 0.05)
+            ```
         """
         self._between(
             list(one),
@@ -149,7 +267,20 @@ class AsyncCluster:
     ) -> None:
         """Replaces the faults for the packets in one direction, until `heal`.
 
-        `loss` is a fraction from 0 to 1.
+        Args:
+            sender: The number of the server that sends the packets.
+            recipient: The number of the server that receives them.
+            cut: Whether to drop all packets.
+            loss: The fraction of packets to drop, from 0 to 1.
+            delay: The delay of each packet, in seconds.
+
+        Raises:
+            ValueError: If there is no such server, or `loss` or `delay` is out of range.
+
+        Example:
+            ```python
+            await cluster.disturb(0, 1, loss=0.3, delay=0.05)
+            ```
         """
         self._check(sender, recipient)
         self._relay.rules[sender, recipient] = Rule(
@@ -158,33 +289,89 @@ class AsyncCluster:
         self._trace.add("*", f"from s{sender} to s{recipient}: {cut=}, {loss=}, {delay=}")
 
     async def heal(self) -> None:
-        """Removes all network faults."""
+        """Removes all network faults. To wait for the links, call `converged`.
+
+        Example:
+            ```python
+            await cluster.heal()
+            ```
+        """
         self._check()
         self._trace.add("*", "the network is healed")
         self._relay.rules.clear()
 
     async def freeze(self, server: int) -> None:
-        """Stalls a server with SIGSTOP, until `thaw`."""
+        """Stalls a server with SIGSTOP, until `thaw`.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            await cluster.freeze(1)
+            ```
+        """
         frozen = self._server(server)
         self._trace.add(frozen.id, "is frozen")
         frozen.is_frozen = True
         frozen.program.signal_all(signal.SIGSTOP)
 
     async def thaw(self, server: int) -> None:
-        """Resumes a frozen server."""
+        """Resumes a frozen server.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            await cluster.thaw(1)
+            ```
+        """
         thawed = self._server(server)
         self._trace.add(thawed.id, "is thawed")
         thawed.is_frozen = False
         thawed.program.signal_all(signal.SIGCONT)
 
     async def kill(self, server: int) -> None:
-        """Ends a server with SIGKILL."""
+        """Crashes a server with SIGKILL, and waits until its clients have noticed.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it does not end in time.
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            await cluster.kill(1)
+            ```
+        """
         killed = self._take(server, "is killed")
         killed.kill()
         await self._wait_for_end(killed, "SIGKILL")
 
     async def shut_down(self, server: int) -> None:
-        """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended."""
+        """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended.
+
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it does not end in time. It is then killed.
+            ValueError: If no such server runs.
+
+        Example:
+            ```python
+            await cluster.shut_down(1)
+            ```
+        """
         leaving = self._take(server, "shuts down")
         leaving.program.terminate()
         leaving.program.signal_all(signal.SIGCONT)
@@ -194,12 +381,22 @@ class AsyncCluster:
             leaving.kill()
 
     async def restart(self, server: int) -> None:
-        """Starts a server again under its id, and waits until it is ready.
+        """Starts a server again under its id, at another address, and waits until it is ready.
 
-        One that still runs is killed first.
+        One that still runs is killed first. While a server is cut off or frozen, this waits only
+        for the start, because the new one may not become ready.
 
-        While a server is cut off or frozen, this waits only for the start, because the new one may
-        not become ready.
+        Args:
+            server: The number of the server.
+
+        Raises:
+            ClusterError: If it ends, or does not become ready in time.
+            ValueError: If there is no such server.
+
+        Example:
+            ```python
+            await cluster.restart(1)
+            ```
         """
         self._check(server)
         if server in self._running:
@@ -213,16 +410,38 @@ class AsyncCluster:
         )
 
     async def converged(self) -> None:
-        """Waits until all servers that run and are not frozen are ready, linked, and list exactly
-        each other as live.
+        """Waits until the servers are ready, linked, and list exactly each other as live.
+
+        Only servers that run and are not frozen count.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`.
+
+        Example:
+            ```python
+            await cluster.heal()
+            await cluster.converged()
+            ```
         """
         since = time.monotonic()
         await self._until_no(lambda: self._why_not_converged(since), self._waiter.timeout)
 
     async def eventually(self, condition: Callable[[], object], what: str | None = None) -> None:
-        """Waits until a function, which may be asynchronous, returns a true value.
+        """Waits until a condition holds.
 
-        `what` describes it in the error.
+        Args:
+            condition: A function that is called repeatedly, until it returns a true value. With an
+                `AsyncCluster`, it may return an awaitable.
+            what: Describes the condition in the error. By default, its file and line do.
+
+        Raises:
+            ClusterError: After the cluster's `timeout`.
+            TypeError: If `condition` is not such a function, or `what` is not a string.
+
+        Example:
+            ```python
+            await cluster.eventually(lambda: bob.count("said") == 1, "Bob has the message")
+            ```
         """
         if not callable(condition) or not isinstance(what, str | None):
             raise TypeError(
@@ -237,13 +456,33 @@ class AsyncCluster:
         await self._waiter.until(condition, lambda: f"this did not become true: {what or place}")
 
     async def sleep(self, seconds: float) -> None:
-        """Lets time pass. It fails early if a server does."""
+        """Lets time pass, and fails early if a server does.
+
+        Args:
+            seconds: How long to wait. The cluster's `timeout` does not apply.
+
+        Raises:
+            ClusterError: If a server fails meanwhile.
+            ValueError: If `seconds` is not from 0 to 86,400.
+
+        Example:
+            ```python
+            await cluster.sleep(0.5)
+            ```
+        """
         end = time.monotonic() + _number("seconds", seconds)
         await self._waiter.until(lambda: time.monotonic() >= end, str, math.inf)
 
     def trace(self) -> str:
-        """The events of the network, the servers and the clients so far, and the end of each
-        server's output.
+        """Describes what has happened so far. The report of a failed test includes it.
+
+        Returns:
+            The events of the network, servers and clients, and the end of each server's output.
+
+        Example:
+            ```python
+            print(cluster.trace())
+            ```
         """
         servers = sorted(
             [*self._ended, *self._running.values()], key=lambda server: (len(server.id), server.id)
@@ -256,7 +495,15 @@ class AsyncCluster:
         return "\n\n".join([str(self._trace), *outputs])
 
     async def close(self) -> None:
-        """Kills the servers, and ends the clients."""
+        """Kills the servers, and ends the clients. A second call has no effect.
+
+        If a server must run its shutdown code, as for coverage data, call `shut_down` first.
+
+        Example:
+            ```python
+            await cluster.close()
+            ```
+        """
         self._close()
 
     async def __aenter__(self) -> "AsyncCluster":

@@ -18,7 +18,16 @@ POLL_SECONDS = 0.005
 
 
 class ClusterError(Error):
-    """A wait has timed out, or a server has failed. The message ends with the trace."""
+    """A wait has timed out, a server has failed, or the cluster is closed.
+
+    The message ends with the cluster's trace.
+
+    Example:
+        ```python
+        with pytest.raises(ClusterError, match="did not become true"):
+            cluster.eventually(lambda: False)
+        ```
+    """
 
 
 class Waiter:

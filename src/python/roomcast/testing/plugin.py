@@ -18,14 +18,43 @@ __tracebackhide__ = True
 
 @pytest.fixture
 def roomcast_cluster() -> Iterator[Callable[..., Cluster]]:
-    """`roomcast.testing.Cluster.start`, for clusters that end with the test."""
+    """A fixture that starts clusters, and closes them when the test ends.
+
+    Yields:
+        A function with the arguments and the result of `Cluster.start`.
+
+    Example:
+        ```python
+        def test_a_broadcast_reaches_another_server(roomcast_cluster):
+            cluster = roomcast_cluster(2, "app:app")
+            bob = cluster.client(1)
+            cluster.client(0).emit("say", "hello")
+            assert bob.next("said") == "hello"
+        ```
+    """
     with contextlib.ExitStack() as stack:
         yield lambda *args, **kwargs: stack.enter_context(Cluster.start(*args, **kwargs))
 
 
 @pytest.fixture
 def roomcast_async_cluster() -> Iterator[Callable[..., Awaitable[AsyncCluster]]]:
-    """`roomcast.testing.AsyncCluster.start`, for clusters that end with the test."""
+    """A fixture that starts clusters for an asynchronous test, and closes them when it ends.
+
+    It works with pytest-asyncio, and with AnyIO on asyncio or Trio.
+
+    Yields:
+        A coroutine function with the arguments and the result of `AsyncCluster.start`.
+
+    Example:
+        ```python
+        @pytest.mark.anyio
+        async def test_a_client_moves_after_a_crash(roomcast_async_cluster):
+            cluster = await roomcast_async_cluster(2, "app:app")
+            ann = await cluster.client(0)
+            await cluster.kill(0)
+            await cluster.eventually(lambda: ann.socket.connected)
+        ```
+    """
 
     async def start(*args: Any, **kwargs: Any) -> AsyncCluster:
         cluster = await AsyncCluster.start(*args, **kwargs)
