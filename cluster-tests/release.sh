@@ -34,8 +34,7 @@ change=$(block docs/test-a-split.md 'RoomcastAdapter')
 server=${server/"$(sed '/^+/d; s/^.//' <<<"$change")"/"$(sed '/^-/d; s/^.//' <<<"$change")"}
 test=$(block docs/test-a-split.md '#[tokio::test]')
 install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#")
-# Older versions of pip refuse a URL without a host.
-pip_install=$(block README.md 'pip install' | sed "s#<URL of this repository>#file://localhost$PWD#")
+pip_install=$(block README.md 'pip install' | sed "s#<URL of this repository>#$url#")
 cp src/python/tests/apps/installed.py "$folder"
 python3 -m venv "$folder/venv"
 (cd "$folder" && . venv/bin/activate && CARGO_TARGET_DIR=$target eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
