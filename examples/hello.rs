@@ -11,9 +11,8 @@ use std::error::Error;
 
 use axum::serve::ListenerExt;
 use roomcast::connections::Connections;
-use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef, in_order};
+use roomcast::socketioxide::{RoomcastAdapterCtr, SocketRef, in_order};
 use roomcast::{Node, any_server};
-use socketioxide::SocketIo;
 use socketioxide::extract::Data;
 use socketioxide::handler::ConnectHandler;
 
@@ -22,10 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().log_internal_errors(false).init(); // keep running if the log's disk is full
     roomcast::raise_file_limit(); // each client needs a file descriptor
     let node = Node::from_env()?.start().await?;
-    let (layer, io) = SocketIo::builder()
-        .max_buffer_size(4096) // send queue per client, in messages
-        .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node).keep_missed())
-        .build_layer();
+    let (layer, io) = RoomcastAdapterCtr::new(&node).keep_missed().into_builder().build_layer();
     // Middleware runs before the connection is confirmed, so the handlers see the client's first event.
     let prepare = async |socket: SocketRef| {
         socket.rejoin("lobby").await; // replays the messages that a reconnecting client missed

@@ -11,15 +11,13 @@
 //! ```no_run
 //! # async fn doc() -> Result<(), Box<dyn std::error::Error>> {
 //! use roomcast::Node;
-//! use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr, SocketRef, in_order};
-//! use socketioxide::{SocketIo, extract::Data, handler::ConnectHandler};
+//! use roomcast::socketioxide::{RoomcastAdapterCtr, SocketRef, in_order};
+//! use socketioxide::{extract::Data, handler::ConnectHandler};
 //!
 //! // Reads ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. Without these, the server is alone.
 //! let node = Node::from_env()?.start().await?;
-//! let (layer, io) = SocketIo::builder()
-//!     .max_buffer_size(4096) // per-client backlog limit, in messages
-//!     .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node))
-//!     .build_layer();
+//! // `into_builder` returns socketioxide's builder, with the adapter and the settings for a cluster.
+//! let (layer, io) = RoomcastAdapterCtr::new(&node).into_builder().build_layer();
 //! // A middleware runs before the client learns that it is connected, so handlers are in place for its first event.
 //! let prepare = async |socket: SocketRef| {
 //!     socket.join("lobby");

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::FutureExt;
 use roomcast::connections::Connections;
-use roomcast::socketioxide::{Adapter, RoomcastAdapter, RoomcastAdapterCtr, SocketRef, in_order};
+use roomcast::socketioxide::{Adapter, RoomcastAdapterCtr, SocketRef, in_order};
 use roomcast::status::StatusServer;
 use roomcast::{Node, NodeBuilder, Present, any_server};
 use serde::{Deserialize, Serialize};
@@ -41,9 +41,6 @@ const MAX_NAME_BYTES: usize = 100;
 const MAX_TEXT_BYTES: usize = 4 * 1024;
 /// The maximum size of an attachment, in bytes.
 const MAX_DATA_BYTES: usize = 1 << 20;
-/// Send queue capacity per client, in messages; further ones are dropped. After a short outage between two servers, the backlog
-/// arrives in one burst. Messages use memory only while they are queued.
-const CLIENT_BUFFER: usize = 4096;
 /// How long clients have to acknowledge that they have seen a message.
 const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for disconnecting clients at shutdown.
@@ -135,10 +132,7 @@ impl Server {
         let (clients, status) = (bind(http).await?, bind(admin).await?);
         let (http, admin) = (clients.local_addr()?, status.local_addr()?);
         let node = builder.start().await?;
-        let (layer, io) = SocketIo::builder()
-            .max_buffer_size(CLIENT_BUFFER)
-            .with_adapter::<RoomcastAdapter<_>>(RoomcastAdapterCtr::new(&node).keep_missed())
-            .build_layer();
+        let (layer, io) = RoomcastAdapterCtr::new(&node).keep_missed().into_builder().build_layer();
         let id = Arc::<str>::from(node.id().as_str());
         // Register handlers in a middleware, which runs before the connection is confirmed to the client. A handler registered later
         // could miss the client's first event.

@@ -25,6 +25,7 @@ mod replay;
 mod replay_faults;
 mod reports;
 mod request_forwarding_faults;
+mod rust_defaults;
 mod shutdown;
 mod socketio_clients;
 mod status;

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use ::socketioxide::adapter::Adapter;
+use ::socketioxide::socket::Socket;
 use parking_lot::Mutex;
 use socketioxide_core::adapter::errors::{AdapterError, BroadcastError};
 use socketioxide_core::adapter::{
@@ -51,7 +53,12 @@ pub(super) fn everyone() -> BroadcastOptions {
 thread_local! {
     /// Set while [`adapter_behind`] runs, so that `get_local` stores its adapter here.
     static CAPTURED: Cell<Option<Weak<dyn Any + Send + Sync>>> = const { Cell::new(None) };
+    /// The caller of `get_local` during the last [`adapter_behind`].
+    static CALLER: Cell<Option<&'static Location<'static>>> = const { Cell::new(None) };
 }
+
+/// Where socketioxide's `Socket::rooms` calls `get_local`. `None` if that place cannot be distinguished from a join.
+static ROOMS_CALL: OnceLock<Option<&'static Location<'static>>> = OnceLock::new();
 
 /// Returns the adapter whose `get_local` is called by `call`.
 ///
@@ -61,6 +68,17 @@ pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>>
     CAPTURED.set(Some(Weak::<()>::new()));
     call();
     CAPTURED.take()?.upgrade()?.downcast().ok()
+}
+
+/// Sets [`ROOMS_CALL`], so that reading a socket's rooms does not count as a join. Both are in one file of socketioxide, and their lines
+/// differ between its versions.
+pub(super) fn locate_rooms_call<A: Adapter>(socket: &Socket<A>) {
+    ROOMS_CALL.get_or_init(|| {
+        let caller = |call: &dyn Fn()| adapter_behind(call).and_then(|_| CALLER.take());
+        let rooms = caller(&|| drop(socket.rooms()))?;
+        let join = caller(&|| socket.join([""; 0]))?;
+        (rooms != join).then_some(rooms)
+    });
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
@@ -170,11 +188,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     fn bypassed(&self) {
         let (router, ns) = (&self.ctr.engine.router, &self.ns);
         if self.members.lock().handle.is_some() && router.rooms.want_namespace(ns.everyone()) {
-            tracing::warn!(
-                node = %router.id, %ns,
-                "a handler uses rooms with socketioxide's own `SocketRef`, so this server now gets every broadcast of the \
-                 namespace: take `roomcast::socketioxide::SocketRef` instead",
-            );
+            // Once for all namespaces, because clients can create any number of dynamic ones.
+            self.ctr.warnings.bypassed.get_or_init(|| {
+                tracing::warn!(
+                    node = %router.id, %ns,
+                    "a handler uses rooms with socketioxide's own `SocketRef`, so this server gets every broadcast of each namespace \
+                     where that happens, and presence misses these joins and leaves: take `roomcast::socketioxide::SocketRef` in \
+                     handlers, and convert other sockets with its `SocketRef::from`",
+                );
+            });
         }
     }
 
@@ -370,15 +392,18 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     }
 
     /// socketioxide calls this before its own methods read or change rooms. The caller's file name identifies the reason: a disconnecting
-    /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller may join or leave rooms.
+    /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller but [`ROOMS_CALL`] may join or leave rooms.
     #[track_caller]
     fn get_local(&self) -> &CoreLocalAdapter<E> {
+        let caller = Location::caller();
         if CAPTURED.take().is_some() {
             CAPTURED.set(Some(self.me()));
+            CALLER.set(Some(caller));
         } else {
-            match Location::caller().file().rsplit(['/', '\\']).next() {
+            match caller.file().rsplit(['/', '\\']).next() {
                 Some("ns.rs") => self.reconcile_soon(),
                 Some("operators.rs") => {}
+                _ if ROOMS_CALL.get() == Some(&Some(caller)) => {}
                 _ => self.bypassed(),
             }
         }

@@ -1,12 +1,12 @@
 //! The socketioxide adapter, for rooms and broadcasts across all servers of the cluster. The [crate documentation](crate) has an example.
 //!
-//! To migrate a server, change its imports: this module provides [`SocketIo`], [`AckSender`] and all other types that are generic over an
-//! adapter.
+//! Create the server with [`RoomcastAdapterCtr::into_builder`] instead of `SocketIo::builder()`. To migrate a server, also change its
+//! imports: this module provides [`SocketIo`], [`AckSender`] and all other types that are generic over an adapter.
 //!
 //! In handlers, use this module's [`SocketRef`] instead of socketioxide's. Broadcasts go only to servers that have clients in their
 //! rooms, yet as soon as its `join` returns, broadcasts from every server reach the socket. socketioxide does not notify its adapter
-//! which socket joins a room. So if a handler joins or leaves a room through socketioxide's `SocketRef`, roomcast logs a warning and
-//! subscribes this server to every broadcast of the namespace. No message is lost.
+//! which socket joins a room. So if a handler joins or leaves a room through socketioxide's `SocketRef`, roomcast warns once and
+//! subscribes this server to every broadcast of the namespace. No message is lost, but presence does not see the change.
 //!
 //! Every socketioxide operation works across the cluster: `emit_with_ack`, `join`, `leave`, `disconnect`, `rooms` and `fetch_sockets`,
 //! for all sockets, for rooms and for a single remote socket. Joins, leaves and disconnections are ordered with broadcasts and do not
@@ -14,8 +14,8 @@
 //! responses are missing are logged.
 //!
 //! socketioxide buffers `max_buffer_size` messages for a slow client and drops the rest. Its default of 128 is too small for the burst
-//! that follows a short outage between two servers, so set it to 4,096, as in the example. The buffer uses memory only while messages are
-//! queued. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
+//! that follows a short outage between two servers, so `into_builder` sets it to 4,096, and a server that keeps the default warns
+//! once. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
 //! which closes the connection of a client that has stopped reading. Together with the `any_server` layer, it also bounds the total
 //! backlog of all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
 //!
@@ -52,6 +52,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 
+use ::socketioxide::SocketIoConfig;
 use parking_lot::Mutex;
 use socketioxide_core::Uid;
 use socketioxide_core::adapter::errors::AdapterError;
@@ -76,6 +77,9 @@ use crate::node::Node;
 use crate::node::error::StartError;
 use crate::peers::peer::count;
 use crate::quic::wire::{Op, PayloadKind};
+
+/// The `max_buffer_size` of [`RoomcastAdapterCtr::into_builder`], in messages.
+const CLIENT_BUFFER: usize = 4096;
 
 /// The adapter of a Socket.IO namespace on a server of the cluster.
 ///
@@ -109,7 +113,10 @@ pub struct RoomcastAdapter<E> {
 /// The adapter type of a Socket.IO server in the cluster, and the default for the types in this module.
 pub type Adapter = RoomcastAdapter<::socketioxide::adapter::Emitter>;
 
-/// Creates the [`RoomcastAdapter`] of each namespace, for `SocketIoBuilder::with_adapter`. Cheap to clone.
+/// Creates the [`RoomcastAdapter`] of each namespace. Cheap to clone.
+///
+/// [`into_builder`](Self::into_builder) turns it into the builder of a Socket.IO server. `SocketIoBuilder::with_adapter` also accepts it,
+/// but leaves `max_buffer_size` to you.
 ///
 /// Each Socket.IO server needs its own [`Node`], because broadcasts do not reach another Socket.IO server on the same node.
 #[derive(Clone)]
@@ -118,11 +125,13 @@ pub struct RoomcastAdapterCtr {
     warnings: Arc<Warnings>,
     /// Whether replay is enabled.
     has_replay: bool,
+    /// Whether `into_builder` has set `max_buffer_size`, so that any other value is the application's choice.
+    has_buffer_size: bool,
     /// Keeps the server running while an adapter needs it.
     node: Option<Node>,
 }
 
-/// The rate-limited warnings of one Socket.IO server.
+/// The warnings of one Socket.IO server, which are rate-limited or logged once.
 #[derive(Debug, Default)]
 struct Warnings {
     client_drops: Warning,
@@ -130,7 +139,8 @@ struct Warnings {
     unreadable: Warning,
     rejected: Warning,
     rejoin: Warning,
-    uploads: OnceLock<()>,
+    settings: OnceLock<()>,
+    bypassed: OnceLock<()>,
 }
 
 impl RoomcastAdapterCtr {
@@ -152,8 +162,44 @@ impl RoomcastAdapterCtr {
         Self { has_replay: true, ..self }
     }
 
+    /// Returns socketioxide's builder with this adapter and the settings for a cluster. Use it instead of `SocketIo::builder()`.
+    ///
+    /// It sets `max_buffer_size` to 4,096 messages per client. socketioxide drops the messages beyond that size, and its default of 128
+    /// is too small for the burst that follows a short outage between two servers. Messages use memory only while they are queued.
+    ///
+    /// ```no_run
+    /// # async fn doc(node: roomcast::Node) -> Result<(), roomcast::StartError> {
+    /// use std::time::Duration;
+    ///
+    /// use roomcast::socketioxide::{RoomcastAdapterCtr, SocketRef};
+    ///
+    /// let (layer, io) = RoomcastAdapterCtr::new(&node)
+    ///     .keep_missed() // roomcast's options come first
+    ///     .into_builder()
+    ///     .ping_interval(Duration::from_secs(10)) // any option of socketioxide, also another `max_buffer_size`
+    ///     .build_layer();
+    /// io.ns("/", async |socket: SocketRef| socket.join("lobby")).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The HTTP server is not part of the builder. Add the `any_server` layer to it for session forwarding, and accept connections with
+    /// `Connections::of` to disconnect stalled clients and to shut down gracefully.
+    #[doc(alias = "builder", alias = "max_buffer_size", alias = "with_adapter")]
+    #[must_use]
+    pub fn into_builder(self) -> SocketIoBuilder {
+        let ctr = Self { has_buffer_size: true, ..self };
+        ::socketioxide::SocketIo::builder().max_buffer_size(CLIENT_BUFFER).with_adapter(ctr)
+    }
+
     fn with_engine(engine: &Arc<Engine>) -> Self {
-        Self { engine: Arc::clone(engine), warnings: Arc::default(), has_replay: false, node: None }
+        Self {
+            engine: Arc::clone(engine),
+            warnings: Arc::default(),
+            has_replay: false,
+            has_buffer_size: false,
+            node: None,
+        }
     }
 
     fn active(&self) -> Arc<ActiveClock> {
@@ -168,15 +214,25 @@ impl RoomcastAdapterCtr {
             tracing::warn!(
                 node = %router.id, %ns, messages,
                 "clients missed messages because their buffers were full: raise `max_buffer_size` of \
-                 `SocketIo::builder()`, unless the clients are just slow; the metric roomcast_client_drops_total counts further drops",
+                 the `SocketIoBuilder`, unless the clients are just slow; the metric roomcast_client_drops_total counts further drops",
             );
         }
     }
 
-    /// Warns once if clients may send more than the cluster carries. socketioxide shows its settings only through a socket.
-    fn check_uploads(&self, max_payload: impl FnOnce() -> u64) {
-        self.warnings.uploads.get_or_init(|| {
-            let upload = ("max_payload", usize::try_from(max_payload()).unwrap_or(usize::MAX));
+    /// Warns once if client buffers have socketioxide's default size, and if clients may send more than the cluster carries.
+    /// socketioxide shows its settings only through a socket.
+    fn check_settings(&self, config: impl FnOnce() -> SocketIoConfig) {
+        self.warnings.settings.get_or_init(|| {
+            let config = config().engine_config;
+            let max_buffer_size = config.max_buffer_size;
+            if !self.has_buffer_size && max_buffer_size == SocketIoConfig::default().engine_config.max_buffer_size {
+                tracing::warn!(
+                    node = %self.engine.router.id, max_buffer_size,
+                    "client buffers have socketioxide's default size, so clients miss messages in a larger burst: create the server \
+                     with `RoomcastAdapterCtr::new(&node).into_builder()` instead of `SocketIo::builder()`",
+                );
+            }
+            let upload = ("max_payload", usize::try_from(config.max_payload).unwrap_or(usize::MAX));
             if let Some(warning) =
                 self.node.as_ref().and_then(|node| node.config().upload_warning(upload, None))
             {

@@ -24,7 +24,7 @@ use socketioxide_core::parser::Parse;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::adapter::adapter_behind;
+use super::adapter::{adapter_behind, locate_rooms_call};
 use super::members::Connection;
 use super::replay::room_names;
 use super::selection::is_listed;
@@ -42,7 +42,17 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(1);
 /// A socket for handlers. It derefs to socketioxide's [`SocketRef`](Inner), and has room methods that notify the cluster.
 ///
 /// Use it as an argument of connect, message and disconnect handlers and of middlewares, by importing it instead of socketioxide's
-/// `SocketRef`. `SocketRef::from` converts sockets from other sources, such as `io.sockets()`.
+/// `SocketRef`. `SocketRef::from` converts sockets from other sources, such as `io.sockets()`:
+///
+/// ```no_run
+/// # fn doc(io: roomcast::socketioxide::SocketIo) {
+/// use roomcast::socketioxide::SocketRef;
+///
+/// for socket in io.sockets() {
+///     SocketRef::from(socket).join("lobby");
+/// }
+/// # }
+/// ```
 pub struct SocketRef<A: Adapter = super::Adapter> {
     socket: Inner<A>,
     /// Whether the socket has ever been connected. This distinguishes a disconnected socket from one that is still in a middleware.
@@ -232,9 +242,10 @@ impl<A: Adapter> SocketRef<A> {
             let socket: Weak<Socket<A>> = Arc::downgrade(socket);
             adapter.backlogs.add(self.id, backlog, socket);
         }
-        adapter.ctr.check_uploads(|| {
+        locate_rooms_call(socket);
+        adapter.ctr.check_settings(|| {
             let Ok(io) = ::socketioxide::SocketIo::<A>::from_connect_parts(socket, &None);
-            io.config().engine_config.max_payload
+            io.config().clone()
         });
         self.begin_replay(&adapter, socket, auth);
         let now_us = adapter.ctr.engine.router.clock.now_us();
