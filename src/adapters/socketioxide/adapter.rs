@@ -392,7 +392,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     }
 
     /// socketioxide calls this before its own methods read or change rooms. The caller's file name identifies the reason: a disconnecting
-    /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller but [`ROOMS_CALL`] may join or leave rooms.
+    /// socket (`ns.rs`) or a list of local sockets (`operators.rs`). Any other caller but `Socket::rooms` may join or leave rooms.
     #[track_caller]
     fn get_local(&self) -> &CoreLocalAdapter<E> {
         let caller = Location::caller();
