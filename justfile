@@ -19,11 +19,11 @@ clippy:
 check-bare:
     cargo clippy -p roomcast --lib --no-default-features -- -D warnings
 
-# Builds the API documentation; warnings are errors.
+# Builds the site in `target/site`: the manual, and an API reference for each language. Warnings and broken links are errors.
 docs:
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --all-features
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --all-features && cluster-tests/scripts/site.sh
 
-# Installs the pinned npm and Python packages for the linters and the tests. The tests also install theirs on demand.
+# Installs the pinned npm and Python packages for the linters, the site and the tests. The last two also install theirs on demand.
 install:
     cluster-tests/scripts/install.sh
 alias client := install

@@ -13,6 +13,7 @@ pinned=(--constraint src/python/tests/requirements.txt --constraint src/python/t
 ) &
 "$prepare" requirements
 "$prepare" python-example
+"$prepare" site-tools
 # The release keeps its own versions of the crates that affect the wire format.
 "$prepare" source 1898295
 cargo fetch --quiet --manifest-path "$BUILT/release-1898295/Cargo.toml"

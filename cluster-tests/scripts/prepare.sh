@@ -8,6 +8,7 @@
 #   prepare.sh python                      the Python package, in that environment
 #   prepare.sh python-example              an environment with the packages of `examples/python`, in the pinned versions
 #   prepare.sh manifest-tools              an environment for `kubernetes/check.sh`
+#   prepare.sh site-tools                  an environment for `site.sh`
 #   prepare.sh venv NAME PIP_ARGUMENT...   another Python environment, in target/NAME
 #   prepare.sh source COMMIT               the source of a release
 #   prepare.sh release COMMIT              the programs and packages of a release
@@ -116,6 +117,10 @@ part_python-example() {
 
 part_manifest-tools() {
     part_venv manifest-tools --no-deps --requirement cluster-tests/kubernetes/requirements.txt
+}
+
+part_site-tools() {
+    part_venv site-tools --no-deps --requirement docs/site/requirements.txt
 }
 
 part_source() {

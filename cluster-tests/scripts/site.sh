@@ -1,0 +1,44 @@
+#!/usr/bin/env bash
+# Builds the site in `target/site` from the Markdown, the sources of both packages, and the output of `cargo doc`. A broken link fails it.
+#
+# With REPOSITORY_URL, links to source files lead to this commit on GitHub. Without it, they lead to copies in the site.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+pages=target/site-pages
+modules=cluster-tests/js/node_modules
+
+"$SCRIPTS/prepare.sh" packages cluster-tests/js
+"$SCRIPTS/prepare.sh" packages src/nodejs
+"$SCRIPTS/prepare.sh" site-tools
+
+rm -rf "$pages" target/site
+mkdir -p "$pages"/{assets,docs/api/python}
+cp docs/site/zensical.yml target
+cp docs/site/style.css "$modules/@mermaid-js/tiny/dist/mermaid.tiny.js" "$pages/assets"
+
+# Pages and linked files keep their paths, so relative links hold. Zensical checks only links to pages and images; git checks the others.
+for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md docs/*.md docs/design/*.md; do
+    cp --parents "$page" "$pages"
+    for link in $(grep -oP '\]\(\K(?!\w+:)[^)#]+' "$page" | grep -v '\.md$'); do
+        file=$(realpath -m --relative-to=. "$(dirname "$page")/$link")
+        git ls-files --cached --others --exclude-standard --error-unmatch "$file" | xargs -r cp --parents -t "$pages"
+        if [[ ${REPOSITORY_URL:-} && $file != *.png && $file != *.svg ]]; then
+            sed -i "s|]($link\([)#]\)|]($REPOSITORY_URL/blob/$(git rev-parse HEAD)/$file\1|g" "$pages/$page"
+        fi
+    done
+    [ -z "${REPOSITORY_URL:-}" ] || sed -i "s|<URL of this repository>|$REPOSITORY_URL|g" "$pages/$page"
+done
+[ -z "${REPOSITORY_URL:-}" ] || echo "  - Repository: $REPOSITORY_URL" >>target/zensical.yml
+
+# The links to the generated pages are comments in the repository.
+sed -i '/^<!-- site$/d; /^-->$/d' "$pages/docs/api.md"
+"$modules/.bin/typedoc" --options docs/site/typedoc.mjs --out "$pages/docs/api/nodejs" --logLevel Warn
+for module in roomcast roomcast.client roomcast.testing roomcast.testing.plugin; do
+    echo "::: $module" >"$pages/docs/api/python/$module.md"
+done
+
+target/site-tools/bin/zensical build --clean --config-file target/zensical.yml
+mkdir target/site/docs/api/rust
+cp -r "${BUILT%/*}"/doc/* target/site/docs/api/rust
+ls target/site/docs/api/rust/{roomcast,roomcast_testing}/index.html >/dev/null
