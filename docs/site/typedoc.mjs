@@ -27,6 +27,7 @@ export default {
   parametersFormat: "table",
   propertiesFormat: "table",
   typeDeclarationFormat: "table",
+  tableColumnSettings: { hideInherited: true, hideOverrides: true },
   // TypeDoc numbers equal names in another way than the site does, so it links to anchors of its own.
   useHTMLAnchors: true,
   anchorPrefix: "api-",

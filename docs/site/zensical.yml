@@ -48,11 +48,10 @@ plugins:
             filters: ["!^_", "!^pytest_"]
             heading_level: 1
             inherited_members: true
-            members_order: source
+            members_order: [__all__, source]
             merge_init_into_class: true
             separate_signature: true
-            show_bases: true
-            show_if_no_docstring: true
+            show_bases: false
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
