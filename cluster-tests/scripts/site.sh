@@ -29,6 +29,8 @@ for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md d
     done
     [ -z "${REPOSITORY_URL:-}" ] || sed -i "s|<URL of this repository>|$REPOSITORY_URL|g" "$pages/$page"
 done
+# A web server would show an example's page instead of listing its folder.
+find "$pages" -name index.html -delete
 [ -z "${REPOSITORY_URL:-}" ] || echo "  - Repository: $REPOSITORY_URL" >>target/zensical.yml
 
 # The links to the generated pages are comments in the repository.
