@@ -20,13 +20,13 @@ cp docs/site/style.css "$modules/@mermaid-js/tiny/dist/mermaid.tiny.js" "$pages/
 # Pages and linked files keep their paths, so relative links hold. Zensical checks only links to pages and images; git checks the others.
 for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md docs/*.md docs/design/*.md; do
     cp --parents "$page" "$pages"
-    for link in $(grep -oP '\]\(\K(?!\w+:)[^)#]+' "$page" | grep -v '\.md$'); do
+    while read -r link; do
         file=$(realpath -m --relative-to=. "$(dirname "$page")/$link")
         git ls-files --cached --others --exclude-standard --error-unmatch "$file" | xargs -r cp --parents -t "$pages"
         if [[ ${REPOSITORY_URL:-} && $file != *.png && $file != *.svg ]]; then
             sed -i "s|]($link\([)#]\)|]($REPOSITORY_URL/blob/$(git rev-parse HEAD)/$file\1|g" "$pages/$page"
         fi
-    done
+    done < <(grep -oP '\]\(\K(?!\w+:)[^)#]+' "$page" | grep -v '\.md$')
     [ -z "${REPOSITORY_URL:-}" ] || sed -i "s|<URL of this repository>|$REPOSITORY_URL|g" "$pages/$page"
 done
 # A web server would show an example's page instead of listing its folder.
