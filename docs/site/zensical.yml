@@ -45,7 +45,8 @@ plugins:
             allow_inspection: false
             docstring_style: google
             docstring_section_style: list
-            filters: ["!^_", "!^pytest_"]
+            # The last ones are hooks that python-socketio calls.
+            filters: ["!^_", "!^pytest_", "!^(set_server|connect|pre_connect|pre_disconnect|can_disconnect|is_connected)$"]
             heading_level: 1
             inherited_members: true
             members_order: [__all__, source]

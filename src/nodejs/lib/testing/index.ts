@@ -59,7 +59,8 @@ export class Cluster<T extends Served = Served> {
   }
 
   /** Starts the servers, and waits until they are linked. Call `close()` at the end, or use `run`. */
-  static async start<T extends Served>(count: number, serve: Serve<T>, { timeoutMs = 10_000 }: ClusterOptions = {}): Promise<Cluster<T>> {
+  static async start<T extends Served>(count: number, serve: Serve<T>, options: ClusterOptions = {}): Promise<Cluster<T>> {
+    const { timeoutMs = 10_000 } = options;
     if (!Number.isInteger(count) || count < 1 || typeof serve !== "function") {
       throw new TypeError("expected a number of servers, and a function that starts one: Cluster.start(3, serve)");
     }
@@ -99,10 +100,11 @@ export class Cluster<T extends Served = Served> {
   }
 
   /** Connects an official client to a server. If that server has ended, the client reconnects to the next running one. */
-  async client(server: number, { namespace = "/", prepare, ...options }: ClientOptions = {}): Promise<TestClient> {
+  async client(server: number, options: ClientOptions = {}): Promise<TestClient> {
+    const { namespace = "/", prepare, ...socketOptions } = options;
     const name = `client ${this.clients.length}`;
     const defaults = { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200 };
-    const socket = loadClient()(this.url(server) + namespace, { ...defaults, ...options, forceNew: true, autoConnect: false });
+    const socket = loadClient()(this.url(server) + namespace, { ...defaults, ...socketOptions, forceNew: true, autoConnect: false });
     prepare?.(socket);
     const client = new TestClient(socket, name, (condition, describe) => this.wait(condition, describe));
     this.clients.push(client);
