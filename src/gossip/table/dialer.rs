@@ -43,8 +43,10 @@ const USEFUL_MS: u64 = 5_000;
 const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
 /// The delay between dials of such an address, on top of the normal backoff.
 const REVISIT_MS: u64 = 15_000;
-/// If its server has crashed, the delay grows to this fraction of the time since. Each dial in progress holds a connection's memory, and a
-/// successor usually has another address, or dials by itself.
+/// The addresses of this many recent crashes keep that delay, because a server may return there without a seed that leads to the cluster.
+const RECENT_ENDS: usize = 16;
+/// For earlier crashes, the delay grows to this fraction of the time since. Each dial in progress holds a connection's memory, and with so
+/// many crashed addresses, successors evidently have other ones.
 const ENDED_REVISIT_DIVISOR: u64 = 8;
 /// The maximum number of addresses in the warning that this server is alone.
 const MAX_TRIED: usize = 8;
@@ -317,10 +319,15 @@ impl Dialer {
 
     /// The addresses of lost links that are due for another dial.
     pub(crate) fn remembered(&self, now_ms: u64) -> Vec<SocketAddr> {
+        let mut ends: Vec<_> =
+            self.addresses.values().filter(|it| it.has_ended).filter_map(|it| it.down_ms).collect();
+        ends.sort_unstable();
+        let recent_from_ms = ends.iter().nth_back(RECENT_ENDS - 1).copied().unwrap_or(0);
         let is_due = |address: &Address| {
             let Some(down_ms) = address.down_ms else { return false };
             let away_ms = now_ms.saturating_sub(down_ms);
-            let grown_ms = if address.has_ended { away_ms / ENDED_REVISIT_DIVISOR } else { 0 };
+            let is_stale = address.has_ended && down_ms < recent_from_ms;
+            let grown_ms = if is_stale { away_ms / ENDED_REVISIT_DIVISOR } else { 0 };
             away_ms < REMEMBERED_MS
                 && now_ms >= address.backoff.next_ms.saturating_add(REVISIT_MS.max(grown_ms))
         };
@@ -608,22 +615,28 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_crashed_server_is_dialled_ever_more_rarely() {
+    fn only_the_addresses_of_earlier_crashes_are_dialled_ever_more_rarely() {
+        const PARTITIONED: u16 = 1;
+        const FIRST_CRASH: u16 = 2;
+        let ports = PARTITIONED..=FIRST_CRASH + RECENT_ENDS as u16;
         let mut dialer = Dialer::default();
-        for port in [1, 2] {
+        for port in ports.clone() {
             dialer.link_up(addr(port), &NodeId::new("a").unwrap(), 0);
-            dialer.link_down(addr(port), true, 0);
+            dialer.link_down(addr(port), true, port.into());
+            if port != PARTITIONED {
+                dialer.server_ended(addr(port));
+            }
         }
-        dialer.server_ended(addr(2));
-        let mut due = |last_ms: u64, now_ms: u64| {
-            for port in [1, 2] {
+        let mut not_due = |last_ms: u64, now_ms: u64| {
+            for port in ports.clone() {
                 dialer.at(addr(port)).backoff.next_ms = last_ms;
             }
-            dialer.remembered(now_ms).len()
+            let due = dialer.remembered(now_ms);
+            Vec::from_iter(ports.clone().filter(|port| !due.contains(&addr(*port))))
         };
-        assert_eq!(due(60_000, 60_000 + REVISIT_MS), 2);
-        assert_eq!(due(3_600_000, 3_600_000 + REVISIT_MS), 1, "a partition may end at any time");
-        assert_eq!(due(3_600_000, 4_200_000), 2);
+        assert!(not_due(60_000, 60_000 + REVISIT_MS).is_empty());
+        assert_eq!(not_due(3_600_000, 3_600_000 + REVISIT_MS), [FIRST_CRASH]);
+        assert!(not_due(3_600_000, 4_200_000).is_empty());
     }
 
     #[test]
