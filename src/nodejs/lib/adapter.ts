@@ -210,7 +210,8 @@ export class RoomcastAdapter extends ServingAdapter {
     return Promise.resolve(counted ?? this.native?.servers() ?? 1);
   }
 
-  override broadcast(packet: any, opts: BroadcastOptions, onOffset?: (offset: string | undefined) => void): void {
+  /** `sendElsewhere` is called once the message is accepted, before the writes to local clients. */
+  override broadcast(packet: any, opts: BroadcastOptions, sendElsewhere?: (offset?: string) => void): void {
     checkName(packet.data[0]);
     const { data, id } = packet;
     // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
@@ -222,6 +223,7 @@ export class RoomcastAdapter extends ServingAdapter {
     // Clients would take a text at the end of a volatile message for its offset.
     const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
     if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
+      sendElsewhere?.();
       this.node.outgoing.flushBeforeFanOut(this.recipients(opts));
       return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
@@ -234,7 +236,6 @@ export class RoomcastAdapter extends ServingAdapter {
     const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
     const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;
     event.trailer = offset ?? end;
-    onOffset?.(offset);
     if (goesOut) {
       // Before the delivery here, in which a listener may emit the next message.
       const { kind, flags, rooms, except, attachments } = to;
@@ -243,9 +244,13 @@ export class RoomcastAdapter extends ServingAdapter {
     }
     const recipients = this.recipients(opts);
     this.node.outgoing.flushBeforeFanOut(recipients);
-    // Socket.IO would build a WebSocket frame for nobody.
-    if (recipients > 0) {
-      this.replay.broadcast(event, opts);
+    try {
+      sendElsewhere?.(offset);
+    } finally {
+      // Socket.IO would build a WebSocket frame for nobody.
+      if (recipients > 0) {
+        this.replay.broadcast(event, opts);
+      }
     }
   }
 
@@ -282,12 +287,14 @@ export class RoomcastAdapter extends ServingAdapter {
     opts: BroadcastOptions,
     clientCountCallback: (clients: number) => void,
     ack: (...args: any[]) => void,
+    sendElsewhere?: () => void,
   ): void {
     checkName(packet.data[0]);
     // A socket from `fetchSockets()`: nobody else has to answer, not even a server that has just died.
     const isOne = (opts.flags as any)?.expectSingleResponse;
     const isLocal = !this.native || opts.flags?.local || (isOne && this.sids.has([...opts.rooms][0]));
     if (isLocal) {
+      sendElsewhere?.();
       this.broadcastWithAckHere(packet, opts, clientCountCallback, ack);
       return this.expectCounts(1);
     }
@@ -313,8 +320,12 @@ export class RoomcastAdapter extends ServingAdapter {
       // With one more client than have answered, Socket.IO says that the time is over.
       end: (missing, error) => end(clients + missing.length + (error ? 1 : 0)),
     });
-    // After the request, so that the other servers deliver at the same time.
-    this.broadcastWithAckHere(packet, opts, countHere, ack);
+    try {
+      sendElsewhere?.();
+    } finally {
+      // After the request, so that the other servers deliver at the same time.
+      this.broadcastWithAckHere(packet, opts, countHere, ack);
+    }
     // One from here, and one for all other servers.
     this.expectCounts(2);
   }

@@ -161,6 +161,20 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
   });
 }
 
+test("old servers get a broadcast before the writes to local clients", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
+  const old = await start("old", classic(await node(), await node()));
+  const both = await start("both", alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), classic(await node(), await node())));
+  await until("they know each other", async () => (await both.io.of("/").adapter.serverCount()) === 2);
+  const [socket] = both.io.of("/").sockets.values();
+  socket.onAnyOutgoing((event) => event.startsWith("after") || both.io.emit(`after ${event}`));
+  both.io.emit("plain");
+  await until("the old server's client has both", () => old.got.length === 2);
+  assert.deepEqual(old.got.splice(0), ["plain", "after plain"]);
+  assert.deepEqual((await both.io.timeout(60_000).emitWithAck("asking")).sort(), ["both", "old"]);
+  await until("the old server's client has both", () => old.got.length === 2);
+  assert.deepEqual(old.got, ["asking", "after asking"]);
+});
+
 test("new servers report that they have not discovered each other", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
   const warnings = [];
   process.on("warning", ({ message }) => warnings.push(message));

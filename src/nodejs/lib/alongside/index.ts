@@ -287,8 +287,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
     }
     const stamped = this.stamped(opts, 0);
     const except = new Set(stamped.except);
-    super.broadcast(packet, stamped, (offset) => offset && except.add(RECOVERY + offset));
-    this.legacy.send("broadcast", packet, { ...opts, except });
+    super.broadcast(packet, stamped, (offset) => {
+      if (offset) {
+        except.add(RECOVERY + offset);
+      }
+      this.legacy.send("broadcast", packet, { ...opts, except });
+    });
   }
 
   override broadcastWithAck(packet: any, opts: any, count: (clients: number) => void, ack: (...args: any[]) => void): void {
@@ -308,9 +312,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
       }
     };
     const stamped = this.stamped(opts, this.legacy.requestLane);
-    super.broadcastWithAck(packet, stamped, count, ackWith(0));
+    const askLegacy = () => this.legacy.broadcastWithAck(packet, stamped, (clients) => countLegacy(clients), ackWith(1));
+    super.broadcastWithAck(packet, stamped, count, ackWith(0), askLegacy);
     this.expectCounts(this.counted! + 1);
-    this.legacy.broadcastWithAck(packet, stamped, (clients) => countLegacy(clients), ackWith(1));
   }
 
   override addSockets(opts: any, rooms: string[]): void {
