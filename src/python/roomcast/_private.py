@@ -260,6 +260,8 @@ class Internals:
                 await call(close_session, eio_sid, *reason[:reasons])
             finally:
                 hooks.on_session_closed(eio_sid)
+                # Socket.IO skips this if a disconnect handler raises.
+                server.environ.pop(eio_sid, None)
 
         async def send(eio_sid: str, packet: Any) -> None:
             if not hooks.on_packet(eio_sid, packet):

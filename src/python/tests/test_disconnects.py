@@ -118,6 +118,13 @@ def test_a_handler_that_has_failed_does_not_keep_the_session(scene):
     assert scene.server.environ == {}
 
 
+def test_a_handler_that_fails_as_the_session_closes_does_not_keep_it(scene):
+    scene.socketio.on_event("disconnect", lambda _: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        scene.close()
+    assert scene.server.environ == {}
+
+
 def test_a_handler_can_close_its_own_session(scene):
     scene.socketio.on_event("disconnect", lambda _: (scene.gone.append(flask.request.sid), scene.close()))
     scene.assert_gone_once(scene.start("kick"))
