@@ -2,6 +2,7 @@
 
 import * as defaultParser from "socket.io-parser";
 import { RoomcastAdapter } from "./adapter";
+import { warn } from "./log";
 import { Node } from "./node";
 import { type NodeOptions, refuseRedis } from "./options";
 
@@ -9,6 +10,11 @@ export const RESERVED_EVENTS = new Set(["connect", "connect_error", "disconnect"
 
 /** So many namespaces are kept for the next call of `of()`. */
 const MAX_KEPT = 1000;
+/** This many open emitters in a process suggest that it creates one for each job, and closes none. */
+const MANY_OPEN = 32;
+
+const open = new Set<Node>();
+let hasWarned = false;
 
 interface Flags {
   volatile?: boolean;
@@ -140,6 +146,13 @@ export class Emitter<
       const { parser: given = defaultParser, ...rest } = options;
       parser = given;
       node = new Node(rest, true);
+      if (open.add(node).size >= MANY_OPEN && !hasWarned) {
+        hasWarned = true;
+        warn(
+          `${MANY_OPEN} emitters are open in this process. Each keeps a thread and its links, and a server accepts only a limited number: ` +
+            "share one Emitter between jobs, or call close() on each",
+        );
+      }
     }
     // As much of a namespace as the adapter needs.
     const server = { encoder: new parser.Encoder(), _parser: parser, opts: {} };
@@ -202,6 +215,7 @@ export class Emitter<
 
   /** Ends when every server has everything that was emitted. Throws when no server was found within 10 s. */
   async close(): Promise<void> {
+    open.delete(this.node);
     try {
       await this.node.linked();
       await this.node.flushesLinked;
