@@ -181,7 +181,8 @@ mod tests {
             losses.add(room(index), loss(1, stamp(index)));
             losses.age(Stamp(stamp(index)));
         }
-        assert_eq!(losses.records.len(), MAX_OLD_RECORDS + 10 * PER_MINUTE as usize);
+        let recent = (losses.records.len() - MAX_OLD_RECORDS) as u64;
+        assert_eq!(recent / PER_MINUTE, 10, "ten minutes, and less than one since the last aging");
         for index in 0..60 * PER_MINUTE {
             assert!(losses.of(room(index)).any(|loss| loss.stamp.0 >= stamp(index)), "{index}");
         }
