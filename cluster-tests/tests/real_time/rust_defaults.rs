@@ -82,6 +82,24 @@ async fn joins_through_socketioxides_socket_ref_warn_once_and_lose_nothing() {
 }
 
 #[tokio::test]
+async fn rejoin_warns_if_no_connect_handler_has_taken_roomcasts_socket_ref() {
+    let node = alone("converted").await;
+    let Server { io, addr } =
+        Server::start(RoomcastAdapterCtr::new(&node).keep_missed().into_builder()).await;
+    io.ns("/raw", async |_: RawSocketRef| {}).await.unwrap();
+    let rejoin = async |namespace: &str| {
+        let _client = Client::connect_with(addr, namespace, ()).await.unwrap();
+        let sockets = || io.of(namespace).unwrap().sockets();
+        until("the client is connected", || sockets().len() == 1).await;
+        SocketRef::from(sockets().remove(0)).rejoin("hall").await;
+    };
+    rejoin("/").await;
+    assert_warnings(&node, &[]);
+    rejoin("/raw").await;
+    assert_warnings(&node, &["`SocketRef::from` is not enough"]);
+}
+
+#[tokio::test]
 async fn correct_uses_of_rooms_cause_no_warning_and_no_extra_traffic() {
     let [node, peer] = pair("correct-rooms").await;
     let Server { io, addr } = Server::start(RoomcastAdapterCtr::new(&node).into_builder()).await;

@@ -15,7 +15,8 @@
 //!
 //! socketioxide buffers `max_buffer_size` messages for a slow client and drops the rest. Its default of 128 is too small for the burst
 //! that follows a short outage between two servers, so `into_builder` sets it to 4,096, and a server that keeps the default warns
-//! once. Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
+//! once, when a connect handler or middleware takes this module's `SocketRef`.
+//! Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
 //! which closes the connection of a client that has stopped reading. Together with the `any_server` layer, it also bounds the total
 //! backlog of all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
 //!

@@ -165,11 +165,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         Some(Packet::event(packet.ns.clone(), encoded.value_of(&encoded.escaped()?)?))
     }
 
-    /// Warns that `rejoin` is a plain join while replay is disabled.
-    pub(super) fn warn_without_replay(&self) {
-        if !self.ctr.has_replay && self.ctr.warnings.rejoin.is_due() {
-            let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
-            tracing::warn!(%node, %ns, "`rejoin` only joins: enable replay with `RoomcastAdapterCtr::new(&node).keep_missed()`");
+    /// Warns that `rejoin` is a plain join if replay is disabled, or if the adapter has not seen the socket's handshake.
+    pub(super) fn warn_without_replay(&self, has_seen_handshake: bool) {
+        let remedy = if !self.ctr.has_replay {
+            "enable replay with `RoomcastAdapterCtr::new(&node).keep_missed()`"
+        } else if !has_seen_handshake {
+            "the connect handler or a middleware must take `roomcast::socketioxide::SocketRef` as an argument; `SocketRef::from` is not enough"
+        } else {
+            return;
+        };
+        if self.ctr.warnings.rejoin.is_due() {
+            tracing::warn!(node = %self.ctr.engine.router.id, ns = %self.ns, "`rejoin` only joins: {remedy}");
         }
     }
 

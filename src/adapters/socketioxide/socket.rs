@@ -109,7 +109,8 @@ impl<A: Adapter> SocketRef<A> {
     /// returns the reason if it is not.
     ///
     /// This requires [`keep_missed`](super::RoomcastAdapterCtr::keep_missed) and a client that uses `keepUp` from the
-    /// [browser client](crate::client); otherwise it is a plain join.
+    /// [browser client](crate::client); otherwise it is a plain join. The connect handler or a middleware must also take this type as an
+    /// argument, because only that shows the client's handshake. `SocketRef::from` is not enough, and the server warns.
     ///
     /// The socket is a member as soon as the future is polled. In a middleware, the future resolves to the verdict, and the messages follow
     /// once the client is connected. Dropping the future does not cancel the replay.
@@ -133,7 +134,9 @@ impl<A: Adapter> SocketRef<A> {
     ) -> Result<(), Incomplete> {
         let (adapter, session) = (self.adapter(), self.extensions.get::<Arc<Session>>());
         let (Some(adapter), Some(session)) = (&adapter, session) else {
-            adapter.iter().for_each(|adapter| adapter.warn_without_replay());
+            if let Some(adapter) = &adapter {
+                adapter.warn_without_replay(self.extensions.get::<ConnectTimeRecorded>().is_some());
+            }
             self.join(rooms);
             return Ok(());
         };
