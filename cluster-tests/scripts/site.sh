@@ -29,6 +29,13 @@ for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md d
     done < <(grep -oP '\]\(\K(?!\w+:)[^)#]+' "$page" | grep -v '\.md$')
     [ -z "${REPOSITORY_URL:-}" ] || sed -i "s|<URL of this repository>|$REPOSITORY_URL|g" "$pages/$page"
 done
+# A package's README is also shown without the manual, so it has paths instead of links.
+for folder in src src/nodejs src/python; do
+    root=$(realpath --relative-to="$folder" .)
+    sed -i -E "s|\`[^\`]*/tree/main/docs\`|[all pages]($root/README.md#documentation)|
+        s|\`[^\`]*/blob/main/(docs/[^\`]*)\`|[\\1]($root/\\1)|
+        s|\`(docs/[a-zA-Z/-]+\\.md)\`|[&]($root/\\1)|g" "$pages/$folder/README.md"
+done
 # A web server would show an example's page instead of listing its folder.
 find "$pages" -name index.html -delete
 [ -z "${REPOSITORY_URL:-}" ] || echo "  - Repository: $REPOSITORY_URL" >>target/zensical.yml

@@ -213,7 +213,7 @@ export class Emitter<
     return this.off(event, listener);
   }
 
-  /** Ends when every server has everything that was emitted. Throws when no server was found within 10 s. */
+  /** Waits up to 5 s (`ROOMCAST_DRAIN_TIMEOUT`) until every server has everything. Rejects if no server was found within 10 s, but not for a loss. */
   async close(): Promise<void> {
     open.delete(this.node);
     try {

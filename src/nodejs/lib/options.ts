@@ -75,7 +75,8 @@ export interface RoomcastOptions {
   partialSockets?: boolean | undefined;
   /**
    * Whether broadcasts are kept for a minute and replayed to pages with `keepUp` that reconnect: see `rejoin`. Set it on all servers and emitters,
-   * also those in Rust. Clients without `keepUp` receive the same events as without it. Servers need a `secret`, which signs the tickets.
+   * in any language. Clients without `keepUp` receive the same events as without it. Servers need a `secret`, which signs the tickets. Workers
+   * without settings generate one.
    * @default false
    */
   keepMissed?: boolean | undefined;
