@@ -56,7 +56,10 @@ def status():
 
 @pytest.fixture(scope="module")
 def server(status):
-    server = serve("uvicorn", "status_asgi:app", workers=WORKERS, env={"ROOMCAST_STATUS": status.address})
+    # uvicorn notices a killed worker only after the timeout of a ping that it has just sent.
+    server = serve(
+        "uvicorn", "status_asgi:app", "--timeout-worker-healthcheck=20", workers=WORKERS, env={"ROOMCAST_STATUS": status.address}
+    )
     server.wait_for("Application startup complete", WORKERS)
     until(status.is_open)
     return server
