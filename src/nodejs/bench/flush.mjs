@@ -1,6 +1,6 @@
 // What `flush` costs a handler that emits and then acknowledges: the latency of a single author, and the throughput of many. Three servers with
 // replay each have a reader in the room, and all authors are on the first one.
-// `node bench/flush.mjs 5` for five rounds, after `npm run build` and `npm run addon release`.
+// `node bench/flush.mjs 5` for five rounds, after `npm run build` and `npm run addon published`.
 
 import { fork } from "node:child_process";
 import { once } from "node:events";
