@@ -350,6 +350,9 @@ class EngineSocket:
     def is_upgrading(self) -> bool:
         return bool(self._socket.upgrading)
 
+    def is_upgraded(self) -> bool:
+        return bool(self._socket.upgraded)
+
     def end_upgrade(self) -> None:
         """After a broken upgrade, Engine.IO would answer every poll with nothing."""
         self._socket.upgrading = False
@@ -363,6 +366,13 @@ class EngineSocket:
     async def close(self) -> None:
         """Closes without a close packet, after which Python clients would not reconnect."""
         await call(self._socket.close, wait=False, abort=True)
+
+    async def close_as_lost(self) -> None:
+        """Closes as Engine.IO does when a WebSocket has ended. Does nothing a second time."""
+        # Engine.IO gives reasons since version 4.11.
+        reasons = getattr(self._socket.server, "reason", None)
+        reason = {"reason": reasons.TRANSPORT_CLOSE} if reasons else {}
+        await call(self._socket.close, wait=False, abort=True, **reason)
 
 
 class _BatchedQueue:

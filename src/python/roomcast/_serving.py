@@ -1,5 +1,6 @@
 """A worker that serves clients: routes their requests, and sends them away when it ends."""
 
+import asyncio
 import contextvars
 import dataclasses
 import itertools
@@ -140,6 +141,12 @@ class Serving:
                 # does not expect that, and the web server would log a traceback.
                 if not session.socket.is_upgrading():
                     raise
+            except asyncio.CancelledError:
+                # Sanic cancels the handler of a lost connection, at times just before Engine.IO
+                # would close the session. Its client would stay until the ping timeout.
+                if session.socket.is_upgraded():
+                    await session.socket.close_as_lost()
+                raise
             finally:
                 session.connection = None
                 session.socket.end_upgrade()

@@ -1,5 +1,6 @@
-"""With threads, a client can leave while the server disconnects it. Its handler runs once, and still has the request."""
+"""Races at the end of a connection, such as a client that leaves while the server disconnects it. Its handler runs once."""
 
+import asyncio
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -150,3 +151,32 @@ def test_a_client_can_be_disconnected_as_soon_as_it_knows_its_id(always_connect)
     http.post(path, data="40")
     assert (len(gone), manager.rooms) == (1, {})
     assert http.get(path).text == "41"
+
+
+def test_a_client_is_disconnected_when_the_web_server_cancels_the_handler_of_its_closed_websocket():
+    """Sanic does that when the connection ends while Engine.IO closes the WebSocket."""
+
+    async def play():
+        manager = roomcast.AsyncManager()
+        server = socketio.AsyncServer(async_mode="asgi", client_manager=manager)
+        reasons = []
+        server.on("disconnect", lambda _, reason: reasons.append(reason))
+        inbox = asyncio.Queue()
+        for event in [{"type": "websocket.connect"}, {"type": "websocket.receive", "text": "40"}]:
+            inbox.put_nowait(event)
+
+        async def send(event):
+            if event["type"] == "websocket.close":
+                asyncio.get_running_loop().call_soon(handler.cancel)
+            elif (event.get("text") or "").startswith("40"):
+                inbox.put_nowait({"type": "websocket.disconnect"})
+
+        headers = [(b"connection", b"upgrade"), (b"upgrade", b"websocket")]
+        scope = {"type": "websocket", "path": "/socket.io/", "query_string": b"EIO=4&transport=websocket", "headers": headers}
+        handler = asyncio.create_task(socketio.ASGIApp(server)(scope, inbox.get, send))
+        await asyncio.wait([handler], timeout=DEADLINE_SECONDS)
+        await manager.stop()
+        assert handler.cancelled()
+        assert reasons == ["transport close"]
+
+    asyncio.run(play())
