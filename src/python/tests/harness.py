@@ -84,6 +84,11 @@ def until(condition, describe=None, timeout=DEADLINE_SECONDS):
     return result
 
 
+def cluster_name(name):
+    """A name that no other pytest process uses. Its workers have another temporary folder, and would cause a warning about that."""
+    return f"{name}-{os.getpid()}"
+
+
 def free_port(count=1):
     """The first of `count` consecutive ports that are free for TCP and UDP. No other test gets them: see `src/nodejs/tests/ports.mjs`."""
     while True:

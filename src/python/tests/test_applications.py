@@ -7,7 +7,7 @@ import signal
 import urllib.request
 
 import pytest
-from harness import DEADLINE_SECONDS, free_port, js_clients, serve, until
+from harness import DEADLINE_SECONDS, cluster_name, free_port, js_clients, serve, until
 from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow, start
 
 
@@ -67,13 +67,13 @@ def test_tenants_of_a_dispatcher_never_mix(build):
 
 @pytest.mark.parametrize("name", slow("threads", "aiohttp", "hypercorn", "uvicorn"))
 def test_uvicorn_on_a_thread_for_metrics_neither_splits_the_workers_nor_keeps_them_from_leaving(name):
-    witness = start("uvicorn", workers=1, cluster=name)
+    witness = start("uvicorn", workers=1, cluster=cluster_name(name))
     server = start(name, workers=2, env={"SIDE_UVICORN": 1})
     clients = [PinnedClient(server, pid, pid, "websocket") for pid in server.pids]
     clients[0].send('42["say","across"]')
     assert clients[1].said() == "across"
 
-    unused = start(name, workers=1, cluster=name, env={"SIDE_UVICORN": 1})
+    unused = start(name, workers=1, cluster=cluster_name(name), env={"SIDE_UVICORN": 1})
     assert len(ask(unused, unused.pids[0], "start")["members"]) == 2
     unused.signal()
     unused.wait()

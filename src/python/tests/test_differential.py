@@ -2,14 +2,14 @@
 
 import pytest
 from differential import Case, play
-from harness import serve
+from harness import cluster_name, serve
 from puppets import MODES
 
 
 @pytest.mark.parametrize("mode", ["asgi", *(pytest.param(mode, marks=pytest.mark.slow) for mode in ["threading", "gevent"])])
 def test_clients_and_handlers_see_no_difference(mode, is_slow):
     kind, _, *args = MODES[mode]
-    settings = [{}, *[{"ROOMCAST_CLUSTER": mode}] * 2]
+    settings = [{}, *[{"ROOMCAST_CLUSTER": cluster_name(mode)}] * 2]
     servers = [serve(kind, "differential_app:app", *args, env={"MODE": mode, **env}, wait=False) for env in settings]
     alone, *workers = [server.wait_until_listening() for server in servers]
     events = 0

@@ -6,10 +6,10 @@ import socket
 
 import pytest
 from apps.job import COUNT
-from harness import Process, free_port, python, until
+from harness import Process, cluster_name, free_port, python, until
 from puppets import Puppet, unique
 
-CLUSTER = {"ROOMCAST_CLUSTER": "jobs"}
+CLUSTER = {"ROOMCAST_CLUSTER": cluster_name("jobs")}
 SECRET = "5f" * 32
 
 
@@ -76,7 +76,7 @@ def test_a_job_that_serves_metrics_is_no_server(port, clients, room):
 
 
 def test_a_job_retains_its_messages_while_no_server_runs(room):
-    env = {"ROOMCAST_CLUSTER": "retains", "ROOM": room}
+    env = {"ROOMCAST_CLUSTER": cluster_name("retains"), "ROOM": room}
     job = python("job.py", "tell_servers", env=env)
     job.wait_for("no server of this cluster runs")
     job.wait_for("LostError: not all servers have confirmed")
@@ -127,7 +127,7 @@ for sid in {[client.sid for client in clients]!r}:
 @pytest.mark.slow
 @pytest.mark.parametrize("has_settings", [False, True])
 def test_a_job_runner_outlives_its_servers(has_settings, room):
-    env = {"ROOMCAST_CLUSTER": f"restarts-{has_settings}"}
+    env = {"ROOMCAST_CLUSTER": cluster_name(f"restarts-{has_settings}")}
     listen = {}
     if has_settings:
         port = free_port(2)
@@ -149,7 +149,7 @@ def test_a_job_runner_outlives_its_servers(has_settings, room):
 
 @pytest.mark.slow
 def test_a_stalled_server_makes_emit_warn_and_flush_raise(room):
-    env = {"ROOMCAST_CLUSTER": "stalls"}
+    env = {"ROOMCAST_CLUSTER": cluster_name("stalls")}
     puppet = Puppet("asgi", **env).wait()
     client = puppet.connect(room)
     job = python("job.py", "follow_orders", env={**env, "ROOM": room})

@@ -9,7 +9,7 @@ import socket
 import pytest
 import socketio
 from apps.puppet import ROOMS
-from harness import PythonClient, serve, until
+from harness import PythonClient, cluster_name, serve, until
 from puppets import MODES, Puppet, install, step, unique
 from web_servers import Link
 
@@ -25,7 +25,7 @@ VALUES = [
 
 @pytest.fixture(scope="module", params=["default", "msgpack", *(pytest.param(name, marks=pytest.mark.slow) for name in ["custom", "old"])])
 def cluster(request, tmp_path_factory):
-    env = {"ROOMCAST_CLUSTER": request.param}
+    env = {"ROOMCAST_CLUSTER": cluster_name(request.param)}
     if request.param == "old":
         oldest = install(tmp_path_factory.mktemp("socketio"), "python-socketio==5.10.0")
         engine = install(tmp_path_factory.mktemp("engineio"), "python-engineio==4.8.0")
@@ -199,7 +199,7 @@ def test_unanswered_callbacks_do_not_block_others(cluster):
 @pytest.mark.slow
 def test_a_client_that_never_acknowledges_does_not_use_up_the_requests():
     """Together, the sources exceed the limit of the client's server, and the first one its own."""
-    first, second, target = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="unanswered") for _ in range(3)]]
+    first, second, target = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER=cluster_name("unanswered")) for _ in range(3)]]
     silent = target.connect()
     silent.sio._handle_event = lambda *event: silent.events.append(event)
     good = target.connect()
@@ -214,7 +214,9 @@ def test_a_client_that_never_acknowledges_does_not_use_up_the_requests():
 
 @pytest.mark.slow
 def test_an_acknowledgement_that_is_too_large_is_reported_on_both_servers():
-    source, target = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="large", MAX_UPLOAD="inf") for _ in range(2)]]
+    source, target = [
+        puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER=cluster_name("large"), MAX_UPLOAD="inf") for _ in range(2)]
+    ]
     client = PythonClient(target.server.url, transports=["polling"])
     client.sio.on("large", lambda: "x" * (17 << 20))
     source.emit("large", to=client.sid, callback="never")
@@ -223,7 +225,9 @@ def test_an_acknowledgement_that_is_too_large_is_reported_on_both_servers():
 
 
 def test_a_forwarded_request_passes_without_a_limit_and_a_refusal_has_cors_headers():
-    owner, other = [puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER="unlimited", MAX_UPLOAD="inf") for _ in range(2)]]
+    owner, other = [
+        puppet.wait() for puppet in [Puppet("asgi", ROOMCAST_CLUSTER=cluster_name("unlimited"), MAX_UPLOAD="inf") for _ in range(2)]
+    ]
     path = "/socket.io/?EIO=4&transport=polling"
     path += "&sid=" + json.loads(owner.server.get(path)[1:])["sid"]
     origin = {"Origin": other.server.url}

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 import roomcast
-from harness import REPOSITORY, free_port, js_clients, python, serve, until
+from harness import REPOSITORY, cluster_name, free_port, js_clients, python, serve, until
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,9 @@ def blocks(page):
 
 def start(folder, source, **env):
     (folder / "printed.py").write_text(source)
-    return serve("uvicorn", "printed:app", "--app-dir", folder, env={"ROOMCAST_CLUSTER": folder.name.replace("_", "-"), **env})
+    return serve(
+        "uvicorn", "printed:app", "--app-dir", folder, env={"ROOMCAST_CLUSTER": cluster_name(folder.name.replace("_", "-")), **env}
+    )
 
 
 def test_the_reference_lists_exactly_the_settings_of_a_manager():

@@ -10,18 +10,19 @@ from pathlib import Path
 
 import pytest
 import websocket
-from harness import DEADLINE_SECONDS, js_clients, python_clients, serve, until
+from harness import DEADLINE_SECONDS, cluster_name, js_clients, python_clients, serve, until
 from puppets import MODES
 from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
 
+CLUSTER = cluster_name("ending")
 QUICK = ["uvicorn"]
 RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
 
 
 @pytest.fixture(scope="module")
 def witness():
-    """A worker that stays in the cluster `ending`."""
-    return start("uvicorn", workers=1, cluster="ending")
+    """A worker that stays in the cluster."""
+    return start("uvicorn", workers=1, cluster=CLUSTER)
 
 
 def finish_request(name):
@@ -55,7 +56,7 @@ def assert_all_get_a_broadcast(server, clients):
 
 @pytest.mark.parametrize("name", [*QUICK, *slow(*(name for name in SETUPS if name not in [*QUICK, "fastapi"]))])
 def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witness, name):
-    server = start(name, workers=1, cluster="ending")
+    server = start(name, workers=1, cluster=CLUSTER)
     listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
     clients = js_clients(server.url, 40) + js_clients(server.url, 20, transports=["polling"])
     until(lambda: all(client.transport == "websocket" for client in clients[:40]), lambda: clients)
@@ -84,7 +85,7 @@ def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witne
 @pytest.mark.parametrize("mode", ["threading", *slow("gevent", "asgi")])
 def test_slow_disconnect_handlers_finish_with_their_sessions(witness, mode):
     kind, _, *args = MODES[mode]
-    server = serve(kind, "farewell:app", *args, env={"MODE": mode, "ROOMCAST_CLUSTER": "ending"})
+    server = serve(kind, "farewell:app", *args, env={"MODE": mode, "ROOMCAST_CLUSTER": CLUSTER})
     [listener] = js_clients(witness.url)
     clients = js_clients(server.url, 2, transports=["websocket"]) + js_clients(server.url, 2, transports=["polling"])
     server.signal()
@@ -146,7 +147,7 @@ def test_uvicorn_keeps_its_port_open_during_its_lame_duck_period():
 
 @pytest.mark.slow
 def test_uvicorn_sends_the_clients_of_its_lame_duck_period_away_at_its_end(witness):
-    server = start("uvicorn", "--timeout-lame-duck", "15", workers=1, cluster="ending")
+    server = start("uvicorn", "--timeout-lame-duck", "15", workers=1, cluster=CLUSTER)
     server.signal()
     server.wait_for("Lame duck")
     [client] = js_clients(server.url, transports=["websocket"])
@@ -168,7 +169,7 @@ def test_the_end_of_another_uvicorn_server_keeps_the_clients():
 def test_the_disconnect_handlers_of_forwarded_clients_finish(witness):
     """gunicorn has no connection to wait for."""
     owner = serve(
-        "gunicorn", "farewell:app", "--threads=10", env={"MODE": "threading", "ROOMCAST_CLUSTER": "ending", "HANDLER_SECONDS": 0.3}
+        "gunicorn", "farewell:app", "--threads=10", env={"MODE": "threading", "ROOMCAST_CLUSTER": CLUSTER, "HANDLER_SECONDS": 0.3}
     )
     [listener] = js_clients(witness.url)
     session = json.loads(owner.get("/socket.io/?EIO=4&transport=polling")[1:])["sid"]
@@ -212,7 +213,7 @@ def test_clients_return_after_a_reload(name):
 
 @pytest.mark.parametrize("name", slow("threads-preload", "gevent", "uvicorn-worker"))
 def test_a_worker_ends_in_order_after_max_requests(witness, name):
-    server = start(name, "--max-requests", "150", workers=1, cluster="ending")
+    server = start(name, "--max-requests", "150", workers=1, cluster=CLUSTER)
     listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
     clients = js_clients(server.url, 5, **RECONNECTING)
     request, link = begin_request(server, server.pids[0])
@@ -264,7 +265,7 @@ def test_a_killed_worker_costs_one_reconnect(name):
 
 
 def test_a_leaving_worker_forwards_messages_and_lets_polls_go_elsewhere(witness):
-    server = start("uvicorn", workers=1, cluster="ending")
+    server = start("uvicorn", workers=1, cluster=CLUSTER)
     client = PinnedClient(witness, witness.pids[0], witness.pids[0], "polling")
     own_link = client.link
     leaving = link_to(server, server.pids[0])
@@ -290,7 +291,7 @@ def test_a_leaving_worker_forwards_messages_and_lets_polls_go_elsewhere(witness)
 
 @pytest.mark.parametrize("name", slow("uvicorn", "gevent"))
 def test_the_application_can_handle_the_shutdown_itself(witness, name):
-    server = start(name, workers=1, cluster="ending", handle_shutdown=False)
+    server = start(name, workers=1, cluster=CLUSTER, handle_shutdown=False)
     clients = js_clients(server.url, 3)
     assert ask(server, server.pids[0], "stop")["members"] == []
     until(lambda: not any(client.connected for client in clients), lambda: clients)

@@ -6,9 +6,10 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import TESTS, free_port, js_clients, until
+from harness import TESTS, cluster_name, free_port, js_clients, until
 from web_servers import SETUPS, complaints, start
 
+CLUSTER = cluster_name("scenes")
 TABLE = {
     "uvicorn": ["uvicorn", "fastapi", "django"],
     "gunicorn": ["threads", "threads-preload", "gevent", "gevent-preload", "uvicorn-worker", "uvicorn-worker-preload"],
@@ -33,9 +34,9 @@ def name(request):
 
 @pytest.fixture
 def witness(tmp_path, monkeypatch):
-    """A worker that stays in the cluster `scenes`."""
+    """A worker that stays in the cluster."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    return start("uvicorn", workers=1, cluster="scenes")
+    return start("uvicorn", workers=1, cluster=CLUSTER)
 
 
 def has_workers(name):
@@ -79,7 +80,7 @@ def test_the_table_has_the_web_servers_of_the_readme():
 
 
 def test_an_emit_before_the_first_client_arrives_and_joins(name, witness):
-    server = start(name, workers=1, cluster="scenes")
+    server = start(name, workers=1, cluster=CLUSTER)
     [client] = js_clients(witness.url)
     assert visit(server, "say", name)["members"][0]["state"] == "live"
     until(lambda: client.received("said") == [name], lambda: client.events)
@@ -102,7 +103,7 @@ def test_a_second_port_neither_mixes_applications_nor_splits_workers(name):
 
 @pytest.mark.parametrize("has_client", [False, True], ids=["cold", "warm"])
 def test_a_forked_child_emits_as_a_job_and_inherits_nothing(name, has_client, witness):
-    server = start(name, workers=1, cluster="scenes")
+    server = start(name, workers=1, cluster=CLUSTER)
     clients = js_clients(witness.url) + (connect(name, server) if has_client else [])
     visit(server, "fork", name)
     server.wait_for("the child has emitted")
@@ -116,7 +117,7 @@ def test_a_forked_child_emits_as_a_job_and_inherits_nothing(name, has_client, wi
 
 
 def test_sigterm_sends_the_clients_away_and_leaves_the_cluster(name, witness):
-    server = start(name, workers=1, cluster="scenes", env={"SECOND_PORT": free_port()})
+    server = start(name, workers=1, cluster=CLUSTER, env={"SECOND_PORT": free_port()})
     clients = connect(name, server, 3)
     server.signal()
     until(lambda: not any(client.connected for client in clients), lambda: clients)

@@ -10,7 +10,7 @@ import stat
 from pathlib import Path
 
 import pytest
-from harness import free_port, js_clients, python, serve, until
+from harness import cluster_name, free_port, js_clients, python, serve, until
 from web_servers import Link, PinnedClient, ask, complaints, find_workers, launch, link_to, start
 from web_servers import slow as slow_names
 
@@ -82,7 +82,8 @@ def test_workers_with_ports_of_their_own_form_one_cluster():
 
 @slow
 def test_servers_on_several_ports_form_a_cluster_by_its_name():
-    wait_for_cluster(start("uvicorn", workers=1, cluster="chat"), start("gevent", workers=1, env={"ROOMCAST_CLUSTER": "chat"}))
+    name = cluster_name("chat")
+    wait_for_cluster(start("uvicorn", workers=1, cluster=name), start("gevent", workers=1, env={"ROOMCAST_CLUSTER": name}))
 
 
 @slow
