@@ -44,13 +44,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = connections.listener(listener); // disconnects clients that stop reading
     let app = axum::Router::new().layer(layer).layer(any_server(&node)); // needs no sticky sessions
     tokio::spawn(async { axum::serve(listener, app).await });
-    #[cfg(unix)]
-    tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?.recv().await;
-    #[cfg(not(unix))]
-    tokio::signal::ctrl_c().await?;
+    signalled().await?;
     node.leave(); // stop reporting ready
     connections.stop_accepting();
     connections.close_in_slices(&node).await; // clients reconnect to other servers
     node.drain().await; // flush the messages queued for other servers
     Ok(())
+}
+
+/// Waits for Ctrl-C, or for SIGTERM from a supervisor.
+async fn signalled() -> std::io::Result<()> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(not(unix))]
+    let mut terminate = tokio::signal::windows::ctrl_break()?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        result = tokio::signal::ctrl_c() => result,
+    }
 }

@@ -332,8 +332,8 @@ async fn the_tutorial_works() {
     let mut alone = start(alone);
     let (mut ann, mut bob) = (client(3001), client(3001));
     exchange_messages(&mut ann, &mut bob, "alone").await;
-    alone.signal("TERM").await;
-    alone.end().await;
+    alone.signal("INT").await;
+    assert!(alone.end().await.success(), "Ctrl-C begins a graceful shutdown");
     drop(bob);
 
     let start_c = || start(c);
@@ -366,7 +366,7 @@ async fn the_tutorial_works() {
     let script = script.clone() + &added[1..].replace("\n+", "\n");
     let mut dora = client_of(&script, 3003);
     exchange_messages(&mut ann, &mut dora, "with replay").await;
-    // The example does not handle Ctrl-C, so it ends at once. SIGINT itself is ignored if the tests run as a background job.
+    // The tutorial's Node.js server does not handle Ctrl-C yet, and ends like this.
     c.signal("KILL").await;
     c.end().await;
     ann.write("while away").await;
