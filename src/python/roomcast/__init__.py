@@ -5,8 +5,8 @@
 - A Python client gets replay from `keep_up`, and presence lists from `list_presence`.
 - A test partitions, kills and restarts servers with `roomcast.testing`.
 
-Errors derive from `Error`, apart from those for invalid arguments. The logger is called `roomcast`.
-Paths such as `docs/replay.md` name pages of the manual.
+Errors derive from `Error`, except that invalid arguments raise built-in exceptions. The logger is
+called `roomcast`. Paths such as `docs/replay.md` name pages of the manual.
 
 Example:
     ```python

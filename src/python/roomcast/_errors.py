@@ -18,9 +18,10 @@ _emit_warnings: dict[str, tuple[float, int]] = {}
 class StartError(Error):
     """This process cannot join the cluster. The message names the wrong or missing setting.
 
-    At the start of uvicorn or gunicorn, it ends the whole service. If a reload can explain it, as
-    with a UDP port in use, the worker first retries for 45 s, or for gunicorn's graceful timeout
-    and 15 s. Under other web servers, each request that needs the cluster fails with it.
+    When uvicorn or gunicorn starts, this error ends the whole service. If a reload could be the
+    cause, as with a UDP port in use, the worker first retries for 45 s, or under gunicorn for its
+    graceful timeout plus 15 s. Under other web servers, each request that needs the cluster fails
+    with it.
 
     It is also raised if the installed python-socketio or python-engineio is not supported.
 
@@ -47,7 +48,7 @@ class LostError(Error):
     """
 
     missing: Sequence[str] = ()
-    """The ids of those servers, with this one's if it could not send. Empty in a job."""
+    """The ids of those servers, including this server if it could not send. Empty in a job."""
 
 
 class IncompleteError(Error):
@@ -68,12 +69,12 @@ class IncompleteError(Error):
         """Stores the outcome of a request.
 
         Args:
-            missing: The ids of the servers without a response.
+            missing: The ids of the servers that did not respond, or whose handler failed.
             partial: The result without those servers.
         """
         super().__init__(missing, partial)
         self.missing: list[str] = missing
-        """The ids of the servers without a response."""
+        """The ids of the servers that did not respond, or whose handler failed."""
         self.partial: Any = partial
         """The result without those servers, of the type that the method returns."""
 

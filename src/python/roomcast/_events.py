@@ -57,15 +57,15 @@ class ClusterEvent:
     """
 
     type: Literal["join", "state", "leave", "lost"]
-    """What has happened. Later versions may add types.
+    """The kind of event. Later versions may add types.
 
     - `join`: a server has joined or restarted.
     - `state`: a server has a new state.
     - `leave`: a server has been removed from the members.
-    - `lost`: messages to or from a server are lost for good.
+    - `lost`: messages to or from a server are permanently lost.
     """
     server: str
-    """The id of that server. It is this one's if it has dropped messages while it was blocked."""
+    """That server's id, or this server's own id if it dropped messages while it was blocked."""
     address: str | None = None
     """For `join`, the server's UDP address."""
     state: MemberState | None = None
@@ -97,7 +97,7 @@ class ServerHandler:
 
 @dataclasses.dataclass
 class Handlers:
-    """They are registered before the server starts, and outlive it."""
+    """The application's handlers, which outlive the server."""
 
     cluster: list[Callable[[ClusterEvent], object]] = dataclasses.field(default_factory=list)
     server: list[ServerHandler] = dataclasses.field(default_factory=list)
@@ -119,7 +119,7 @@ class InOrder:
         self._node = node
 
     def add(self, handle: Callable[[], Task[None]]) -> None:
-        """Call it with the node's lock."""
+        """The caller must hold the node's lock."""
         self.waiting.append(handle)
         if len(self.waiting) == 1:
             self._node.runtime.spawn(self._run())

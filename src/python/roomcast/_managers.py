@@ -50,12 +50,12 @@ class _Base:
         serializer: str | type = "default",
         json: Any = None,
     ) -> None:
-        """The workers of one application on one machine need no arguments.
+        """Creates a manager. The workers of one application on one machine need no arguments.
 
-        Each argument from `cluster` to `queue_bytes` replaces the environment variable of the same
-        name, such as `ROOMCAST_CLUSTER`. Its default applies if neither is set. A size is a number
-        of bytes, or a string such as `"64MiB"`. `docs/reference.md` lists the variables that have
-        no argument.
+        Each argument from `cluster` to `queue_bytes` overrides the matching environment variable,
+        such as `ROOMCAST_CLUSTER`. The default applies if neither is set. A size is a number of
+        bytes, or a string such as `"64MiB"`. `docs/reference.md` lists the variables that have no
+        argument.
 
         An invalid setting, such as a short secret, raises `StartError` when the manager starts.
 
@@ -68,9 +68,9 @@ class _Base:
             keep_missed: Whether to keep broadcasts in the replay log, for `rejoin`. Set it on all
                 servers and jobs.
             cluster: The cluster name: 1 to 63 letters, digits or `-`, case-insensitive. Servers of
-                other clusters are rejected. Without a secret, a name joins all processes of this
-                user on this machine that use it. Default: `"roomcast"`, but then only processes
-                that listen on the same address find each other without seeds.
+                other clusters are rejected. Without a secret, all of this user's processes on this
+                machine that use the same cluster name form a cluster. Default: `"roomcast"`, but
+                then only processes that listen on the same address find each other without seeds.
             secret: The cluster secret: 32 to 1,024 bytes in hexadecimal, as `roomcast keygen`
                 prints it. Default: without `listen` and `seeds`, the workers on one machine share a
                 generated one.
@@ -78,14 +78,15 @@ class _Base:
                 string may hold several, separated by commas. A server ignores its own address, so
                 all can have the same list. Default: none.
             listen: The UDP address for other servers: `ip:port`, or `:port` for all IPv4 addresses.
-                Of a range such as `0.0.0.0:7946-7953`, each worker takes the first free port. Allow
-                two for each, because workers overlap in a reload. Default: any free port. Workers
-                with a generated secret use only the loopback interface.
+                With a range such as `0.0.0.0:7946-7953`, each worker takes the first free port.
+                Allow two ports per worker, because old and new workers overlap during a reload.
+                Default: any free port. Workers with a generated secret use only the loopback
+                interface.
             advertise: The address that other servers dial: `ip:port` or `ip`. Default: `POD_IP`,
                 else the listen address, or for `0.0.0.0` the local address that routes to a seed.
             id: The server id, unique in the cluster: 1 to 63 letters, digits, `-`, `_` or `.`.
                 Default: `POD_NAME`, else a random one.
-            also_accept: Further secrets to accept during a rotation. Default: none.
+            also_accept: Additional secrets to accept during a rotation. Default: none.
             memory_bytes: The memory for all messages to other servers. At the limit, the oldest
                 messages in the longest queue are dropped and reported as lost. Default: 64 MiB.
             client_memory_bytes: The memory for the backlog of this worker's slow clients. At the
@@ -100,8 +101,8 @@ class _Base:
             handle_shutdown: Whether the manager shuts down with the web server. Otherwise call
                 `stop`.
             auto_flush: Whether each emit of a job waits up to 2 s for the servers' confirmation,
-                and logs a warning without it. For many messages, pass `False` and call `flush` at
-                the end. A normal exit also flushes, for up to 5 s.
+                and logs a warning if none arrives. For many messages, pass `False` and call `flush`
+                at the end. A normal exit also flushes, for up to 5 s.
             serializer: For a manager without a server, the servers' serializer: `"default"`,
                 `"msgpack"` or a packet class. All servers and jobs must use the same one.
             json: For a manager without a server, the servers' JSON module, with `dumps` and
@@ -109,7 +110,8 @@ class _Base:
 
         Raises:
             TypeError: If an argument that takes a string, or a list of them, gets another type.
-            ValueError: If a size, `callback_timeout` or `serializer` is invalid.
+            ValueError: If a size cannot be parsed, or `callback_timeout` or `serializer` is
+                invalid.
         """
         super().__init__()
         engine: dict[str, object] = {
@@ -160,7 +162,7 @@ class _Base:
             server: The server that was given this manager as its `client_manager`.
 
         Raises:
-            TypeError: If a `socketio.AsyncServer` has a `Manager`, or another server an
+            TypeError: If a `socketio.AsyncServer` has a `Manager`, or any other server has an
                 `AsyncManager`.
             StartError: If the installed python-socketio is not supported.
         """
@@ -198,7 +200,8 @@ class _Base:
             namespace: The client's namespace.
 
         Returns:
-            Its rooms, including that of its own `sid`. Empty for a client of another worker.
+            Its rooms, including the room named after its `sid`. Empty for a client of another
+            worker.
 
         Example:
             ```python
@@ -209,7 +212,7 @@ class _Base:
         return list(found[1].rooms.values()) if found else []
 
     def set_data(self, sid: str, data: Any, namespace: str | None = None) -> None:
-        """Sets the data that all servers see of a client, in `clients` and in presence lists.
+        """Sets a client's data, which all servers see in `clients` and in presence lists.
 
         Args:
             sid: The session id of a client of this worker.
@@ -250,12 +253,12 @@ class _Base:
 
         Args:
             event: The name of the event that carries the lists.
-            rooms: A room or several.
-            prefix: Selects the rooms whose names begin with this.
+            rooms: One room or several.
+            prefix: Selects the rooms whose names begin with this string.
             key: The field of the clients' data that groups them into entries. Clients without a
                 string or a number there are left out. By default, the key is the `sid`.
-            fields: The fields that clients see of an entry, from the data of one of its clients. By
-                default, they see its number of clients.
+            fields: The data fields to send as an entry's value, taken from one of its clients. By
+                default, the value is the entry's number of clients.
             namespace: The namespace of the rooms, by default `/`.
 
         Raises:
@@ -314,8 +317,9 @@ class _Base:
         """Registers the handler for an event from `emit_to_servers` or `call_servers`.
 
         The handler gets the sender's id and the data. Several arguments from Node.js arrive as a
-        list. Its result, a JSON value, is the response to `call_servers`. With an `AsyncManager`,
-        it may be a coroutine function.
+        list. Its result, a JSON value, is the response to `call_servers`. If an event has several
+        handlers, all of them run, and the first one's result is the response. With an
+        `AsyncManager`, a handler may be a coroutine function.
 
         Handlers run one at a time, in the order of the events, so start a task for slow work. An
         exception is logged, and the caller gets an `IncompleteError`. See `docs/share-state.md`.
@@ -362,7 +366,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     each request to the worker that owns its session. `Manager` takes the same arguments, and has
     the same methods without `await`.
 
-    Create all managers during the startup, in the same order in every worker. One that is created
+    Create all managers at startup, in the same order in every worker. A manager that is created
     later needs its own `cluster` name.
 
     Example:
@@ -415,7 +419,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         await self._core.stop(for_good=True)
 
     async def flush(self, timeout: float = 20) -> None:
-        """Waits until the messages emitted so far no longer depend on this process.
+        """Waits until the receiving servers have confirmed the messages emitted so far.
 
         In a server, call it between an emit and the acknowledgement to the message's author. With
         `keep_missed`, no crash of a single server or host can then leave a client with a complete
@@ -464,15 +468,15 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
             namespace: The namespace of the recipients, by default `/`.
             room: The same as `to`, which takes precedence.
             skip_sid: The session id of a client to leave out, or a list of them.
             callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
                 of another worker for `callback_timeout` seconds. If too many callbacks wait, the
-                client or room with the most loses its oldest one, which is logged.
+                oldest callback of the client or room that has the most is dropped and logged.
             to: A session id, a room, or several of them. By default, the whole namespace. An empty
-                list reaches nobody here, but the server's `emit` takes it for the whole namespace.
+                list reaches nobody here, but the server's `emit` treats it as the whole namespace.
             ignore_queue: Whether to reach only the clients of this worker.
             **kwargs: Ignored, as in python-socketio.
 
@@ -500,7 +504,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         """Adds a client of any server to a room, without a replay.
 
         The server's `enter_room` calls this. For a client of another worker, the command goes to
-        that worker. An unknown client is no error.
+        that worker. An unknown client is ignored.
 
         Args:
             sid: The client's session id.
@@ -558,16 +562,18 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         """Adds a client to rooms, and replays the broadcasts that it has missed there.
 
         Call it instead of `enter_room`, usually in the connect handler. It needs `keep_missed=True`
-        and a client with `keepUp` or `keep_up`, and is a plain join otherwise. The client joins
-        whatever the verdict. See `docs/replay.md`.
+        and a client with `keepUp` or `keep_up`. Otherwise it is a plain join, and the verdict is
+        true although nothing is replayed. The client joins regardless of the verdict. See
+        `docs/replay.md`.
 
-        The reason is `pending` if the verdict takes more than 3 s, and for a client of another
-        worker, which only joins.
+        The reason is `pending` if the verdict takes more than 3 s. It is also `pending` for a
+        client of another worker, which joins without a replay.
 
         Args:
             sid: The client's session id.
-            room: A room or several.
-            namespace: By default, the client's namespace if it is on this worker, and else `/`.
+            room: One room or several.
+            namespace: The client's namespace. By default, it is looked up for a client of this
+                worker, and is `/` for other clients.
             since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For
                 example, pass the time when the user was last admitted to the room.
 
@@ -575,7 +581,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             A verdict that is true if the replay is complete, and otherwise has a `reason`.
 
         Raises:
-            ValueError: If `since` is not such a time, for example one in milliseconds.
+            ValueError: If `since` is invalid, for example a Unix time in milliseconds.
 
         Example:
             ```python
@@ -596,7 +602,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         A client whose disconnect handler is running does not count.
 
         Args:
-            room: A room or several. By default, the whole namespace.
+            room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
             timeout: How many seconds to wait for the other servers.
 
@@ -622,7 +628,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         A client whose disconnect handler is running is left out.
 
         Args:
-            room: A room or several. By default, the whole namespace.
+            room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
             timeout: How many seconds to wait for the other servers.
 
@@ -649,7 +655,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         key: str | None = None,
         namespace: str | None = None,
     ) -> PresenceList:
-        """Keeps a list of a room's clients on all servers up to date, until it is closed.
+        """Maintains a live list of a room's clients on all servers, until it is closed.
 
         Call it when the worker starts or later, not at import time. See `docs/presence.md`.
 
@@ -666,7 +672,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             The live list, which already has the initial `entries`.
 
         Raises:
-            Error: If this process is not a web worker, such as a job.
+            Error: If this process is not a web worker, for example in a job.
             TypeError: If `key` is not a string.
 
         Example:
@@ -689,22 +695,22 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         *,
         namespace: str | None = None,
     ) -> PresenceCount:
-        """Keeps the number of a room's clients on all servers up to date, until it is closed.
+        """Maintains a live count of a room's clients on all servers, until it is closed.
 
         It is cheaper than `watch_presence`. Call it when the worker starts or later, not at import
         time.
 
         Args:
             room: One room.
-            on_change: Gets each number after the initial one. Changes are coalesced while it runs,
+            on_change: Gets each count after the initial one. Changes are coalesced while it runs,
                 and an exception is logged. With an `AsyncManager`, it may be a coroutine function.
             namespace: The namespace of the room, by default `/`.
 
         Returns:
-            The live number, which already has the initial `count`.
+            The live count, which already has its initial value in `count`.
 
         Raises:
-            Error: If this process is not a web worker, such as a job.
+            Error: If this process is not a web worker, for example in a job.
 
         Example:
             ```python
@@ -730,6 +736,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Raises:
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity.
+            Error: If the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -755,9 +762,11 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             The results by server id. A server without a handler has no entry.
 
         Raises:
-            IncompleteError: If a server does not respond in time, or its handler raises.
+            IncompleteError: If a server does not respond in time, or its handler raises or returns
+                a value that JSON cannot represent.
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
+            Error: If the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -776,7 +785,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Args:
             sid: The client's session id.
             namespace: The client's namespace, by default `/`.
-            **kwargs: With `ignore_queue=True`, no other worker is asked. Others are ignored.
+            **kwargs: With `ignore_queue=True`, no other worker is asked. Other arguments are
+                ignored.
 
         Example:
             ```python
@@ -825,7 +835,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     each request to the worker that owns its session. `AsyncManager` takes the same arguments, and
     has the same methods for asyncio. In Flask, the `sid` of a client is `request.sid`.
 
-    Create all managers during the startup, in the same order in every worker. One that is created
+    Create all managers at startup, in the same order in every worker. A manager that is created
     later needs its own `cluster` name.
 
     Example:
@@ -879,7 +889,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         run(self._core.stop(for_good=True))
 
     def flush(self, timeout: float = 20) -> None:
-        """Waits until the messages emitted so far no longer depend on this process.
+        """Waits until the receiving servers have confirmed the messages emitted so far.
 
         In a server, call it between an emit and the acknowledgement to the message's author. With
         `keep_missed`, no crash of a single server or host can then leave a client with a complete
@@ -928,15 +938,15 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
             namespace: The namespace of the recipients, by default `/`.
             room: The same as `to`, which takes precedence.
             skip_sid: The session id of a client to leave out, or a list of them.
             callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
                 of another worker for `callback_timeout` seconds. If too many callbacks wait, the
-                client or room with the most loses its oldest one, which is logged.
+                oldest callback of the client or room that has the most is dropped and logged.
             to: A session id, a room, or several of them. By default, the whole namespace. An empty
-                list reaches nobody here, but the server's `emit` takes it for the whole namespace.
+                list reaches nobody here, but the server's `emit` treats it as the whole namespace.
             ignore_queue: Whether to reach only the clients of this worker.
             **kwargs: Ignored, as in python-socketio.
 
@@ -964,7 +974,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         """Adds a client of any server to a room, without a replay.
 
         The server's `enter_room` calls this. For a client of another worker, the command goes to
-        that worker. An unknown client is no error.
+        that worker. An unknown client is ignored.
 
         Args:
             sid: The client's session id.
@@ -1022,16 +1032,18 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         """Adds a client to rooms, and replays the broadcasts that it has missed there.
 
         Call it instead of `enter_room`, usually in the connect handler. It needs `keep_missed=True`
-        and a client with `keepUp` or `keep_up`, and is a plain join otherwise. The client joins
-        whatever the verdict. See `docs/replay.md`.
+        and a client with `keepUp` or `keep_up`. Otherwise it is a plain join, and the verdict is
+        true although nothing is replayed. The client joins regardless of the verdict. See
+        `docs/replay.md`.
 
-        The reason is `pending` if the verdict takes more than 3 s, and for a client of another
-        worker, which only joins.
+        The reason is `pending` if the verdict takes more than 3 s. It is also `pending` for a
+        client of another worker, which joins without a replay.
 
         Args:
             sid: The client's session id.
-            room: A room or several.
-            namespace: By default, the client's namespace if it is on this worker, and else `/`.
+            room: One room or several.
+            namespace: The client's namespace. By default, it is looked up for a client of this
+                worker, and is `/` for other clients.
             since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For
                 example, pass the time when the user was last admitted to the room.
 
@@ -1039,7 +1051,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             A verdict that is true if the replay is complete, and otherwise has a `reason`.
 
         Raises:
-            ValueError: If `since` is not such a time, for example one in milliseconds.
+            ValueError: If `since` is invalid, for example a Unix time in milliseconds.
 
         Example:
             ```python
@@ -1060,7 +1072,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         A client whose disconnect handler is running does not count.
 
         Args:
-            room: A room or several. By default, the whole namespace.
+            room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
             timeout: How many seconds to wait for the other servers.
 
@@ -1086,7 +1098,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         A client whose disconnect handler is running is left out.
 
         Args:
-            room: A room or several. By default, the whole namespace.
+            room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
             timeout: How many seconds to wait for the other servers.
 
@@ -1113,7 +1125,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         key: str | None = None,
         namespace: str | None = None,
     ) -> PresenceList:
-        """Keeps a list of a room's clients on all servers up to date, until it is closed.
+        """Maintains a live list of a room's clients on all servers, until it is closed.
 
         Call it when the worker starts or later, not at import time. See `docs/presence.md`.
 
@@ -1130,7 +1142,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             The live list, which already has the initial `entries`.
 
         Raises:
-            Error: If this process is not a web worker, such as a job.
+            Error: If this process is not a web worker, for example in a job.
             TypeError: If `key` is not a string.
 
         Example:
@@ -1153,22 +1165,22 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         *,
         namespace: str | None = None,
     ) -> PresenceCount:
-        """Keeps the number of a room's clients on all servers up to date, until it is closed.
+        """Maintains a live count of a room's clients on all servers, until it is closed.
 
         It is cheaper than `watch_presence`. Call it when the worker starts or later, not at import
         time.
 
         Args:
             room: One room.
-            on_change: Gets each number after the initial one. Changes are coalesced while it runs,
+            on_change: Gets each count after the initial one. Changes are coalesced while it runs,
                 and an exception is logged. With an `AsyncManager`, it may be a coroutine function.
             namespace: The namespace of the room, by default `/`.
 
         Returns:
-            The live number, which already has the initial `count`.
+            The live count, which already has its initial value in `count`.
 
         Raises:
-            Error: If this process is not a web worker, such as a job.
+            Error: If this process is not a web worker, for example in a job.
 
         Example:
             ```python
@@ -1192,6 +1204,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Raises:
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity.
+            Error: If the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -1217,9 +1230,11 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             The results by server id. A server without a handler has no entry.
 
         Raises:
-            IncompleteError: If a server does not respond in time, or its handler raises.
+            IncompleteError: If a server does not respond in time, or its handler raises or returns
+                a value that JSON cannot represent.
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
+            Error: If the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -1238,7 +1253,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Args:
             sid: The client's session id.
             namespace: The client's namespace, by default `/`.
-            **kwargs: With `ignore_queue=True`, no other worker is asked. Others are ignored.
+            **kwargs: With `ignore_queue=True`, no other worker is asked. Other arguments are
+                ignored.
 
         Example:
             ```python

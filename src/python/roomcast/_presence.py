@@ -31,7 +31,7 @@ class ClientInfo:
     server: str
     """The id of its server."""
     data: Any
-    """The JSON value of `set_data`, or in Node.js of `socket.data`. Initially `{}`."""
+    """The JSON value from `set_data`, or from `socket.data` in Node.js. Initially `{}`."""
     rooms: list[str]
     """The names of its rooms, as strings. Empty in a presence list."""
 
@@ -51,7 +51,7 @@ class PresenceChange:
     """
 
     type: Literal["came", "changed", "left"]
-    """What has happened.
+    """The kind of change.
 
     - `came`: the first client with this key has joined.
     - `changed`: another client with this key has joined or left, or a client has new data.
@@ -177,7 +177,7 @@ class PresenceList(_Watch[list[PresenceChange]]):
 
 
 class PresenceCount(_Watch[int]):
-    """The live number of a room's clients on all servers. `watch_presence_count` creates it.
+    """The live count of a room's clients on all servers. `watch_presence_count` creates it.
 
     Example:
         ```python

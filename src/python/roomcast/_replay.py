@@ -23,7 +23,7 @@ _FILES = {"client.mjs": client.MODULE.encode(), "client.global.js": client.SCRIP
 
 @dataclasses.dataclass(frozen=True)
 class Verdict:
-    """The result of `rejoin`. It is true if the replay is complete.
+    """The result of `rejoin`. It is true if the replay is complete, or if replay is not in use.
 
     Example:
         ```python

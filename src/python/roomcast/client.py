@@ -4,8 +4,8 @@
 
 **In browsers,** use `keepUp` and `listPresence`. `socketio.ASGIApp`, `socketio.WSGIApp` and
 Flask-SocketIO serve them as `/socket.io/roomcast/client.mjs` and
-`/socket.io/roomcast/client.global.js`. With other frameworks, send one of the constants from a
-route.
+`/socket.io/roomcast/client.global.js`. With other frameworks, serve `MODULE` or `SCRIPT` from a
+route of your own.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ MODULE: Final[str] = _native.CLIENT_MODULE
 SCRIPT: Final[str] = _native.CLIENT_SCRIPT
 """The source of a classic script that defines `roomcast.keepUp` and `roomcast.listPresence`."""
 CONTENT_TYPE: Final[str] = _native.CLIENT_CONTENT_TYPE
-"""The `Content-Type` for both. Browsers refuse a module without a JavaScript type."""
+"""The `Content-Type` for both files. Browsers refuse a module without a JavaScript type."""
 
 IncompleteReason: TypeAlias = Literal["expired", "evicted", "lost", "unkept", "invalid"]
 """Why a replay is incomplete. `docs/replay.md` has the remedies. Later versions may add reasons.
@@ -48,28 +48,29 @@ def keep_up(client: _ClientT, *, max_payload: int | None = None) -> _ClientT:
 
     The server needs `keep_missed=True`, and joins rooms with `rejoin`. Call this before the client
     connects: otherwise the first replay of each room is reported as incomplete. It covers all
-    namespaces, lasts through `disconnect` and `connect`, and a second call has no effect. Replay
-    covers only what the client receives, so use `call` for a message that must arrive.
+    namespaces, and lasts through `disconnect` and `connect`. A second call can only change
+    `max_payload`. Replay covers only what the client receives, so use `call` for a message that
+    must arrive.
 
     The client gets the event `rejoined` for each room, with these arguments:
 
-    - `room`: its name, or `None` for broadcasts to the whole namespace.
+    - `room`: the room's name as a string, or `None` for broadcasts to the whole namespace.
     - `ticket`: a string, or `None` if the client has left the room.
     - `is_complete`: whether the client has every message.
-    - `reason`: an `IncompleteReason` if it does not, and else `None`.
+    - `reason`: an `IncompleteReason` if messages are missing, otherwise `None`.
 
     The client also changes in these ways:
 
     - Handlers run one at a time, in the order of their events. They may block, await and use
-      `call`, but later events wait for them, so start long work with `start_background_task`. After
-      10 s, the client warns once. An exception is logged, and its event is not repeated. Callbacks
-      of `emit` do not wait for handlers.
-    - Events that have arrived are handled, also after the connection has ended. `emit` and `call`
+      `call`, but later events wait for them, so start long work with `start_background_task`. The
+      client warns once if a handler takes more than 10 s. An exception is logged, and its event is
+      not repeated. Callbacks of `emit` do not wait for handlers.
+    - Events that have arrived are handled even after the connection has ended. `emit` and `call`
       raise as usual while it is down.
     - At a backlog of 32 MiB, the client stops reading, unless it waits for an acknowledgement. At
       64 MiB, it logs a warning and reconnects. Replay covers the gap.
     - It reconnects after a server's shutdown, but not after the server has disconnected it from all
-      namespaces. To stop it, also while it reconnects, call its `shutdown`.
+      namespaces. To stop it, even while it reconnects, call its `shutdown`.
     - The default `wait_timeout` is 5 s, also for reconnects, because `rejoin` can delay a connect
       handler.
 
@@ -85,7 +86,7 @@ def keep_up(client: _ClientT, *, max_payload: int | None = None) -> _ClientT:
         The same client.
 
     Raises:
-        TypeError: If `client` is none of those.
+        TypeError: If `client` has another type.
         ValueError: If `max_payload` is not a positive integer.
         StartError: If the installed python-socketio is not supported.
 
@@ -133,16 +134,16 @@ def list_presence(
     Args:
         client: A `socketio.Client` or `AsyncClient`, connected or not.
         event: The name that the server has passed to `inform_presence`.
-        show: Gets each new list, as a new dict from keys to values, and its room. A value is the
-            entry's number of clients, or a dict with the server's `fields`. With an `AsyncClient`,
-            it may be a coroutine function.
+        show: Called with the list and its room after each change. The list is a new dict from keys
+            to values. A value is the entry's number of clients, or a dict with the server's
+            `fields`. With an `AsyncClient`, it may be a coroutine function.
         namespace: The namespace of the rooms. The client has to connect to it.
 
     Returns:
-        A function that ends the lists.
+        A function that stops the updates.
 
     Raises:
-        TypeError: If `client` is none of those, or `show` is not callable.
+        TypeError: If `client` has another type, or `show` is not callable.
         StartError: If the installed python-socketio is not supported.
 
     Example:

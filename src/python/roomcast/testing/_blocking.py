@@ -44,7 +44,7 @@ class Client:
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
 
         Raises:
             ClusterError: If the client is not connected within the cluster's `timeout`.
@@ -61,7 +61,7 @@ class Client:
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
 
         Returns:
             The acknowledgement's argument, a tuple if it has several, or `None` if it has none.
@@ -78,7 +78,7 @@ class Client:
         return block_on(self._inner.emit_with_ack(event, data))
 
     def next(self, event: str) -> Any:
-        """Takes the oldest buffered event of a name, or waits for one.
+        """Takes the oldest buffered event with this name, or waits for one.
 
         Args:
             event: The name of the event.
@@ -98,7 +98,7 @@ class Client:
         return block_on(self._inner.next(event))
 
     def count(self, event: str) -> int:
-        """Counts the buffered events of a name, without waiting.
+        """Counts the buffered events with this name, without waiting.
 
         Args:
             event: The name of the event.
@@ -121,8 +121,8 @@ class Cluster:
     """The servers of a synchronous test, each in its own process.
 
     Create it with `start`. The servers are numbered from 0, and have the ids `s0`, `s1` and so on.
-    Times are in seconds. A server that exits by itself fails the next wait, and a closed cluster
-    raises `ClusterError`.
+    Times are in seconds. If a server exits by itself, the next wait raises `ClusterError`. So does
+    the use of a closed cluster, except for `trace` and `close`.
 
     Example:
         ```python
@@ -248,7 +248,7 @@ class Cluster:
 
         Args:
             one: The numbers of the servers on one side.
-            other: The numbers of those on the other side.
+            other: The numbers of the servers on the other side.
 
         Raises:
             ValueError: If there is no such server.
@@ -285,7 +285,7 @@ class Cluster:
 
         Args:
             one: The numbers of the servers on one side.
-            other: The numbers of those on the other side.
+            other: The numbers of the servers on the other side.
             seconds: The delay in each direction.
 
         Raises:
@@ -399,8 +399,8 @@ class Cluster:
     def restart(self, server: int) -> None:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
-        One that still runs is killed first. While a server is cut off or frozen, this waits only
-        for the start, because the new one may not become ready.
+        If the server is still running, it is killed first. While any server is cut off or frozen,
+        this waits only for the start, because the restarted server may not become ready.
 
         Args:
             server: The number of the server.
@@ -419,7 +419,7 @@ class Cluster:
     def converged(self) -> None:
         """Waits until the servers are ready, linked, and list exactly each other as live.
 
-        Only servers that run and are not frozen count.
+        Only running servers that are not frozen count.
 
         Raises:
             ClusterError: After the cluster's `timeout`.
@@ -438,11 +438,11 @@ class Cluster:
         Args:
             condition: A function that is called repeatedly, until it returns a true value. With an
                 `AsyncCluster`, it may return an awaitable.
-            what: Describes the condition in the error. By default, its file and line do.
+            what: Describes the condition in the error. The default is its file and line.
 
         Raises:
             ClusterError: After the cluster's `timeout`.
-            TypeError: If `condition` is not such a function, or `what` is not a string.
+            TypeError: If `condition` is not callable, or `what` is not a string.
 
         Example:
             ```python
@@ -452,7 +452,7 @@ class Cluster:
         block_on(self._inner.eventually(condition, what))
 
     def sleep(self, seconds: float) -> None:
-        """Lets time pass, and fails early if a server does.
+        """Sleeps, but raises early if a server fails.
 
         Args:
             seconds: How long to wait. The cluster's `timeout` does not apply.
@@ -482,7 +482,7 @@ class Cluster:
         return self._inner.trace()
 
     def close(self) -> None:
-        """Kills the servers, and ends the clients. A second call has no effect.
+        """Kills the servers, and closes the clients. A second call has no effect.
 
         If a server must run its shutdown code, as for coverage data, call `shut_down` first.
 

@@ -56,7 +56,7 @@ class AsyncClient:
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
 
         Raises:
             ClusterError: If the client is not connected within the cluster's `timeout`.
@@ -73,7 +73,7 @@ class AsyncClient:
 
         Args:
             event: The name of the event.
-            data: Its argument. A tuple is several arguments, and `None` is no argument.
+            data: The event's argument. A tuple is sent as several arguments, and `None` as none.
 
         Returns:
             The acknowledgement's argument, a tuple if it has several, or `None` if it has none.
@@ -96,7 +96,7 @@ class AsyncClient:
         return _unpack(responses[0])
 
     async def next(self, event: str) -> Any:
-        """Takes the oldest buffered event of a name, or waits for one.
+        """Takes the oldest buffered event with this name, or waits for one.
 
         Args:
             event: The name of the event.
@@ -125,7 +125,7 @@ class AsyncClient:
         return _unpack(connection.take(event))
 
     def count(self, event: str) -> int:
-        """Counts the buffered events of a name, without waiting.
+        """Counts the buffered events with this name, without waiting.
 
         Args:
             event: The name of the event.

@@ -35,10 +35,11 @@ class AsyncCluster:
     """The servers of an asynchronous test, each in its own process.
 
     Create it with `start`. The servers are numbered from 0, and have the ids `s0`, `s1` and so on.
-    Times are in seconds. A server that exits by itself fails the next wait, and a closed cluster
-    raises `ClusterError`.
+    Times are in seconds. If a server exits by itself, the next wait raises `ClusterError`. So does
+    the use of a closed cluster, except for `trace` and `close`.
 
-    It works under asyncio and Trio, belongs to no event loop, and its waits do not block one.
+    It works under asyncio and Trio. It is not bound to an event loop, and its waits do not block
+    the loop.
 
     Example:
         ```python
@@ -207,7 +208,7 @@ class AsyncCluster:
 
         Args:
             one: The numbers of the servers on one side.
-            other: The numbers of those on the other side.
+            other: The numbers of the servers on the other side.
 
         Raises:
             ValueError: If there is no such server.
@@ -244,7 +245,7 @@ class AsyncCluster:
 
         Args:
             one: The numbers of the servers on one side.
-            other: The numbers of those on the other side.
+            other: The numbers of the servers on the other side.
             seconds: The delay in each direction.
 
         Raises:
@@ -383,8 +384,8 @@ class AsyncCluster:
     async def restart(self, server: int) -> None:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
-        One that still runs is killed first. While a server is cut off or frozen, this waits only
-        for the start, because the new one may not become ready.
+        If the server is still running, it is killed first. While any server is cut off or frozen,
+        this waits only for the start, because the restarted server may not become ready.
 
         Args:
             server: The number of the server.
@@ -412,7 +413,7 @@ class AsyncCluster:
     async def converged(self) -> None:
         """Waits until the servers are ready, linked, and list exactly each other as live.
 
-        Only servers that run and are not frozen count.
+        Only running servers that are not frozen count.
 
         Raises:
             ClusterError: After the cluster's `timeout`.
@@ -432,11 +433,11 @@ class AsyncCluster:
         Args:
             condition: A function that is called repeatedly, until it returns a true value. With an
                 `AsyncCluster`, it may return an awaitable.
-            what: Describes the condition in the error. By default, its file and line do.
+            what: Describes the condition in the error. The default is its file and line.
 
         Raises:
             ClusterError: After the cluster's `timeout`.
-            TypeError: If `condition` is not such a function, or `what` is not a string.
+            TypeError: If `condition` is not callable, or `what` is not a string.
 
         Example:
             ```python
@@ -456,7 +457,7 @@ class AsyncCluster:
         await self._waiter.until(condition, lambda: f"this did not become true: {what or place}")
 
     async def sleep(self, seconds: float) -> None:
-        """Lets time pass, and fails early if a server does.
+        """Sleeps, but raises early if a server fails.
 
         Args:
             seconds: How long to wait. The cluster's `timeout` does not apply.
@@ -495,7 +496,7 @@ class AsyncCluster:
         return "\n\n".join([str(self._trace), *outputs])
 
     async def close(self) -> None:
-        """Kills the servers, and ends the clients. A second call has no effect.
+        """Kills the servers, and closes the clients. A second call has no effect.
 
         If a server must run its shutdown code, as for coverage data, call `shut_down` first.
 
