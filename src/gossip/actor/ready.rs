@@ -136,6 +136,10 @@ impl Membership {
         let node = &self.router().id;
         if let Readiness::Unanswered(reason) = readiness {
             tracing::warn!(%node, addr = %own, "not ready: {reason}");
+        } else if self.deps.identity.is_emitter {
+            tracing::warn!(%node, tried,
+                "still alone: this emitter has found no server, so its messages reach no client. Check that a server is running. With \
+                 seeds, also check their names, addresses and ports, and that UDP traffic is allowed. The emitter keeps trying");
         } else {
             tracing::warn!(%node, addr = %own, tried,
                 "still alone: if other servers are running, their clients and those of this one miss each other's messages. Check the names, \
