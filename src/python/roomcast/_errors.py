@@ -79,7 +79,7 @@ class IncompleteError(Error):
         """The result without those servers, of the type that the method returns."""
 
     def __str__(self) -> str:
-        return f"no response from the servers {', '.join(self.missing)}"
+        return f"no result from the servers {', '.join(self.missing)}"
 
 
 @functools.cache

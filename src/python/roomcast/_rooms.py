@@ -20,8 +20,9 @@ from ._errors import warn_once
 Rooms: TypeAlias = Hashable | Iterable[Hashable]
 """One room or several.
 
-A room is any hashable value, and `7` is another room than `"7"`. Node.js and Rust servers share the
-rooms that are strings or integers. Each client is also in the room of its own `sid`.
+A room is any hashable value. `7` and `"7"` are different rooms for emits, but the same one for
+counts, presence and replay. Node.js and Rust servers share the rooms that are strings or integers.
+Each client is also in the room of its own `sid`.
 
 Where an argument has this type, a list, tuple, set or generator is several rooms. A string, `bytes`
 or a `frozenset` is one room.
