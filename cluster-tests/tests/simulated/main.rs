@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
-mod drain;
 mod gap_oracle;
 mod new_servers;
 #[path = "../real_time/reports.rs"]

@@ -152,6 +152,34 @@ fn a_healthy_start_logs_no_warnings() {
     });
 }
 
+/// If the drain did not wait after a crash, the clients of the crashed server would get the verdict `lost`.
+#[test]
+fn a_drain_waits_for_a_crashed_server_but_advises_more_time_only_for_a_silent_one() {
+    const AWAY: usize = 2;
+    seeded::play([1], |seed| {
+        tracing_subscriber::fmt().with_env_filter("roomcast=warn").with_writer(|| Log).init();
+        for has_crashed in [true, false] {
+            Cluster::simulate(Setup { seed, ..Setup::default() }, async |cluster: &mut Cluster| {
+                cluster.join(AWAY, "lobby").await;
+                cluster.sleep(Duration::from_secs(1)).await;
+                if has_crashed {
+                    cluster.kill(AWAY).await;
+                } else {
+                    cluster.isolate(AWAY).await;
+                }
+                cluster.emit(0, "lobby", 1).await;
+                cluster.sleep(Duration::from_secs(4)).await;
+                let began = cluster.now();
+                cluster.shut_down(0).await;
+                assert!(cluster.now() - began > roomcast::Config::default().drain_timeout / 2);
+                let log = String::from_utf8(LOG.take()).unwrap();
+                assert!(log.contains("messages to another server were lost"), "{log}");
+                assert_eq!(log.contains("raise ROOMCAST_DRAIN_TIMEOUT"), !has_crashed, "{log}");
+            });
+        }
+    });
+}
+
 /// With gossip alone, each server would suspect a peer about every 20 s, because servers gossip rarely in a stable cluster.
 #[test]
 fn a_stable_cluster_suspects_nobody() {

@@ -26,8 +26,7 @@ impl Node {
     /// server, waits until the other servers have received all messages (at most [`Config::drain_timeout`](crate::Config::drain_timeout)),
     /// and closes the links. Close your clients first. Afterwards, call [`stop`](Self::stop) or drop the server.
     ///
-    /// Messages that a server has not received by then are lost, and [reported](crate::Event::Gap). It does not wait for a server whose
-    /// process is known to have ended.
+    /// Messages that a server has not received by then are lost, and [reported](crate::Event::Gap).
     pub async fn drain(&self) {
         let engine = &self.inner.engine;
         let is_emitter = engine.router.config.is_emitter;
@@ -64,8 +63,9 @@ impl Node {
             engine.router.clock.active.timeout(limit - closing_time, engine.router.flushed()).await;
             deadline = Instant::now() + closing_time;
         } else {
+            // This includes a crashed server. Meanwhile its clients reconnect, and their replays need this server's response to be complete.
             for (last, peer) in self.awaited() {
-                let _ = timeout_at(deadline - closing_time, peer.confirmed_or_ended(last)).await;
+                let _ = timeout_at(deadline - closing_time, peer.confirmed(last)).await;
             }
         }
         #[cfg(feature = "status")]
@@ -124,7 +124,7 @@ impl Node {
             peer.state() != LinkState::Gone && (peer.link().is_some() || lacks_frames(peer))
         };
         let late: Vec<_> = peers.iter().filter(is_late).collect();
-        // One slow server can use up the time in which the links to all others would have closed.
+        // One slow server can use up the time in which the links to all others would have closed. More time does not help a crashed one.
         let servers = late.iter().filter(|peer| lacks_frames(peer) && !peer.has_ended()).count();
         if servers > 0 {
             tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything: raise ROOMCAST_DRAIN_TIMEOUT if they are slow");

@@ -360,9 +360,7 @@ impl Peer {
 
     /// Records that the peer has drained or crashed. A new link revokes that.
     pub(crate) fn mark_ended(&self) {
-        if !self.has_ended.swap(true, Ordering::Relaxed) {
-            self.changed.notify_waiters();
-        }
+        self.has_ended.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -576,11 +574,6 @@ impl Peer {
     /// Waits until the frames up to `seq` are acknowledged or evicted. Cancel safe.
     pub(crate) async fn confirmed(&self, seq: Seq) {
         self.until(|| self.has_confirmed(seq)).await;
-    }
-
-    /// Like [`confirmed`](Self::confirmed), but does not wait for a process that is known to have ended.
-    pub(crate) async fn confirmed_or_ended(&self, seq: Seq) {
-        self.until(|| self.has_confirmed(seq) || self.has_ended()).await;
     }
 
     /// Waits until there is a link. Cancel safe.
