@@ -84,6 +84,18 @@ def until(condition, describe=None, timeout=DEADLINE_SECONDS):
     return result
 
 
+def stall(pid):
+    """Stops a process. After the signal, its threads can still run for long enough to respond."""
+
+    def is_stopped(thread):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            return (thread / "stat").read_text().rpartition(") ")[2][0] in "TZ"
+        return True
+
+    os.kill(pid, signal.SIGSTOP)
+    until(lambda: all(map(is_stopped, Path("/proc", str(pid), "task").glob("*"))), f"the stop of the process {pid}")
+
+
 def cluster_name(name):
     """A name that no other pytest process uses. Its workers have another temporary folder, and would cause a warning about that."""
     return f"{name}-{os.getpid()}"
@@ -164,7 +176,10 @@ class Process:
 
     def signal(self, number=signal.SIGTERM):
         """Signals the first process only, as a supervisor does."""
-        self.popen.send_signal(number)
+        if number == signal.SIGSTOP:
+            stall(self.pid)
+        else:
+            self.popen.send_signal(number)
 
     def wait(self):
         """Returns the exit code once the output is complete."""

@@ -7,7 +7,7 @@ import time
 from collections import Counter
 
 import pytest
-from harness import js_clients, python_clients, until
+from harness import js_clients, python_clients, stall, until
 from web_servers import SETUPS, PinnedClient, ask, complaints, link_to, slow, start
 
 QUICK = ["uvicorn", "threads-preload"]
@@ -145,7 +145,7 @@ def test_the_first_forwarded_request_waits_for_a_stalled_owner():
     # The silence counts from the owner's last message.
     ask(server, owner, "say", "before")
     assert [client.said(), witness.said()] == ["before", "before"]
-    os.kill(owner, signal.SIGSTOP)
+    stall(owner)
     try:
         link.request("POST", client.path, b'42["say","after"]')
         time.sleep(STALL_SECONDS)

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 import roomcast
-from harness import REPOSITORY, cluster_name, free_port, js_clients, python, serve, until
+from harness import REPOSITORY, cluster_name, free_port, js_clients, python, serve, stall, until
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,7 @@ def test_the_first_example_connects_two_workers_without_settings(tmp_path):
     [ann] = js_clients(server.url, transports=["websocket"])
     first = ann.call("pid")
     # The kernel may give every connection to the same worker.
-    os.kill(first, signal.SIGSTOP)
+    stall(first)
     [bob] = js_clients(server.url, transports=["websocket"])
     os.kill(first, signal.SIGCONT)
     assert bob.call("pid") != first
