@@ -119,6 +119,10 @@ def test_a_poll_that_is_lost_in_a_forwarding_server_ends_the_session(owner, forw
     author = JavaLike(owner.address)
     witness = JavaLike(owner.address)
     client = JavaLike(owner.address)
+    # A Rust server confirms the connection before its handler joins the room.
+    for member in (witness, client):
+        while not member.has("joined"):
+            assert member.poll(owner.address)
     for number, via in enumerate([forwarder, forwarder, owner, forwarder, owner] * 2):
         author.send(owner.address, f'42["say","chat","text {number}"]')
         while not client.has(f"text {number}"):
