@@ -97,17 +97,7 @@ def ask(server, pid, action="state", text="-"):
 
 def complaints(server):
     """Warnings and errors of roomcast, and exceptions of any origin."""
-    lines = re.findall(r"^(?:roomcast (?:WARNING|ERROR)|.*never (?:awaited|retrieved)).*", server.output, re.MULTILINE)
-    return [line for line in lines if not _is_from_another_test(line)] + server.tracebacks
-
-
-def _is_from_another_test(line):
-    """A worker without settings can get the UDP port of another test's crashed worker, which that test's other workers still dial.
-
-    These have ports from the kernel, above those of `free_port`. Its own siblings dial a worker only if they have its secret.
-    """
-    found = re.search(r"rejected an incoming connection .*remote=127\.0\.0\.1:(\d+) error=.*another cluster secret", line)
-    return bool(found) and int(found[1]) >= 32_768
+    return re.findall(r"^(?:roomcast (?:WARNING|ERROR)|.*never (?:awaited|retrieved)).*", server.output, re.MULTILINE) + server.tracebacks
 
 
 def _links(server, source="127.0.0.1"):
