@@ -3,6 +3,7 @@
 import { appendFileSync } from "node:fs";
 import { type NativeLog, getNative } from "./native";
 import { Reader } from "./records";
+import { sleep } from "./timers";
 
 /** Takes the log. `console` fits, and so do the loggers of pino and winston. */
 export interface Logger {
@@ -22,11 +23,16 @@ interface LogUser {
   isVerbose: boolean;
 }
 
+/** How many warnings of a shutdown are repeated at the exit. The logger has had the older ones for longest. */
+const MAX_LAST_WARNINGS = 100;
+
 const users: LogUser[] = [];
 /** The newest logger of the running nodes. It stays after the last one has stopped. */
 let current: Logger | undefined;
 let engineLog: { native: NativeLog; reader: Reader } | undefined;
 let isExiting = false;
+/** Once this package is about to end the process: the fallbacks of the warnings that a logger has taken, but may not have written. */
+let lastWarnings: (() => void)[] | undefined;
 
 /** @internal Keeps the log open for a node, until the returned function is called. */
 export function openLog(logger: Logger | undefined, isVerbose: boolean): () => void {
@@ -61,10 +67,27 @@ export function warn(text: string, logger = current): void {
 /** @internal The process exits, so later lines must be written at once. */
 export function noteExit(): void {
   isExiting = true;
+  lastWarnings?.splice(0).forEach((fallBack) => fallBack());
+}
+
+/** @internal The process is about to end. No logger tells when a line is written, so its warnings from now on also go to standard error at the exit. */
+export function keepLastWarnings(): void {
+  if (!lastWarnings) {
+    lastWarnings = [];
+    process.on("exit", noteExit);
+  }
+}
+
+/** @internal Gives an asynchronous logger this many milliseconds for the last warnings, if there are any. */
+export async function waitForLogger(ms: number): Promise<void> {
+  if (lastWarnings?.length) {
+    await sleep(ms);
+  }
 }
 
 /** @internal Reports an error without a later turn of the event loop, because the process may exit before that. */
 export function reportAtExit(text: string): void {
+  keepLastWarnings();
   toLogger(current, "error", text, () => (isExiting ? toStderr(text) : console.error(text)));
 }
 
@@ -90,15 +113,35 @@ function write(level: Level, line: string): void {
   toLogger(current, level, `roomcast: ${line}`, () => isShown && toStderr(stamped()));
 }
 
-/** Calls `otherwise` if there is no logger, or if it fails. A broken logger must not end the process. */
+/** Calls `otherwise` if there is no logger, if it fails, or if the exit may cut it off. A broken logger must not end the process. */
 function toLogger(logger: Logger | undefined, level: Level, text: string, otherwise: () => unknown): void {
+  let hasFallenBack = false;
+  const fallBack = (): void => {
+    if (!hasFallenBack) {
+      hasFallenBack = true;
+      otherwise();
+    }
+  };
   try {
     const result = logger ? logger[level]?.(text) : otherwise();
     if (result instanceof Promise) {
-      result.catch(otherwise);
+      result.catch(fallBack);
+    }
+    if (logger && logger !== console && (level === "warn" || level === "error")) {
+      // The loggers of winston and pino have these methods.
+      keep(fallBack, result instanceof Promise || "write" in logger || "flush" in logger);
     }
   } catch {
-    otherwise();
+    fallBack();
+  }
+}
+
+/** For a warning that a logger has taken. During the exit, nobody can wait for an asynchronous logger, whoever ends the process. */
+function keep(fallBack: () => void, isAsynchronous: boolean): void {
+  if (isExiting && (lastWarnings || isAsynchronous)) {
+    fallBack();
+  } else if (lastWarnings && lastWarnings.push(fallBack) > MAX_LAST_WARNINGS) {
+    lastWarnings.shift();
   }
 }
 

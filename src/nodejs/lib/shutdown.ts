@@ -3,7 +3,7 @@
 import cluster from "node:cluster";
 import { constants } from "node:os";
 import { inspect } from "node:util";
-import { reportAtExit, warn } from "./log";
+import { keepLastWarnings, reportAtExit, waitForLogger, warn } from "./log";
 import { checkParent } from "./parent";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
@@ -84,6 +84,7 @@ class Shutdown {
     const deadlineMs = Math.max(...this.participants.map(({ deadlineMs }) => deadlineMs));
     // This timer also keeps the process running while a step waits for a promise that never settles.
     setTimeout(() => this.onDeadline(deadlineMs), Math.min(deadlineMs + (this.workers.count > 0 ? PRIMARY_MS : 0), LONGEST_MS));
+    keepLastWarnings();
     process.on("exit", () => this.onExit());
     void this.run();
   }
@@ -138,6 +139,7 @@ class Shutdown {
     this.isExiting = true;
     // Node.js prints warnings in a later tick.
     await nextTurn();
+    await waitForLogger(LOG_MS);
     if (this.hasWarned || isUnderPm2()) {
       // PM2 writes its log files asynchronously.
       await Promise.race([new Promise((resolve) => process.stderr.write("", resolve)), sleep(LOG_MS)]);
