@@ -10,7 +10,7 @@ import weakref
 from pathlib import Path
 from typing import Protocol
 
-from . import _errors, _native, _web
+from . import _errors, _last_warnings, _native, _web
 
 
 class Owner(Protocol):
@@ -49,6 +49,7 @@ def check_fork() -> None:
         is_exiting = _drains_at_exit = False
         _holding.clear()
         _errors.forget_warnings()
+        _last_warnings.forget()
         _web.on_fork()
         for owner in list(owners):
             owner.on_fork()
@@ -82,6 +83,8 @@ def release_signals(manager: object) -> None:
     if manager in _holding:
         _holding.discard(manager)
         if not _holding:
+            if _native.Signals.is_pending():
+                _last_warnings.save()
             _native.Signals.release()
 
 
@@ -122,6 +125,7 @@ def _on_exit() -> None:
     finally:
         # Later exit handlers emit as jobs.
         is_exiting = False
+        _last_warnings.save()
 
 
 def _before_fork() -> None:

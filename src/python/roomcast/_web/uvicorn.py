@@ -15,7 +15,7 @@ import sys
 import threading
 from typing import Any
 
-from .. import _listeners
+from .. import _last_warnings, _listeners
 from .._private import Function
 from .base import (
     BOOT_FAILURE,
@@ -139,6 +139,7 @@ class Uvicorn(WebServer):
             return gunicorn.keep_alive() and not server.should_exit
 
         if not await worker.boot(is_wanted):
+            _last_warnings.save()
             if is_supervised and not loaded("uvicorn.supervisors.multiprocess", "STARTUP_FAILURE"):
                 # This version would start the worker again, whatever its exit code.
                 os.kill(os.getppid(), signal.SIGTERM)
@@ -170,6 +171,8 @@ class Uvicorn(WebServer):
             self._running.pop(server, None)
             for worker in served:
                 await worker.stop()
+            if has_signal:
+                _last_warnings.save()
 
 
 def _is_asgi(worker: Worker | None) -> bool:
