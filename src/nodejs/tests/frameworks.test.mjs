@@ -36,6 +36,7 @@ test("the Sails recipe works, and room commands reach the other server", needsFr
     "config/globals.js": "module.exports.globals = { sails: true, _: false, async: false, models: false };",
     "app.js": `require("sails").lift({ hooks: { session: false } }, (error) => {
       if (error) throw error;
+      sails.on("lower", () => console.log("lowered"));
       sails.io.on("connection", (socket) => {
         socket.on("call", (name, args, ack) => sails.sockets[name](...args, ack));
         socket.on("rooms", (ack) => ack([...socket.rooms].filter((room) => room !== socket.id)));
@@ -54,7 +55,8 @@ test("the Sails recipe works, and room commands reach the other server", needsFr
       assert.deepEqual(await one.client.emitWithAck("rooms"), []);
     }
   };
-  await checkRecipe(t, application, command, { check });
+  const output = await checkRecipe(t, application, command, { check });
+  assert.equal(output.match(/lowered/g).length, 1, "Sails shuts down once");
 });
 
 test("the Feathers recipe works, and the other server respects publishers and hidden fields", needsFrameworks, async (t) => {

@@ -181,7 +181,7 @@ for (const { signal, toGroup, call } of [
     `;
     const project = new Project(t, {
       "primary.mjs": `${block("docs/shutdown.md", "closeOnSignal(cluster)")} cluster.setupPrimary({ exec: "worker.mjs" }); cluster.fork();`,
-      "worker.mjs": worker + block("docs/shutdown.md", call).replaceAll(".once(", ".on("),
+      "worker.mjs": worker + block("docs/shutdown.md", call),
     });
     const server = project.start(`ROOMCAST_SECRET=${SECRET} ROOMCAST_LISTEN=127.0.0.1:0 ROOMCAST_SEEDS=${remaining.node.address} node primary.mjs`);
     await sayUntilHeard(await connect(t, port), bob, "linked");

@@ -27,7 +27,10 @@ export function readRecipe(heading) {
   return recipe;
 }
 
-/** Checks delivery, upgrades and shutdown. `exit` is the expected code or signal, and `check` gets both servers, each with a `client`. */
+/**
+ * Checks delivery, upgrades and shutdown. `exit` is the expected code or signal, and `check` gets both servers, each with a `client`.
+ * Returns the output of the server that got several signals.
+ */
 export async function checkRecipe(t, folder, command, { event = "message", exit = 0, check } = {}) {
   const one = await startServer(t, folder, command);
   const two = await startServer(t, folder, command, one.address);
@@ -59,6 +62,11 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   upstreams.shift();
   one.child.kill("SIGTERM");
   await poll("the port is free", async () => (await probe(one.url)) === "ECONNREFUSED");
+  // npm passes on a signal that the server has also got itself. Neither kind may end the request, or start a second shutdown.
+  one.child.kill("SIGTERM");
+  one.child.kill("SIGINT");
+  await sleep(300);
+  assert.equal(one.child.exitCode ?? one.child.signalCode, null, "a second signal has ended the server");
   await running.finish({ text: "late" });
   assert.equal(await one.exited, exit);
   await until("the emit of the running request has arrived", () => haveText([two.client], "late"));
@@ -71,6 +79,7 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   two.child.kill("SIGTERM");
   assert.equal(await two.exited, exit);
   assert.doesNotMatch(one.output + two.output, /needs? sticky|Error\b/);
+  return one.output;
 }
 
 /** Posts JSON, and asserts that the request succeeds. */
