@@ -50,7 +50,7 @@ io.on("connection", async (socket) => {
   await rejoin(socket, "lobby");
 });
 
-const port = Number(process.env.PORT ?? 3001);
+const port = Number(process.env.PORT || 3001);
 http.listen(port, () => console.log(`http://localhost:${port}`));
 
 // On SIGTERM or SIGINT, clients move to other servers a few at a time, and one of these takes over the replay log.

@@ -6,7 +6,7 @@ import { setImmediate } from "./timers";
 /** The variables without which a server joins no other machine. */
 const CLUSTER_VARIABLES = ["ROOMCAST_SECRET", "ROOMCAST_SECRET_FILE", "ROOMCAST_SEEDS", "ROOMCAST_LISTEN"];
 
-/** The variables of this thread, for the engine. */
+/** The variables of this thread, for the engine. Empty ones are included, because they hide those of the process. */
 export function readEnvironment(): Record<string, string> {
   // The engine takes only well-formed text, and a program can put anything into an object that replaces `process.env`.
   const wellFormed = (value: unknown): string => Buffer.from(String(value)).toString();

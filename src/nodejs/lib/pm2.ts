@@ -6,13 +6,13 @@ import { warn } from "./log";
 /** Whether PM2 has started this very process. Its children inherit the variables. */
 export function isUnderPm2(): boolean {
   const { pm_id: id, exec_mode: mode } = process.env;
-  return id !== undefined && process.send !== undefined && cluster.isWorker === (mode === "cluster_mode");
+  return Boolean(id) && process.send !== undefined && cluster.isWorker === (mode === "cluster_mode");
 }
 
 /** Warns if PM2 would kill this process before it has shut down. The process cannot report that when it happens. */
 export function checkPm2(): void {
   // Also behind another program, such as npm. The workers of the application's own primary would repeat its warning.
-  if (process.env.pm_id === undefined || (cluster.isWorker && !isUnderPm2())) {
+  if (!process.env.pm_id || (cluster.isWorker && !isUnderPm2())) {
     return;
   }
   const { env, platform } = process;

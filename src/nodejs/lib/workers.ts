@@ -40,8 +40,8 @@ export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "ro
  * such as `npm start` or the application's own primary, and those of `pm2 scale` in fork mode, which look like those of `pm2 start --force`.
  */
 export function warnOfOtherInstances(): void {
-  const { exec_mode: mode, instances = "1", instance_var: variable = "NODE_APP_INSTANCE" } = process.env;
-  const hasOthers = mode !== undefined && (instances !== "1" || Number(process.env[variable]) > 0);
+  const { exec_mode: mode, instance_var: variable } = process.env;
+  const hasOthers = mode && (hasSeveralInstances() || Number(process.env[variable || "NODE_APP_INSTANCE"]) > 0);
   if (hasOthers && !isForkInstance() && !isClusterInstance() && !hasWarned) {
     hasWarned = true;
     warn(
@@ -53,8 +53,11 @@ export function warnOfOtherInstances(): void {
 
 /** Whether PM2 itself has started this process as one of several in fork mode. The variables are no evidence, because child processes inherit them. */
 function isForkInstance(): boolean {
-  const { exec_mode: mode, instances = "1" } = process.env;
-  return !cluster.isWorker && mode === "fork_mode" && instances !== "1" && PM2_FORK.test(process.argv[1] ?? "");
+  return !cluster.isWorker && process.env.exec_mode === "fork_mode" && hasSeveralInstances() && PM2_FORK.test(process.argv[1] ?? "");
+}
+
+function hasSeveralInstances(): boolean {
+  return (process.env.instances || "1") !== "1";
 }
 
 function isClusterInstance(): boolean {

@@ -17,7 +17,7 @@ import * as msgpack from "socket.io-msgpack-parser";
 import { startClient, until } from "./cluster.mjs";
 import { startRedis, startWithRedisPort } from "./redis.mjs";
 
-const SEED = Number(process.env.ROOMCAST_SEED ?? 1);
+const SEED = Number(process.env.ROOMCAST_SEED || 1);
 const EVENTS = 400;
 
 const redis = await startRedis();

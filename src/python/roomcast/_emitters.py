@@ -198,8 +198,10 @@ class Job:
                 emitter.close()
 
     def _share(self, codec: Codec, keys: list[str]) -> Emitter | None:
-        variables = sorted(it for it in os.environ.items() if it[0].startswith("ROOMCAST_"))
-        folder = os.environ.get("TMPDIR")
+        variables = sorted(
+            it for it in os.environ.items() if it[0].startswith("ROOMCAST_") and it[1]
+        )
+        folder = os.environ.get("TMPDIR") or None
         engine = self._options.engine
         settings = repr((engine, variables, folder, keys, self._is_async, codec.is_binary))
         with _pool.lock:

@@ -36,11 +36,13 @@ class Launch:
         if not all(isinstance(text, str) for item in env.items() for text in item):
             raise TypeError("invalid argument env: expected strings as names and values")
         self._env = dict(env)
+        # An empty `PATH` would stand for the working directory.
+        path = os.environ.get("PATH") or os.defpath
         self._inherited = {
             **os.environ,
             **dict.fromkeys(CLEARED, ""),
             # The tests may run without an activated virtual environment.
-            "PATH": os.pathsep.join([os.path.dirname(sys.executable), *os.get_exec_path()]),
+            "PATH": os.pathsep.join([os.path.dirname(sys.executable), path]),
             "NO_COLOR": "1",
             "PYTHONUNBUFFERED": "1",
             "WEB_CONCURRENCY": "1",
