@@ -13,7 +13,7 @@ unset ROOMCAST_SLOW
 
 TOOLS=$PWD/target/tools
 # The pinned tools come before those of the machine.
-export PATH="$TOOLS/conda/bin:$PATH:$TOOLS/promtool/usr/bin"
+export PATH="$TOOLS/conda/bin:$PATH:$TOOLS/promtool/usr/bin:$TOOLS/nginx/usr/sbin"
 
 times=()
 
@@ -125,9 +125,28 @@ install_pinned_tools() {
     fi
     cluster-tests/scripts/prepare.sh venv tools/deny --require-hashes --requirement .ci/deny.txt
     ln -sf "$TOOLS/deny/bin/cargo-deny" "$TOOLS/conda/bin"
-    # Debian ships promtool only in the Prometheus server package, and installing that would start the server.
-    if missing promtool; then
-        mkdir -p "$TOOLS/promtool"
-        (cd "$TOOLS/promtool" && apt-get update -qq && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .)
+    # Before Debian 13, promtool is in the package of the Prometheus server.
+    unpack_debian promtool promtool prometheus
+    # The package `nginx-light` only depends on this one, which has the program.
+    unpack_debian nginx nginx
+}
+
+# `unpack_debian PROGRAM PACKAGE...` gets a missing program from the first of these packages that the system offers. It is only unpacked,
+# because an installation would start a server.
+unpack_debian() {
+    missing "$1" || return 0
+    local package
+    apt-get update -qq
+    for package in "${@:2}"; do
+        if [[ $(LC_ALL=C apt-cache policy "$package") == *"Candidate: "[0-9]* ]]; then
+            rm -rf "${TOOLS:?}/$1"
+            mkdir -p "$TOOLS/$1"
+            (cd "$TOOLS/$1" && apt-get download -qq "$package" && dpkg -x "$package"_*.deb .)
+            break
+        fi
+    done
+    if missing "$1"; then
+        echo "missing: $1, which apt-get has not found in the packages ${*:2}; install it" >&2
+        return 1
     fi
 }

@@ -46,6 +46,8 @@ jobs:
         with:
           init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
+      # Tests start programs from the checkout in a user namespace, where root has no special access to the files of the runner's user.
+      - run: chmod o+x "$HOME"
       # As root, which installs packages and creates network namespaces. Hosted runners have cgroup v2, so they leave out the scenes on
       # Kubernetes, and say so. A self-hosted runner with cgroup v1 runs them.
       - name: Run the checks

@@ -24,6 +24,8 @@ env:
 
 jobs:
   build:
+    # Until Pages is set up, a push would fail here. The gate builds the site in any case.
+    if: github.event_name == 'workflow_dispatch' || github.event.repository.has_pages
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Renders the manifests in examples/kubernetes, validates them against the schemas of Kubernetes, runs the commands of
 # docs/kubernetes.md as far as that goes without a cluster, and tests the alerts.
-# Needs kubectl, Python with `venv`, and promtool (in the Debian package `prometheus`).
+# Needs kubectl, Python with `venv`, and promtool (in the Debian package `promtool`, or `prometheus` before Debian 13).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 out=target/kubernetes

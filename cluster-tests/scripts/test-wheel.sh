@@ -12,7 +12,7 @@ fi
 case ${2:-} in
 pinned) libraries=(--requirement src/python/tests/requirements.txt) ;;
 newest)
-    libraries=("python-socketio[client,asyncio_client]" Flask-SocketIO msgpack pytest pytest-timeout pytest-xdist)
+    libraries=("python-socketio[client,asyncio-client]" Flask-SocketIO msgpack pytest pytest-timeout pytest-xdist)
     libraries+=(aiohttp daphne Django eventlet fastapi gevent granian gunicorn Hypercorn pyuwsgi sanic tornado uvicorn uvicorn-worker websockets)
     ;;
 *)
