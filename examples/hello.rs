@@ -35,7 +35,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Ok::<_, Infallible>(())
     };
     io.ns("/", (async || {}).with(prepare)).await?;
-    let addr = std::env::var("HTTP").unwrap_or_else(|_| "127.0.0.1:3001".to_owned());
+    let addr = std::env::var("HTTP").ok().filter(|addr| !addr.is_empty());
+    let addr = addr.unwrap_or_else(|| "127.0.0.1:3001".to_owned());
     let listener = tokio::net::TcpListener::bind(&addr).await;
     let listener = listener.map_err(|error| format!("cannot listen on {addr}: {error}"))?;
     println!("{} serves clients on http://{}", node.id(), listener.local_addr()?);

@@ -17,7 +17,8 @@ const QUEUE: usize = 1024;
 async fn main() -> Result<(), Box<dyn Error>> {
     let node = Node::from_env()?.start().await?;
     let chat = node.namespace("/lines")?;
-    let addr = std::env::var("LINES").unwrap_or_else(|_| "127.0.0.1:4001".to_owned());
+    let addr = std::env::var("LINES").ok().filter(|addr| !addr.is_empty());
+    let addr = addr.unwrap_or_else(|| "127.0.0.1:4001".to_owned());
     let listener = TcpListener::bind(&addr).await?;
     println!("{}: nc {}", node.id(), listener.local_addr()?.to_string().replace(':', " "));
     loop {

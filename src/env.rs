@@ -45,7 +45,7 @@ const READ_ELSEWHERE: [&str; 7] = [
 impl Variables {
     fn unknown(&self) -> Vec<String> {
         let names = self.names().into_iter().filter(|name| name.starts_with("ROOMCAST_"));
-        names.filter_map(|name| unknown(&name, &self.get(&name)?)).collect()
+        names.filter_map(|name| unknown(&name, &setting(&name, |name| self.get(name))?)).collect()
     }
 
     /// The limit of a binding's queue, which exists before its builder does.

@@ -40,7 +40,7 @@ fn main() -> Outcome<()> {
     let feature = |system: System| {
         Some(system.id.trim_end_matches(WITH_TLS)).filter(|system| !["roomcast", "quinn"].contains(system))
     };
-    let network = match std::env::var_os("ROOMCAST_LOOPBACK") {
+    let network = match std::env::var_os("ROOMCAST_LOOPBACK").filter(|value| !value.is_empty()) {
         Some(_) => Network::Loopback("ROOMCAST_LOOPBACK is set".into()),
         None => Network::start(),
     };

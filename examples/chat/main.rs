@@ -30,7 +30,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let filter = std::env::var("RUST_LOG").ok().and_then(|filter| filter.parse::<Targets>().ok());
+    let filter = variable("RUST_LOG").and_then(|filter| filter.parse::<Targets>().ok());
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let log = tracing_subscriber::fmt::layer()
         .with_ansi(has_colours && std::io::stderr().is_terminal())
@@ -137,13 +137,17 @@ async fn start(
 /// The settings of the three servers. `Node::from_env` does not suit them: the addresses and seeds in the environment describe one server.
 fn config() -> Result<Config, BoxError> {
     let mut config = Config::default();
-    let time = std::env::var("ROOMCAST_MISSED_TIME").unwrap_or_default();
-    if !time.is_empty() {
+    if let Some(time) = variable("ROOMCAST_MISSED_TIME") {
         config.missed.time = roomcast::parse::duration(&time).ok_or_else(|| {
             format!("invalid ROOMCAST_MISSED_TIME={time:?}: expected a duration, like 90s or 2m")
         })?;
     }
     Ok(config)
+}
+
+/// The value of an environment variable; `None` if it is missing or empty.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Reads lines from standard input on a dedicated thread, because a task blocked on it would prevent the process from exiting.
@@ -158,7 +162,7 @@ fn typed() -> mpsc::UnboundedReceiver<String> {
 /// Runs one server of a multi-process cluster.
 async fn one() -> Result<(), BoxError> {
     let address = |name: &str| {
-        let text = std::env::var(name).map_err(|_| format!("set {name}, for example to 127.0.0.1:3001"))?;
+        let text = variable(name).ok_or_else(|| format!("set {name}, for example to 127.0.0.1:3001"))?;
         // `docker --env-file` keeps quotes.
         let text = text.trim_matches(['"', '\'', ' ']);
         Ok::<_, String>(if text.starts_with(':') { format!("0.0.0.0{text}") } else { text.to_owned() })

@@ -9,7 +9,8 @@ use serde::Deserialize;
 pub(crate) struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// A value that is not UTF-8 is kept with replacement characters, so that an error can show it.
+    /// A value that is not UTF-8 is kept with replacement characters, so that an error can show it. An empty one is kept too, because a
+    /// reference such as `$(NAME)` expands to it, as in Kubernetes.
     pub(crate) fn get(&self, name: &str) -> Option<String> {
         let inherited = || Some(std::env::var_os(name)?.to_string_lossy().into_owned());
         self.own(name).map(str::to_owned).or_else(inherited)
@@ -23,14 +24,21 @@ impl Variables {
     /// The temporary folder. A path that is not UTF-8 is intact only in the process.
     #[cfg(feature = "bridge")]
     pub(crate) fn temp_dir(&self) -> std::path::PathBuf {
-        let own =
-            if cfg!(windows) { self.own("TMP").or_else(|| self.own("TEMP")) } else { self.own("TMPDIR") };
-        let own = own.filter(|path| !path.is_empty() && !path.contains(char::REPLACEMENT_CHARACTER));
-        own.map_or_else(std::env::temp_dir, Into::into)
+        let names: &[&str] = if cfg!(windows) { &["TMP", "TEMP"] } else { &["TMPDIR"] };
+        let own = names.iter().filter_map(|name| self.own(name)).find(|path| !path.is_empty());
+        own.filter(|path| !path.contains(char::REPLACEMENT_CHARACTER)).map_or_else(temp_dir, Into::into)
     }
 
     fn own(&self, name: &str) -> Option<&str> {
         let is_same = |own: &str| own == name || cfg!(windows) && own.eq_ignore_ascii_case(name);
         self.0.iter().find(|(own, _)| is_same(own)).map(|(_, value)| value.as_str())
     }
+}
+
+/// The temporary folder of the process.
+#[cfg(any(feature = "bridge", test))]
+#[expect(clippy::disallowed_methods, reason = "an empty path is replaced")]
+pub(crate) fn temp_dir() -> std::path::PathBuf {
+    let path = std::env::temp_dir();
+    if path.as_os_str().is_empty() { "/tmp".into() } else { path }
 }

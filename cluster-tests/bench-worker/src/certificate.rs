@@ -18,5 +18,5 @@ pub(crate) fn write(ip: IpAddr, folder: &Path) -> Outcome<()> {
     expect(dead_code, reason = "only brokers have one")
 )]
 pub(crate) fn trusted() -> Option<PathBuf> {
-    std::env::var_os("BROKER_CERTIFICATE").map(PathBuf::from)
+    std::env::var_os("BROKER_CERTIFICATE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }

@@ -445,7 +445,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.collect_entries();
-            if std::env::var_os(HISTORY).is_some() {
+            if std::env::var_os(HISTORY).is_some_and(|value| !value.is_empty()) {
                 self.history.iter().for_each(|entry| eprintln!("{entry:?}"));
             }
             eprintln!(

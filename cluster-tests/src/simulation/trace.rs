@@ -11,8 +11,10 @@ pub const VARIABLE: &str = "ROOMCAST_TRACE";
 /// The first characters of each line.
 pub const PREFIX: &str = "trace ";
 
-static OUT: LazyLock<Option<Mutex<BufWriter<Stdout>>>> =
-    LazyLock::new(|| std::env::var_os(VARIABLE).map(|_| Mutex::new(BufWriter::new(stdout()))));
+static OUT: LazyLock<Option<Mutex<BufWriter<Stdout>>>> = LazyLock::new(|| {
+    let is_on = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
+    is_on.then(|| Mutex::new(BufWriter::new(stdout())))
+});
 
 /// Adds a line to the trace, if that is switched on.
 pub fn line(text: Arguments<'_>) {

@@ -35,7 +35,19 @@ pub fn profile() -> PathBuf {
 
 /// Creates a temporary folder for a test's files.
 pub fn folder(name: &str) -> PathBuf {
-    let folder = env::temp_dir().join(format!("roomcast-{name}-{}", std::process::id()));
+    let folder = temp_dir().join(format!("roomcast-{name}-{}", std::process::id()));
     fs::create_dir(&folder).unwrap();
     folder
+}
+
+/// The temporary folder of the process.
+#[expect(clippy::disallowed_methods, reason = "an empty path is replaced")]
+pub fn temp_dir() -> PathBuf {
+    let path = env::temp_dir();
+    if path.as_os_str().is_empty() { "/tmp".into() } else { path }
+}
+
+/// The value of an environment variable; `None` if it is missing or empty.
+pub fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
 }

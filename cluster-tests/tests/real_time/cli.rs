@@ -303,7 +303,7 @@ async fn the_tutorial_works() {
     let page = "docs/tutorial.md";
     // A private loopback address, on which the page's ports are free.
     let ip = own_ip().to_string();
-    let secret = std::env::temp_dir().join(format!("roomcast-tutorial-{}", std::process::id()));
+    let secret = support::temp_dir().join(format!("roomcast-tutorial-{}", std::process::id()));
     let (is_success, printed) =
         sh(&block(page, "sh", "openssl").replace("target/secret", &secret.display().to_string())).await;
     assert!(is_success, "{printed}");

@@ -115,7 +115,7 @@ impl ReplayCluster {
         support::prepare::npm_package()?;
         let turn = ONE_AT_A_TIME.lock().await;
         let mut clients = RpcProcess::start("returning.mjs")?;
-        let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
+        let all = support::variable("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let rooms = if is_alone { all } else { ROOMS };
         variables.extend([
             ("ROOMS", rooms.to_string()),
@@ -324,8 +324,8 @@ fn addrs(servers: &[Server], but: Option<usize>) -> Vec<String> {
 }
 
 fn seed() -> u64 {
-    let seed = std::env::var("ROOMCAST_SEED")
-        .map_or_else(|_| u64::from(std::process::id()), |seed| seed.parse().unwrap());
+    let seed = support::variable("ROOMCAST_SEED")
+        .map_or_else(|| u64::from(std::process::id()), |seed| seed.parse().unwrap());
     eprintln!("ROOMCAST_SEED={seed} repeats this");
     seed
 }

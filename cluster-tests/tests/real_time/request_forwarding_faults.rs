@@ -170,7 +170,7 @@ impl Roaming {
         let balancer = Balancer::start(servers.iter().map(|server| server.http).collect()).await;
         balancer.set_affinity(has_affinity);
         let url = format!("http://{}", balancer.addr);
-        let all = std::env::var("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
+        let all = support::variable("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let mut cluster = Self { servers, balancer, clients, all, started };
         for connected in (0..all).step_by(WAVE) {
             let count = WAVE.min(all - connected);

@@ -107,7 +107,7 @@ fn repeat(seed: u64) -> String {
 
 /// The seeds that each need a child process. `None` if this is such a process, in which case it has played its seed.
 fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> Option<Vec<u64>> {
-    let number = |name: &str| env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
+    let number = |name: &str| support::variable(name).map(|number| number.parse::<u64>().expect(name));
     match (number(SEED), number(SEEDS)) {
         (None, None) => Some(seeds.into_iter().collect()),
         (_, Some(0)) => panic!("{SEEDS}=0 plays nothing"),

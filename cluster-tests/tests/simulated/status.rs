@@ -213,7 +213,7 @@ fn a_slow_link_is_a_backlog_and_rates_are_reported() {
 #[test]
 fn a_report_has_a_linear_size_and_serves_all_callers() {
     seeded::play([1], |seed| {
-        let servers = std::env::var("ROOMCAST_SERVERS").map_or(8, |count| count.parse().unwrap());
+        let servers = support::variable("ROOMCAST_SERVERS").map_or(8, |count| count.parse().unwrap());
         let mut simulation = start(seed, servers, 3);
         let reports = simulation.on(0, 3 * SECOND, async |node| {
             let collect_report = |node: roomcast::Node| async move { ClusterReport::collect(&node).await };

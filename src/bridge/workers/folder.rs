@@ -66,6 +66,12 @@ impl Folder {
         Self::open_existing("/dev/shm")
     }
 
+    /// The folder of workers before 0.6.0 with an empty `TMPDIR`, which they take for the working directory. It is never created.
+    pub(super) fn in_working_directory() -> Option<Self> {
+        let is_empty = std::env::var_os("TMPDIR").is_some_and(|path| path.is_empty());
+        (is_empty && Path::new(&own_name()).is_dir()).then(|| Self::open_existing("."))?
+    }
+
     /// A folder that does not depend on the environment. Windows has none.
     pub(super) fn common() -> Option<Self> {
         Self::fallback().or_else(|| Self::open_existing("/tmp"))
@@ -226,12 +232,13 @@ fn make_private(folder: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::variables::temp_dir;
     use crate::quic::wire::recorded::Recording;
 
     #[test]
     fn files_match_the_released_bytes() {
         let mut recording = Recording::of("worker file");
-        let folder = Folder(std::env::temp_dir().join(format!("roomcast-test-{}", unique_name().unwrap())));
+        let folder = Folder(temp_dir().join(format!("roomcast-test-{}", unique_name().unwrap())));
         folder.turn_file().unwrap();
         let turn = fs::read_dir(&folder.0).unwrap().next().unwrap().unwrap().file_name();
         recording.check_bytes("name of the turn", turn.as_encoded_bytes());

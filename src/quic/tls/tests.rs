@@ -249,7 +249,8 @@ impl TempDir {
     pub(crate) fn new(purpose: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("roomcast-{purpose}-{}-{count}", std::process::id()));
+        let path = crate::base::variables::temp_dir()
+            .join(format!("roomcast-{purpose}-{}-{count}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         Self(path)
     }
