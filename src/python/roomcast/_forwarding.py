@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, quote
 from . import _messages
 from ._node import Node
 from ._private import FORWARDED, Environ, Headers, Internals
+from ._receipts import PollBody
 from ._runtime import Condition, Task, call, current_task
 from ._sessions import Connection, Sessions
 from ._web import client_address
@@ -102,14 +103,6 @@ class Exchange:
         self.changed.notify()
 
 
-class _Body(list[bytes]):
-    """A WSGI server calls `close` when it has written the response."""
-
-    def __init__(self, chunks: list[bytes], close: Callable[[], None]) -> None:
-        super().__init__(chunks)
-        self.close = close
-
-
 class Forwarding:
     def __init__(
         self,
@@ -160,6 +153,8 @@ class Forwarding:
                     if name not in OWN_HEADERS
                 ]
                 response = await internals.respond(status, headers, body, environ, start_response)
+                if method != "GET":
+                    return response
                 is_responding = True
                 return self._confirm_when_written(exchange, response)
             result = await internals.accept_websocket(
@@ -184,7 +179,7 @@ class Forwarding:
         self._open.pop(exchange.number, None)
         self.lasting.discard(exchange)
         if not self._internals.is_async:
-            return _Body(response, exchange.confirm)
+            return PollBody(response, self._node.runtime, exchange.confirm)
         # An ASGI server has written the response. aiohttp and Sanic do so in this step of the task.
         asyncio.get_running_loop().call_soon(exchange.confirm)
         return response
