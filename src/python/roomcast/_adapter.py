@@ -133,6 +133,14 @@ class Adapter:
         if not self.core.options.keep_missed:
             warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
         wanted = [room for room in rooms_in(rooms) if room is not None]
+        if isinstance(rooms, tuple):
+            # Programs for 0.4.0 mean one room, and those for 0.5.0 several.
+            warn_once(
+                "`rejoin` takes a tuple both as several rooms and as one, so the client gets the "
+                "messages of all of them: write `[room]` for a room that is a tuple, or "
+                "`list(rooms)` for several rooms"
+            )
+            wanted.append(rooms)
         path = path or self.path_of(sid)
         running = self.server
         request = None

@@ -571,7 +571,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         Args:
             sid: The client's session id.
-            room: One room or several.
+            room: One room or several. A tuple counts as its items and also as one room, with a
+                warning: pass `list(rooms)` or `[room]` instead.
             namespace: The client's namespace. By default, it is looked up for a client of this
                 worker, and is `/` for other clients.
             since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For
@@ -1041,7 +1042,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         Args:
             sid: The client's session id.
-            room: One room or several.
+            room: One room or several. A tuple counts as its items and also as one room, with a
+                warning: pass `list(rooms)` or `[room]` instead.
             namespace: The client's namespace. By default, it is looked up for a client of this
                 worker, and is `/` for other clients.
             since: A `datetime`, or a Unix time in seconds. Nothing emitted earlier is replayed. For

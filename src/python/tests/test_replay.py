@@ -76,6 +76,22 @@ def test_rejoin_takes_a_tuple_as_several_rooms(cluster):
     until(lambda: [verdicts(client, room) for room in ("one", "other")] == [[None]] * 2)
 
 
+@pytest.mark.parametrize("number", [0, 1])
+def test_rejoin_also_takes_a_tuple_as_one_room_and_warns_once(cluster, number):
+    server, room = cluster.servers[number], ["chat", 70 + number]
+    client, exact = cluster.client(server, replay=True), cluster.client(server, replay=True)
+    assert client.call("do", "rejoin_tuple", "me", room) == exact.call("do", "rejoin_tuple", "me", room, True) == {"reason": None}
+    until(lambda: len(client.received("rejoined")) == len(exact.received("rejoined")) + 2, lambda: client.events)
+    client.leave()
+    server.do("say", room[1], ["for an item"])
+    server.do("say_to_tuple", room, ["for the tuple"])
+    client.reconnect(server.url)
+    assert client.call("do", "rejoin_tuple", "me", room) == {"reason": None}
+    until(lambda: sorted(client.received("said")) == ["for an item", "for the tuple"], lambda: client.events)
+    assert until(lambda: exact.received("said")) == ["for the tuple"]
+    assert server.output.count("write `[room]` for a room that is a tuple, or `list(rooms)`") == 1
+
+
 def test_rejoin_finds_the_namespace_of_its_client_and_warns_of_a_wrong_one(cluster):
     server = cluster.servers[0]
     [client] = js_clients(server.url + "/plain", replay=True, **cluster.options)

@@ -142,8 +142,12 @@ async def rejoin_since(sid, room, since):
     return await done(manager.rejoin(sid, room, since=since))
 
 
-async def rejoin_tuple(sid, rooms):
-    return await done(manager.rejoin(sid, tuple(rooms)))
+async def rejoin_tuple(sid, rooms, is_in_list=False):
+    return await done(manager.rejoin(sid, [tuple(rooms)] if is_in_list else tuple(rooms)))
+
+
+async def say_to_tuple(room, values):
+    await say([tuple(room)], values)
 
 
 @on("rejoin", "/plain")
