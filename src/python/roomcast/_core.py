@@ -355,6 +355,7 @@ class Core:
         same_id = {"id": self._moved_id} if self._moved_id else {}
         self._moved_id = None
         self._drain_error = None
+        self.job.forget_unheard()
         node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **same_id)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
         _web.hook()

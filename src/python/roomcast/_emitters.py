@@ -173,6 +173,20 @@ class Job:
         self._dropped = self._unflushed = 0
         return lost
 
+    def forget_unheard(self) -> None:
+        """The manager becomes a server, whose flushes do not answer for emits that had no server.
+
+        Each of those has caused a warning. The emitter stays in the pool, and retains its messages.
+        """
+        self._dropped = 0
+        emitter = self.emitter
+        if emitter is None or not emitter.is_ready or emitter.is_draining or emitter.is_closed:
+            return
+        if not emitter.is_linked or emitter.knows_no_server():
+            emitter.users.discard(self)
+            self.emitter = self._losses = None
+            self._unflushed = 0
+
     async def close(self) -> None:
         emitter = self.emitter
         if emitter is None:

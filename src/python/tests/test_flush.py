@@ -4,7 +4,7 @@ import signal
 
 import pytest
 from features import Cluster, verdicts
-from harness import until
+from harness import cluster_name, python_clients, serve, until
 
 
 @pytest.mark.parametrize("mode", ["asgi", "threading", pytest.param("gevent", marks=pytest.mark.slow)])
@@ -29,6 +29,18 @@ def test_all_flushes_fail_after_a_drain_that_has_lost_messages():
         assert "missing: [['s0'], ['s0']]" in leaving.output
     finally:
         stalled.signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_named"), [("asgi", False), ("threading", False), pytest.param("threading", True, marks=pytest.mark.slow)]
+)
+def test_an_emit_at_import_time_does_not_fail_the_flush_of_a_handler(mode, is_named):
+    command = ["uvicorn", "early_emit:app"] if mode == "asgi" else ["script", "early_emit"]
+    env = {"ROOMCAST_CLUSTER": cluster_name("early"), "EXPIRES": 1} if is_named else {}
+    server = serve(*command, env={"MODE": mode, **env})
+    [client] = python_clients(server.url, transports=["polling"])
+    assert "reaches nobody" in server.output
+    assert client.call("post") == "flushed"
 
 
 def test_a_client_is_told_of_a_message_in_another_format():
