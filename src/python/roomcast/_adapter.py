@@ -18,6 +18,7 @@ from ._running import Running, Server
 from ._runtime import call
 from ._test_clients import TestClients
 
+NO_CALLBACK = "an emit with a callback reaches nobody, because no server runs"
 # The timeout of the `call` that is being emitted.
 _call_timeout: contextvars.ContextVar[float | None] = contextvars.ContextVar(
     "roomcast_call_timeout", default=None
@@ -115,7 +116,7 @@ class Adapter:
 
         is_sent = await self.send(path, send, needs_responses=callback is not None)
         if callback is not None and not is_sent:
-            self.core.job.drop("an emit with a callback reaches nobody, because no server runs")
+            self.core.job.drop(NO_CALLBACK)
 
     async def enter_room(self, sid: str, path: str | None, room: Hashable) -> None:
         with self.locked():
@@ -223,5 +224,8 @@ class Adapter:
                     if may_read:
                         node.read()
         if isinstance(running, Emitter):
+            if needs_responses and running.knows_no_server():
+                # With seeds, an emitter cannot rule servers out in advance.
+                warn_of_emit(NO_CALLBACK)
             await self.core.job.confirm(running)
         return True

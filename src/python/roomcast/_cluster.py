@@ -6,7 +6,8 @@ from typing import Any, TypeVar
 
 from . import _native, _options
 from ._adapter import Adapter
-from ._errors import Error, IncompleteError
+from ._emitters import Emitter
+from ._errors import Error, IncompleteError, warn_of_emit
 from ._events import Member, ServerHandler, members_of, to_json
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList, Watches, clients_of
 from ._rooms import Rooms, name_of, names_of
@@ -27,14 +28,18 @@ class Cluster:
 
     async def count(self, room: Rooms | None, path: str | None, timeout: float) -> int:
         return await self._ask(
-            path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int
+            "count", path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int
         )
 
     async def clients(
         self, room: Rooms | None, path: str | None, timeout: float
     ) -> list[ClientInfo]:
         return await self._ask(
-            path, timeout, lambda ns, id, ms: ns.clients(id, _selected(room), ms), clients_of
+            "clients",
+            path,
+            timeout,
+            lambda ns, id, ms: ns.clients(id, _selected(room), ms),
+            clients_of,
         )
 
     async def watch_list(
@@ -112,11 +117,16 @@ class Cluster:
     ) -> dict[str, Any]:
         text = to_json(data)
         return await self._ask(
-            path, timeout, lambda ns, id, ms: ns.call_servers(id, event, text, ms), dict
+            "call_servers",
+            path,
+            timeout,
+            lambda ns, id, ms: ns.call_servers(id, event, text, ms),
+            dict,
         )
 
     async def _ask(
         self,
+        method: str,
         path: str | None,
         timeout: float,
         send: Callable[[_native.ClusterNamespace, int, int], None],
@@ -129,6 +139,7 @@ class Cluster:
         timeout_ms = int(_options.seconds("timeout", timeout) * 1000)
         running = await self._adapter.sender(needs_responses=True)
         if running is None:
+            _warn_of_no_server(method)
             return read()
         cluster = running.namespaces.open(path or "/").cluster
         running.node.runtime.enter()
@@ -136,6 +147,9 @@ class Cluster:
         value = read(json.loads(await request.result()))
         if request.missing:
             raise IncompleteError(request.missing, value)
+        # With seeds, an emitter cannot rule servers out in advance.
+        if not value and isinstance(running, Emitter) and running.knows_no_server():
+            _warn_of_no_server(method)
         return value
 
     async def _watches(self) -> Watches:
@@ -148,6 +162,14 @@ class Cluster:
             )
         server.node.runtime.enter()
         return server.watches
+
+
+def _warn_of_no_server(method: str) -> None:
+    warn_of_emit(
+        f"`{method}` has reached no server, so its result is empty: no server of this cluster "
+        "runs, or none has had a client or called `start()`. A job needs the servers' `cluster` "
+        "name, or their secret and seeds"
+    )
 
 
 def _selected(rooms: Rooms | None) -> list[str] | None:

@@ -9,7 +9,7 @@ from typing import Any
 from ._native import Error as Error
 
 logger = logging.getLogger("roomcast")
-# How often a warning about emits is repeated.
+# How often a warning about emits or requests is repeated.
 REPEAT_SECONDS = 60
 # By text: when it was last logged, and the number of emits since.
 _emit_warnings: dict[str, tuple[float, int]] = {}
@@ -88,7 +88,7 @@ def warn_once(text: str) -> None:
 
 
 def warn_of_emit(text: str) -> None:
-    """Warns of the first such emit at once, and later with their number."""
+    """Warns of the first such emit or request at once, and later with their number."""
     now = time.monotonic()
     logged_at, count = _emit_warnings.get(text, (now - REPEAT_SECONDS, 0))
     if now < logged_at + REPEAT_SECONDS:

@@ -95,6 +95,33 @@ def test_flush_fails_for_an_emit_that_has_no_way_to_a_server():
     assert "LostError: 1 messages for servers were lost" in script.output
 
 
+def assert_each_request_has_warned_once(job):
+    warnings = [f"`{method}` has reached no server" for method in ("count", "clients", "call_servers")]
+    assert [job.output.count(text) for text in [*warnings, "an emit with a callback reaches nobody"]] == [1] * 4
+
+
+@pytest.mark.parametrize("kind", ["threads", "asyncio", "application"])
+def test_requests_that_reach_no_server_warn_once(kind):
+    env = {} if kind == "application" else {"ROOMCAST_CLUSTER": cluster_name("nobody")}
+    job = python("job.py", "ask_servers", env={**env, "KIND": kind})
+    assert order(job, "ask") == "[0, [], {}]"
+    assert_each_request_has_warned_once(job)
+
+
+@pytest.mark.parametrize("has_seeds", [True, *slow(False)])
+def test_empty_results_warn_only_after_the_last_server_has_left(has_seeds):
+    address = f"127.0.0.1:{free_port()}"
+    env = {"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": address} if has_seeds else {"ROOMCAST_CLUSTER": cluster_name("leaves")}
+    job = python("job.py", "ask_servers", env={**env, "KIND": "threads"})
+    puppet = Puppet("asgi", **env, **({"ROOMCAST_LISTEN": address} if has_seeds else {})).wait()
+    assert order(job, "before") == "[0, [], {}]"
+    assert len(job.lines) == 1
+    puppet.server.signal()
+    puppet.server.wait()
+    assert order(job, "after") == "[0, [], {}]"
+    assert_each_request_has_warned_once(job)
+
+
 @pytest.mark.slow
 def test_a_hundred_short_jobs_do_not_disturb_the_servers(cluster, clients, room):
     job = python("job.py", "fork_many_children", env={**CLUSTER, "ROOM": room})

@@ -186,6 +186,23 @@ def hear_jobs():
     input()
 
 
+def ask_servers():
+    """Makes each kind of request three times for each line of its input. KIND is the kind of its manager."""
+    kind = os.environ["KIND"]
+    own = {"threads": manager, "asyncio": roomcast.AsyncManager(write_only=True), "application": roomcast.Manager()}[kind]
+    if kind == "application":
+        socketio.Server(async_mode="threading", client_manager=own)
+    finish = asyncio.run if kind == "asyncio" else lambda result: result
+    for line in map(str.strip, sys.stdin):
+        try:
+            for _ in range(3):
+                results = [finish(own.count("empty")), finish(own.clients("empty")), finish(own.call_servers("unknown"))]
+                finish(own.emit("job", to="empty", callback=print))
+            print(f"{line}: {results}")
+        except roomcast.Error as error:
+            print(f"{line}: {type(error).__name__}: {error}")
+
+
 def use_a_manager_for_each_emit():
     resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
     gc.disable()
