@@ -3,6 +3,7 @@
 `Internals` checks their names when a server is created, and `_trial` their behaviour.
 """
 
+import asyncio
 import base64
 import contextlib
 import functools
@@ -421,6 +422,7 @@ class ClientHooks(Protocol):
 
     def on_opened(self) -> None: ...
     def on_auth(self, namespace: str, auth: object) -> object: ...
+    def on_emit(self, namespace: str, ack: int) -> None: ...
     async def on_packet(self, received: Any, proceed: Function) -> None: ...
     async def on_closed(self, proceed: Function) -> None: ...
     async def on_disconnect_event(self, trigger: Function) -> None: ...
@@ -520,11 +522,19 @@ class ClientInternals:
         if "wait_timeout" in signature.parameters:
             self._client.connect = self._adapt(patient)
 
-    def spawn(self, function: Callable[[], Task[object]]) -> None:
+    def spawn(self, function: Callable[[], Task[object]]) -> Any:
         task = self._eio.start_background_task(self._adapt(function))
         if self.is_async:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def join(self, task: Any, seconds: float) -> None:
+        """Waits for a result of `spawn`, which runs on after the timeout."""
+        if self.is_async:
+            await asyncio.wait([task], timeout=seconds)
+        else:
+            task.join(seconds)
 
     async def sleep(self, seconds: float) -> None:
         await call(self._eio.sleep, seconds)
@@ -604,10 +614,13 @@ class ClientInternals:
         client = self._client
         send_packet = client._send_packet
         wait = client.wait
+        events = (socketio.packet.EVENT, socketio.packet.BINARY_EVENT)
 
         def send(packet: Any) -> Any:
             if packet.packet_type == socketio.packet.CONNECT:
                 packet.data = hooks.on_auth(packet.namespace or "/", packet.data)
+            elif packet.packet_type in events and packet.id is not None:
+                hooks.on_emit(packet.namespace or "/", packet.id)
             return send_packet(packet)
 
         async def trigger(event: str, *args: Any, **kwargs: Any) -> Any:

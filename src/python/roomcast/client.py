@@ -64,7 +64,10 @@ def keep_up(client: _ClientT, *, max_payload: int | None = None) -> _ClientT:
     - Handlers run one at a time, in the order of their events. They may block, await and use
       `call`, but later events wait for them, so start long work with `start_background_task`. The
       client warns once if a handler takes more than 10 s. An exception is logged, and its event is
-      not repeated. Callbacks of `emit` do not wait for handlers.
+      not repeated.
+    - An acknowledgement takes its turn among the events, so `call` returns after the handlers of
+      earlier events. It goes first if the running handler has requested it, or has run for 0.5 s.
+      Later events wait up to 0.1 s for a callback.
     - Events that have arrived are handled even after the connection has ended. `emit` and `call`
       raise as usual while it is down.
     - At a backlog of 32 MiB, the client stops reading, unless it waits for an acknowledgement. At

@@ -13,7 +13,8 @@ from features import Cluster
 from harness import APPS, TESTS, at_end, free_port, python, serve, until
 from puppets import install
 from roomcast import testing
-from roomcast._client import backlog, receiver
+from roomcast._client import acks, backlog, receiver
+from roomcast._runtime import run
 
 KINDS = ["threads", "asyncio"]
 JOINED = ["~rc", {"tickets": [["a", "ticket"]], "live": ["a"], "position": "AAAAAAAA.1000", "rejoined": [["a", None]]}]
@@ -208,6 +209,81 @@ def test_handlers_run_one_at_a_time_and_may_call_or_fail(scripted, kind, transpo
     bot.until(lambda: bot.received("answer") == [(7, b"!")])
     assert steps == ["connected", 1, 2, b"\x02", 3, b"\x03"]
     assert "the handler is broken" in caplog.text
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """No limit ends a wait, so neither a slow machine changes the order, nor does a deadlock resolve itself."""
+    monkeypatch.setattr(acks, "HANDLER_SECONDS", 600)
+    monkeypatch.setattr(acks, "CALLBACK_SECONDS", 600)
+
+
+@each_kind
+@each_transport
+@pytest.mark.usefixtures("patient")
+def test_an_acknowledgement_keeps_its_place_among_the_events(scripted, kind, transport):
+    bot = Bot(kind, transport)
+    prices = []
+
+    @bot.on("price")
+    async def store(price):
+        await done(bot.sio.sleep(0.005))
+        prices.append(price)
+
+    bot.connect(scripted.url)
+    prices.append(bot.call("play_and_answer", [["price", price] for price in range(12)], 12))
+    assert prices == list(range(13))
+    do(bot.sio.emit, "play_and_answer", ([["price", 13], ["price", 14]], 15), callback=prices.append)
+    bot.until(lambda: len(prices) == 16)
+    assert prices == list(range(16))
+
+
+@each_kind
+@pytest.mark.usefixtures("patient")
+def test_a_callback_can_call_while_later_events_wait_for_it(scripted, kind):
+    bot = Bot(kind, "websocket").connect(scripted.url)
+
+    async def callback(_):
+        answer = await done(bot.sio.call("play_and_answer", ([["said", "later"]], "answer")))
+        bot.events.append(("/", "said", [answer]))
+
+    do(bot.sio.emit, "echo", 1, callback=callback if bot.is_async else lambda value: run(callback(value)))
+    bot.until(lambda: len(bot.said()) == 2)
+    assert bot.said() == ["answer", "later"]
+
+
+@each_kind
+@pytest.mark.usefixtures("patient")
+def test_a_handler_can_call_through_another_thread_or_task(scripted, kind):
+    bot = Bot(kind, "websocket")
+    answers = []
+
+    @bot.on("ask")
+    async def ask():
+        task = bot.sio.start_background_task(bot.sio.call, "echo", 1)
+        answers.append(await task if bot.is_async else task.join())
+
+    bot.connect(scripted.url).play(["ask"])
+    bot.until(lambda: answers)
+
+
+@each_kind
+def test_a_handler_can_wait_for_a_call_and_a_callback_for_an_event(scripted, kind):
+    bot = Bot(kind, "websocket")
+    answers = []
+
+    @bot.on("wait")
+    async def wait():
+        await bot.wait_for(lambda: answers)
+
+    async def callback(_):
+        await done(bot.sio.emit("play", [["said", 2]]))
+        await bot.wait_for(lambda: bot.said() == [1, 2])
+        answers.append("callback")
+
+    answers.append(bot.connect(scripted.url).call("play_and_answer", [["wait"], ["said", 1]], "call"))
+    do(bot.sio.emit, "echo", 1, callback=callback if bot.is_async else lambda value: run(callback(value)))
+    bot.until(lambda: answers == ["call", "callback"])
 
 
 def test_a_blocked_handler_misses_no_ping():

@@ -1,6 +1,9 @@
 """Runs a client's handlers one at a time and in order, apart from the thread or task that reads."""
 
 import asyncio
+import contextlib
+import contextvars
+import dataclasses
 import threading
 import time
 from collections import deque
@@ -19,6 +22,19 @@ LINGER_SECONDS = 1
 SLOW_SECONDS = 10
 
 
+@dataclasses.dataclass(eq=False)
+class Turn:
+    """The run of one job."""
+
+    began: float
+
+
+#: The turn whose job the caller is part of. A task inherits it, and may outlast it.
+current_turn: contextvars.ContextVar[Turn | None] = contextvars.ContextVar(
+    "roomcast_turn", default=None
+)
+
+
 class Backlog:
     """It outlives connections and discards nothing, because the cursor has passed its events.
 
@@ -28,22 +44,27 @@ class Backlog:
     def __init__(self, client: ClientInternals) -> None:
         self.size_bytes = 0
         self.is_busy = False
+        # That of the running job.
+        self.turn: Turn | None = None
         self._client = client
         self._jobs: deque[tuple[Job, int]] = deque()
         self._is_lingering = False
-        # When the running job began. `None` if there is none.
-        self._began: float | None = None
         self._has_warned = False
         # It is reentrant, because a signal handler can disconnect on a thread that holds it.
         self._lock = threading.Condition()
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether jobs wait without a worker."""
+        return bool(self._jobs) and not self.is_busy
 
     def put(self, job: Job, size_bytes: int = 0) -> None:
         with self._lock:
             self._jobs.append((job, size_bytes + JOB_BYTES))
             self.size_bytes += size_bytes + JOB_BYTES
         self._wake()
-        began = self._began
-        if began is not None and time.monotonic() - began > SLOW_SECONDS and not self._has_warned:
+        turn = self.turn
+        if turn and time.monotonic() - turn.began > SLOW_SECONDS and not self._has_warned:
             self._has_warned = True
             logger.warning(
                 "events of a Socket.IO client wait for a handler that has run for over %d s: start "
@@ -105,7 +126,8 @@ class Backlog:
         return is_woken
 
     async def _run(self, job: Job) -> None:
-        self._began = time.monotonic()
+        self.turn = Turn(time.monotonic())
+        token = current_turn.set(self.turn)
         try:
             await job()
         except Exception:
@@ -115,7 +137,10 @@ class Backlog:
             if self._client.is_async or threading.current_thread() is threading.main_thread():
                 raise
         finally:
-            self._began = None
+            self.turn = None
+            # The garbage collector closes the task of an abandoned loop in another context.
+            with contextlib.suppress(ValueError):
+                current_turn.reset(token)
 
 
 async def _take_turns() -> None:

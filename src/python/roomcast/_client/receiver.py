@@ -2,7 +2,7 @@
 
 python-socketio starts a thread or task for each packet, which reorders events and separates them
 from their attachments. Here the reader decodes packets and advances the cursor. It runs no handler,
-so it answers pings and delivers acknowledgements while one waits.
+so it answers pings and receives acknowledgements while one waits.
 """
 
 import math
@@ -18,6 +18,7 @@ from socketio import packet
 from .._errors import logger
 from .._private import ClientInternals, ClientSuperseded, Function
 from .._runtime import call
+from .acks import Acks
 from .backlog import Backlog
 from .decoder import ACKS, EVENTS, Decoded, Decoder, Refused
 from .presence import PresenceLists
@@ -54,6 +55,7 @@ class Receiver:
         self._client = client
         self._transport = Transport(client)
         self._backlog = Backlog(client)
+        self._acks = Acks(client, self._backlog)
         self._has_replay = False
         self._max_payload: int | None = None
         self._states: defaultdict[str, ReplayState] = defaultdict(ReplayState)
@@ -87,6 +89,10 @@ class Receiver:
     def on_opened(self) -> None:
         decoder = Decoder(self._client.packet_class)
         self._transport.connection = Connection(decoder, is_behind=self._backlog.is_busy)
+        self._acks = Acks(self._client, self._backlog)
+
+    def on_emit(self, namespace: str, ack: int) -> None:
+        self._acks.on_emit(namespace, ack)
 
     def on_auth(self, namespace: str, auth: object) -> object:
         if not self._has_replay or not isinstance(auth, Mapping):
@@ -144,9 +150,7 @@ class Receiver:
     def _on_control(self, connection: Connection, control: Decoded) -> None:
         client, namespace = self._client, control.namespace
         if control.type in ACKS:
-            # It bypasses the backlog, where a handler may wait for it.
-            if callback := client.take_callback(namespace, control.id):
-                client.spawn(partial(call, callback, *control.data or ()))
+            self._acks.on_ack(control)
         elif control.type == packet.CONNECT:
             self._on_connected(connection, namespace, control.data)
             connection.answered.add(namespace)

@@ -60,6 +60,12 @@ async def play(sid, steps):
 
 
 @sio.event
+async def play_and_answer(sid, steps, answer):
+    await play(sid, steps)
+    return answer
+
+
+@sio.event
 async def large(sid, size):
     await sio.emit("~rc", ("AAAAAAAA.1", "said", "x" * size), to=sid)
 
