@@ -2,7 +2,8 @@
 
 A key is a web server's address with the manager's ordinal: its place among the managers of the
 process. That is the same in all workers only for managers that are created during the startup.
-A later one is named after the module whose import creates it, and stays alone otherwise.
+A later one is named after the module whose import creates it, or after the variables that hold it,
+and stays alone otherwise. It never has its ordinal, which may be another tenant's elsewhere.
 """
 
 import collections
@@ -11,10 +12,14 @@ import inspect
 import itertools
 import multiprocessing
 import secrets
+import time
 import weakref
 from types import FrameType
+from typing import Any
 
-from ._errors import warn_once
+from . import _holders
+from ._errors import logger, warn_once
+from ._holders import Unnamed
 from ._lifecycle import Addresses
 from ._web.base import is_call, stack
 from ._web.generic import is_request
@@ -25,6 +30,31 @@ APART = (
     "`cluster` name, or create it during the startup"
 )
 LIBRARIES = ("roomcast", "socketio", "flask_socketio")
+# How long a factory may run on after it has started its manager, until the warning.
+FACTORY_SECONDS = 2
+
+
+@dataclasses.dataclass(eq=False)
+class Candidate:
+    """A late application that may be a lazy factory's only one."""
+
+    #: The package whose code has created it.
+    package: str
+    parts: list["weakref.ref[object]"] = dataclasses.field(default_factory=list)
+    #: Its name while it stays alone.
+    alias: str = dataclasses.field(default_factory=lambda: secrets.token_hex(8))
+    created_at: float = dataclasses.field(default_factory=time.monotonic)
+    searched_at: float = dataclasses.field(default_factory=time.monotonic)
+
+    def is_search_due(self) -> bool:
+        """The pauses double."""
+        return time.monotonic() - self.searched_at >= self.searched_at - self.created_at
+
+    def search(self) -> str | Unnamed:
+        parts = [part for ref in self.parts if (part := ref()) is not None]
+        found = _holders.name_of(parts, self.package)
+        self.searched_at = time.monotonic()
+        return found
 
 
 @dataclasses.dataclass(eq=False)
@@ -37,17 +67,54 @@ class Application:
     is_apart: bool = False
     #: The keys of its last server in this process, or in the parent of a fork.
     server_keys: list[str] = dataclasses.field(default_factory=list)
+    #: `None` once its name is final.
+    candidate: Candidate | None = None
+
+    def review(self, is_final: bool = False) -> None:
+        """Names a candidate after its holders. Its first Socket.IO request makes that final.
+
+        Until then a dispatcher may not have stored its tenant yet, but there is no client either.
+        """
+        candidate = self.candidate
+        if candidate is None or not (is_final or candidate.is_search_due()):
+            return
+        found = candidate.search()
+        # A variable that has held another application is no name for this one.
+        if (
+            isinstance(found, str)
+            and _by_holders.setdefault(found, candidate.alias) != candidate.alias
+        ):
+            found = Unnamed.CONTAINED
+        self.is_apart = not isinstance(found, str)
+        name = f"held by {found}" if isinstance(found, str) else candidate.alias
+        if not self.is_apart and self.names != [name]:
+            logger.info(
+                "a manager that was created while the web server was running joins those that "
+                "other workers hold in the same way (%s): if they belong to different tenants, "
+                "give each a `cluster` name",
+                found,
+            )
+        self.names = [name]
+        if is_final or found is Unnamed.CONTAINED:
+            self.candidate = None
+
+    def warn_if_apart(self) -> None:
+        candidate = self.candidate
+        may_be_stored = candidate and candidate.searched_at < candidate.created_at + FACTORY_SECONDS
+        if self.is_apart and not may_be_stored:
+            warn_once(APART)
 
     def keys(self, addresses: Addresses, is_server: bool) -> list[str]:
         """A worker may have further ports of its own, so each address makes a key."""
         if not is_server and self.server_keys:
             return self.server_keys
+        self.review()
         places = sorted(addresses)
         parent = multiprocessing.parent_process()
         if is_server and parent and not places:
             # Some workers bind their sockets after the application's startup.
             places = [f"{parent.pid} {self.source}"]
-        if self.is_apart and addresses:
+        if self.is_apart and addresses and not is_server:
             warn_once(APART)
         return [f"python {name} {place}" for name in self.names for place in places]
 
@@ -55,26 +122,39 @@ class Application:
 _count = 0
 _newest: Application | None = None
 _by_module: collections.Counter[str] = collections.Counter()
+# The lines of code that have created a late manager.
+_places: set[tuple[str, int]] = set()
+# The alias of the first candidate with each name. There is at most one candidate for each place.
+_by_holders: dict[str, str] = {}
 # By manager, and by Flask-SocketIO's object.
 _by_owner: "weakref.WeakKeyDictionary[object, Application]" = weakref.WeakKeyDictionary()
 
 
-def register(manager: object, source: str, is_late: bool) -> tuple[Application, bool]:
+def register(manager: object, server: Any, source: str, is_late: bool) -> tuple[Application, bool]:
     """Returns the application of a manager that gets a Socket.IO server, and whether it is new.
 
     A factory that runs again gives Flask-SocketIO's object a new manager, for the same application.
     A common line of code proves nothing, because it may create the managers of several tenants.
     """
     global _count, _newest
-    owners = [manager, *filter(None, [_flask_extension()])]
+    extension, flask_app = _flask_objects()
+    owners = [manager, *filter(None, [extension])]
     application = next((_by_owner[owner] for owner in owners if owner in _by_owner), None)
     is_new = application is None
     if application is None:
         name = _name_of_import() if is_late else str(_count)
         application = Application([name or secrets.token_hex(8)], source, is_apart=name is None)
+        if name is None:
+            application.candidate = _candidate()
     elif not is_late:
         # Workers of 0.4.0 know only the manager's own ordinal.
         application.names[1:] = [str(_count)]
+    if application.candidate:
+        parts = [*owners, server, server.eio, server.manager]
+        # A Flask application that already serves may have several tenants.
+        if not getattr(flask_app, "_got_first_request", True):
+            parts.append(flask_app)
+        application.candidate.parts = list(map(weakref.ref, parts))
     _count += 1
     _by_owner.update(dict.fromkeys(owners, application))
     if not is_late or _newest is None:
@@ -95,7 +175,7 @@ def _name_of_import() -> str | None:
     callers = itertools.takewhile(
         lambda frame: not is_request(frame), stack(inspect.currentframe())
     )
-    own = [frame for frame in callers if _module(frame).partition(".")[0] not in LIBRARIES]
+    own = [frame for frame in callers if _package(frame) not in LIBRARIES]
     module = next((_module(frame) for frame in own if frame.f_code.co_name == "<module>"), None)
     # The main script is below everything that runs on its thread.
     if module and (module != "__main__" or own[0].f_code.co_name == "<module>"):
@@ -104,12 +184,29 @@ def _name_of_import() -> str | None:
     return None
 
 
+def _candidate() -> Candidate | None:
+    """`None` for the second manager from one place, which suggests tenants."""
+    frames = list(stack(inspect.currentframe()))
+    own = [frame for frame in frames if _package(frame) not in LIBRARIES]
+    if not own or (place := (own[0].f_code.co_filename, own[0].f_lineno)) in _places:
+        return None
+    _places.add(place)
+    return Candidate(_package(own[0]))
+
+
+def _package(frame: FrameType) -> str:
+    return _module(frame).partition(".")[0]
+
+
 def _module(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__"))
 
 
-def _flask_extension() -> object | None:
-    """The object of Flask-SocketIO that is creating a server. It does not pass itself on."""
+def _flask_objects() -> tuple[object, object]:
+    """The object of Flask-SocketIO that is creating a server, and its Flask application.
+
+    It passes neither on.
+    """
     frames = stack(inspect.currentframe())
     frame = next((it for it in frames if is_call(it, "flask_socketio", "init_app")), None)
-    return frame.f_locals.get("self") if frame else None
+    return (frame.f_locals.get("self"), frame.f_locals.get("app")) if frame else (None, None)

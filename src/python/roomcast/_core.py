@@ -56,6 +56,7 @@ class Core:
         self._source = source
         # Those of the running server.
         self._keys: list[str] = []
+        self._names: list[str] = []
         self._listeners: list[Listener] = []
         # Those on which the last new request has arrived. They outlast a move.
         self._requested: list[Listener] = []
@@ -81,7 +82,9 @@ class Core:
         self.codec = codec
         if not self.options.write_only:
             is_late = _web.is_late(self)
-            self._application, is_new = _applications.register(self, self._source, is_late)
+            self._application, is_new = _applications.register(
+                self, internals.server, self._source, is_late
+            )
             self.lifecycle.on_attach(is_repeated=is_late and not is_new)
             _web.add_worker(self)
 
@@ -207,6 +210,7 @@ class Core:
             if server and is_current and server.is_ready and lifecycle.has_requests:
                 return server
         await self.switch_to(internals)
+        self._review_application(is_final=True)
         while True:
             arrived_on = self._arrived_on(_web.local_address(environ))
             if self._server and lifecycle.may_move:
@@ -337,6 +341,15 @@ class Core:
             return keys or []
         return application.keys(_listeners.bound(_web.find(self).listeners()), is_server=False)
 
+    def _review_application(self, is_final: bool = False) -> None:
+        """A lazy factory may start its manager before it stores the application."""
+        application = self._application
+        if application and application.candidate and self._fixed_keys() is None:
+            with self._lock:
+                application.review(is_final)
+            if self._listeners:
+                application.warn_if_apart()
+
     def _fixed_keys(self) -> list[str] | None:
         """`None` if the keys depend on the web server's addresses."""
         if not self.options.find_workers:
@@ -352,6 +365,9 @@ class Core:
         self._keys = fixed or []
         if fixed is None and (application := self._application):
             self._keys = application.server_keys = application.keys(addresses, is_server=True)
+            self._names = application.names[:1]
+            if addresses:
+                application.warn_if_apart()
         same_id = {"id": self._moved_id} if self._moved_id else {}
         self._moved_id = None
         self._drain_error = None
@@ -435,11 +451,15 @@ class Core:
     def _follow_address(self, server: Server) -> None:
         """The engine cannot change its keys and its secret, so a server moves by a restart."""
         found = self._web_listeners()
+        self._review_application()
         with self._lock:
             if server.is_draining:
                 return
             self._listeners = list({*self._listeners, *found})
-            if self.lifecycle.on_bind(_listeners.bound(found), server.is_alone()) is Step.NONE:
+            step = self.lifecycle.on_bind(_listeners.bound(found), server.is_alone())
+            if self._application and self._application.names[:1] != self._names:
+                step = self.lifecycle.on_rename()
+            if step is Step.NONE:
                 return
             self._moved_id = members_of(server.node)[0].id
             server.is_moving = server.is_draining = True

@@ -26,7 +26,7 @@ class Phase(enum.Enum):
 
 class Step(enum.Enum):
     NONE = enum.auto()
-    #: Replace the server with one that has the new addresses in its keys.
+    #: Replace the server with one that has the new addresses or name in its keys.
     MOVE = enum.auto()
     #: Send the clients away.
     LEAVE = enum.auto()
@@ -103,6 +103,10 @@ class Lifecycle:
             return Step.NONE
         self._addresses = addresses
         return Step.MOVE
+
+    def on_rename(self) -> Step:
+        """The application has another name, and so other siblings."""
+        return Step.MOVE if self.may_move else Step.NONE
 
     def on_listeners(self, listening: Addresses) -> Step:
         """The web server listens on these addresses. Only those with requests count, if any has."""

@@ -367,7 +367,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     the same methods without `await`.
 
     Create all managers at startup, in the same order in every worker. A manager that is created
-    later needs its own `cluster` name.
+    later needs its own `cluster` name, unless a lazy factory keeps it in a global variable.
 
     Example:
         ```python
@@ -837,7 +837,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     has the same methods for asyncio. In Flask, the `sid` of a client is `request.sid`.
 
     Create all managers at startup, in the same order in every worker. A manager that is created
-    later needs its own `cluster` name.
+    later needs its own `cluster` name, unless a lazy factory keeps it in a global variable.
 
     Example:
         ```python

@@ -65,6 +65,40 @@ def test_tenants_of_a_dispatcher_never_mix(build):
         server.wait_for("give it a `cluster` name", 2)
 
 
+@pytest.fixture(scope="module")
+def lazy():
+    server = serve("gunicorn", "layouts.lazy:app", *GUNICORN, "--threads=20", workers=2)
+    server.pids = sorted(find_workers(server, 2))
+    return server
+
+
+def visit(server, pid, layout, tenant):
+    return PinnedClient(server, pid, pid, "polling", {"X-Layout": layout, "X-Tenant": tenant})
+
+
+@pytest.mark.parametrize("layout", ["global", "thread", "started", "flask", "slot", "class", "closure", "bounded", "unbounded"])
+def test_the_only_application_of_a_lazy_factory_joins_its_siblings_and_says_so(lazy, layout):
+    lazy.lines.clear()
+    clients = [visit(lazy, pid, layout, "shop") for pid in lazy.pids]
+    assert clients[1].call("members") == 2
+    clients[1].send('42["say","across"]')
+    assert clients[0].said() == "across"
+    lazy.wait_for("joins those that other workers hold in the same way", 2)
+    assert "WARNING" not in lazy.output
+
+
+@pytest.mark.parametrize("layout", ["dict", "class_dict", "hidden", "by_name", "late", "variables"])
+def test_tenants_stay_apart_although_a_variable_holds_each(lazy, layout):
+    one, other = lazy.pids
+    clients = [visit(lazy, pid, layout, tenant) for pid, tenant in [(one, "shop"), (other, "blog"), (one, "blog"), (other, "shop")]]
+    clients[0].send('42["say","for the shop"]')
+    assert clients[0].said() == "for the shop"
+    # A server that has moved away can stay listed for a moment.
+    until(lambda: [client.call("members") for client in clients] == [1] * 4)
+    clients[1].send('42["say","for the blog"]')
+    assert clients[1].said() == "for the blog"
+
+
 @pytest.mark.parametrize("name", slow("threads", "aiohttp", "hypercorn", "uvicorn"))
 def test_uvicorn_on_a_thread_for_metrics_neither_splits_the_workers_nor_keeps_them_from_leaving(name):
     witness = start("uvicorn", workers=1, cluster=cluster_name(name))

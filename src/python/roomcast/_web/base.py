@@ -200,24 +200,35 @@ def descriptors_of(sockets: Callable[[], Iterable[Any]]) -> list[int] | None:
 
 def leads_to(app: object, internals: Internals | None) -> bool:
     """Whether an application holds this Socket.IO server, behind any middleware and routers."""
-    seen = {id(app)}
-    waiting = collections.deque([app])
-    while waiting and internals and len(seen) < MAX_OBJECTS:
+    return internals is not None and any(it is internals.server for it in search(app, _held_by))
+
+
+def search(root: object, held_by: Callable[[Any], Iterable[object]]) -> Iterator[object]:
+    """Up to `MAX_OBJECTS` objects that `root` leads to, the nearest first, and each one once."""
+    # It keeps them alive, so that their ids stay unique.
+    seen = {id(root): root}
+    waiting = collections.deque([root])
+    while waiting:
         current = waiting.popleft()
-        if current is internals.server:
-            return True
-        if type(current) is FunctionType:
-            # Not all globals of its module.
-            named = [current.__globals__.get(name) for name in current.__code__.co_names]
-            held = [*named, current.__closure__, current.__defaults__]
-        else:
-            is_shared = issubclass(type(current), (type, ModuleType, FrameType, logging.Logger))
-            held = [] if is_shared else gc.get_referents(current)
-        for item in held:
-            if id(item) not in seen:
-                seen.add(id(item))
+        yield current
+        for item in held_by(current):
+            if id(item) not in seen and len(seen) < MAX_OBJECTS:
+                seen[id(item)] = item
                 waiting.append(item)
-    return False
+
+
+def referents(value: object) -> list[object]:
+    """The objects that a value holds, unless the whole process shares it."""
+    is_shared = issubclass(type(value), (type, ModuleType, FrameType, logging.Logger))
+    return [] if is_shared else gc.get_referents(value)
+
+
+def _held_by(value: object) -> list[object]:
+    if type(value) is FunctionType:
+        # Not all globals of its module.
+        named = [value.__globals__.get(name) for name in value.__code__.co_names]
+        return [*named, value.__closure__, value.__defaults__]
+    return referents(value)
 
 
 def loaded(module: str, name: str) -> Any:
