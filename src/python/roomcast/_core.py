@@ -30,8 +30,6 @@ NO_AUDIENCE = (
 BIND_SECONDS = 60
 # The pause between the attempts of a worker that cannot start yet.
 RETRY_SECONDS = 1
-# The limit of the cache of ports and paths on which requests have arrived.
-MAX_LOCALS = 64
 
 
 class Core:
@@ -54,13 +52,10 @@ class Core:
         self._server: Server | None = None
         self._application: _applications.Application | None = None
         self._source = source
+        self._listeners = _listeners.Tracker()
         # Those of the running server.
         self._keys: list[str] = []
         self._names: list[str] = []
-        self._listeners: list[Listener] = []
-        # Those on which the last new request has arrived. They outlast a move.
-        self._requested: list[Listener] = []
-        self._locals: set[int | str | None] = set()
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
@@ -144,7 +139,7 @@ class Core:
         if self.lifecycle.is_server:
             server = await self.joined()
             self._early_emits += self.lifecycle.lacks_address
-            if self._may_lack_audience() and self._listeners and _web.is_in_request():
+            if self._may_lack_audience() and self._listeners.known and _web.is_in_request():
                 self._has_checked_audience = True
                 if server.is_alone():
                     warn_once(NO_AUDIENCE)
@@ -173,7 +168,7 @@ class Core:
     async def stop(self, for_good: bool = False) -> None:
         """With `for_good`, the requests of the present web server do not start another server."""
         server = self.server
-        refused = _listeners.listening(self._listeners) if for_good else NOWHERE
+        refused = self._listeners.listening if for_good else NOWHERE
         await self.release_clients()
         if server and self.has_state():
             for pause in server.pauses_for_successor():
@@ -347,7 +342,7 @@ class Core:
         if application and application.candidate and self._fixed_keys() is None:
             with self._lock:
                 application.review(is_final)
-            if self._listeners:
+            if self._listeners.known:
                 application.warn_if_apart()
 
     def _fixed_keys(self) -> list[str] | None:
@@ -359,8 +354,8 @@ class Core:
 
     def _launch(self) -> Server:
         assert self.internals
-        self._listeners = self._web_listeners()
-        addresses = _listeners.bound(self._listeners)
+        self._listeners.known = self._web_listeners()
+        addresses = _listeners.bound(self._listeners.known)
         fixed = self._fixed_keys()
         self._keys = fixed or []
         if fixed is None and (application := self._application):
@@ -390,23 +385,16 @@ class Core:
         return Gevent if mode in ("gevent", "gevent_uwsgi") else Threads
 
     def _web_listeners(self) -> list[Listener]:
-        """The sockets of requests count even if their web server is not the one that was found."""
-        found = _web.find(self).listeners(only_polled=self.is_async)
-        return list({*found, *_listeners.refresh(self._requested)})
+        return self._listeners.with_requested(_web.find(self).listeners(only_polled=self.is_async))
 
     def _arrived_on(self, local: int | str | None) -> Addresses:
         """Looks each port or path up only once while the server is serving."""
-        is_known = local in self._locals or len(self._locals) >= MAX_LOCALS
+        is_known = self._listeners.has_looked_up(local)
         if is_known and self.lifecycle.has_requests and self.lifecycle.phase is not Phase.CLOSED:
             return NOWHERE
-        self._locals.add(local)
-        if local is None:
-            found = self._web_listeners()
-        else:
-            found = [listener for listener in _listeners.scan() if listener.is_at(local)]
-            self._requested = found or self._requested
+        found = self._listeners.look_up(local, self._web_listeners)
         with self._lock:
-            self._listeners = list({*self._listeners, *found})
+            self._listeners.add(found)
         return _listeners.listening(found)
 
     def _begin_serving(self, server: Server) -> None:
@@ -414,7 +402,7 @@ class Core:
             if server.is_ready:
                 return
             server.begin_serving(self.pushes)
-            server.node.native.set_listening(bool(_listeners.listening(self._listeners)))
+            server.node.native.set_listening(bool(self._listeners.listening))
             bind_deadline = time.monotonic() + BIND_SECONDS
             server.node.tickers.append(lambda: self._watch_web_server(server, bind_deadline))
             server.is_ready = True
@@ -428,8 +416,8 @@ class Core:
         if server.is_draining:
             return
         with self._lock:
-            self._listeners = _listeners.refresh(self._listeners)
-            listening = _listeners.listening(self._listeners)
+            self._listeners.refresh()
+            listening = self._listeners.listening
             if listening and not lifecycle.has_listened:
                 with contextlib.suppress(Error):  # it is draining
                     server.node.native.set_listening(True)
@@ -455,7 +443,7 @@ class Core:
         with self._lock:
             if server.is_draining:
                 return
-            self._listeners = list({*self._listeners, *found})
+            self._listeners.add(found)
             step = self.lifecycle.on_bind(_listeners.bound(found), server.is_alone())
             if self._application and self._application.names[:1] != self._names:
                 step = self.lifecycle.on_rename()
@@ -492,12 +480,10 @@ class Core:
 
     def _reset(self) -> None:
         self._server = None
-        self._listeners = []
-        self._locals = set()
+        self._listeners.reset(keeps_requested=self.lifecycle.is_server)
         self._early_emits = 0
         if not self.lifecycle.is_server:
             self._is_booted = False
-            self._requested = []
 
 
 def _host_id() -> str:

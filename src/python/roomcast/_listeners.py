@@ -2,11 +2,14 @@
 
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from . import _native
 from ._lifecycle import Addresses
+
+# The limit of the cache of ports and paths on which requests have arrived.
+MAX_LOCALS = 64
 
 
 class Listener(NamedTuple):
@@ -27,6 +30,51 @@ class Listener(NamedTuple):
         with contextlib.suppress(OSError):
             return not os.get_blocking(self.descriptor)
         return False
+
+
+class Tracker:
+    """The listeners of one manager's web server. Call `add` and `refresh` with its lock."""
+
+    def __init__(self) -> None:
+        #: Those of the running server.
+        self.known: list[Listener] = []
+        # Those on which the last new request has arrived. They outlast a move.
+        self._requested: list[Listener] = []
+        self._locals: set[int | str | None] = set()
+
+    @property
+    def listening(self) -> Addresses:
+        return listening(self.known)
+
+    def with_requested(self, found: list[Listener]) -> list[Listener]:
+        """The sockets of requests count even if their web server is not the one that was found."""
+        return list({*found, *refresh(self._requested)})
+
+    def has_looked_up(self, local: int | str | None) -> bool:
+        return local in self._locals or len(self._locals) >= MAX_LOCALS
+
+    def look_up(
+        self, local: int | str | None, find_all: Callable[[], list[Listener]]
+    ) -> list[Listener]:
+        """Those that may have accepted a request on this port or path."""
+        self._locals.add(local)
+        if local is None:
+            return find_all()
+        found = [listener for listener in scan() if listener.is_at(local)]
+        self._requested = found or self._requested
+        return found
+
+    def add(self, found: list[Listener]) -> None:
+        self.known = list({*self.known, *found})
+
+    def refresh(self) -> None:
+        self.known = refresh(self.known)
+
+    def reset(self, keeps_requested: bool) -> None:
+        self.known = []
+        self._locals = set()
+        if not keeps_requested:
+            self._requested = []
 
 
 def scan(descriptors: Iterable[int] | None = None) -> list[Listener]:
