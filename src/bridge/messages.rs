@@ -166,6 +166,8 @@ pub(super) enum Step<'a> {
     Writable,
     /// The binding has returned no credit for too long.
     Stalled,
+    /// The other server has vanished without ending the WebSocket.
+    Broken,
     Closed,
 }
 

@@ -8,6 +8,8 @@
 // cluster     queries, presence and server events for Python
 // forwarding  requests for the sessions of other servers
 
+#[cfg(unix)]
+mod accept_queue;
 mod cluster;
 mod forwarding;
 mod host;
@@ -24,6 +26,8 @@ mod system;
 mod unanswered;
 mod workers;
 
+#[cfg(unix)]
+pub use self::accept_queue::close_listener;
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
 pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session, take_requests};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
@@ -45,6 +49,7 @@ pub use self::reports::{
 pub use self::system::runtime;
 #[cfg(unix)]
 pub use crate::base::forks::release_in_child;
+pub use crate::node::connections::hang_up::{REQUEST_TIME, hang_up_timeout};
 
 /// The error is a message for the binding's caller.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

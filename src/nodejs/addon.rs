@@ -55,6 +55,16 @@ pub fn run_command(args: Vec<String>) -> u32 {
     cli::run(program.chain(args).map(Into::into)).into()
 }
 
+/// Calls `close`, which closes the listening socket with this descriptor. Returns the descriptors of the connections in its accept queue.
+#[cfg(unix)]
+#[napi]
+pub fn close_listener(listener: i32, close: Function<'_, (), ()>) -> Result<Vec<i32>> {
+    // A process without free descriptors could not accept those connections either.
+    let listener = duplicate(listener);
+    close.call(())?;
+    Ok(listener.map(bridge::close_listener).unwrap_or_default())
+}
+
 /// A server of the cluster, or an emitter.
 #[napi]
 pub struct NativeNode {
@@ -410,6 +420,12 @@ impl Detour {
         forwarded.connect(connection.map(duplicate), early.to_vec()).map_err(failed)
     }
 
+    /// Ends a WebSocket when its client has read the last messages.
+    #[napi]
+    pub fn hang_up(&mut self) {
+        self.forwarded.iter_mut().for_each(bridge::ForwardedRequest::hang_up);
+    }
+
     /// Aborts the forwarding.
     #[napi]
     pub fn end(&mut self) {
@@ -417,7 +433,7 @@ impl Detour {
     }
 }
 
-/// Duplicates the descriptor of a connection that JavaScript has open.
+/// Duplicates the descriptor of a socket that JavaScript has open.
 #[cfg(unix)]
 fn duplicate(connection: i32) -> std::io::Result<Connection> {
     // SAFETY: JavaScript calls this while it has the connection open.

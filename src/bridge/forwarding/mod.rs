@@ -36,6 +36,7 @@ use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
 use crate::node::Node;
+use crate::node::connections::hang_up::{Closable, HangUp, hang_up_timeout};
 use crate::peers::peer::count;
 
 /// The task's connection to the client of a WebSocket.
@@ -46,6 +47,8 @@ pub struct ForwardedRequest {
     wants_more: Arc<Notify>,
     /// For a WebSocket upgrade: hands the task the client's connection, and the bytes that the client sent after its request.
     client_sender: Option<oneshot::Sender<(Client, Vec<u8>)>>,
+    /// For a WebSocket: its request to end gracefully, and the channel for it.
+    hang_up: Option<(HangUp, oneshot::Sender<HangUp>)>,
     task: AbortHandle,
 }
 
@@ -59,6 +62,14 @@ impl ForwardedRequest {
     /// Requests the next chunk of a long response. After the last chunk, reports that the response has been written.
     pub fn more(&self) {
         self.wants_more.notify_one();
+    }
+
+    /// Ends a WebSocket when its client has read the last messages. The binding is notified as of any end.
+    pub fn hang_up(&mut self) {
+        if let Some((hang_up, closer)) = self.hang_up.take() {
+            // Fails if the WebSocket has ended.
+            let _ = closer.send(hang_up);
+        }
     }
 
     /// Connects a client to its WebSocket, once the owner has responded. `early` holds the bytes that the client sent after its request.
@@ -137,7 +148,7 @@ pub fn forward(
             origin.send(ResponsePart::Failed { failed: true }, &[]);
         }
     });
-    ForwardedRequest { wants_more, client_sender: None, task: task.abort_handle() }
+    ForwardedRequest { wants_more, client_sender: None, hang_up: None, task: task.abort_handle() }
 }
 
 fn request(head: &str, body: Vec<u8>) -> Result<Request> {
@@ -186,6 +197,7 @@ pub fn forward_upgrade(
 ) -> ForwardedRequest {
     let forwarder = node.map(|node| Arc::clone(node.forwarder()));
     let (client_sender, client) = oneshot::channel::<(Client, Vec<u8>)>();
+    let (closer, closing) = oneshot::channel();
     let task = tasks::spawn(async move {
         let upgrade = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
@@ -196,10 +208,11 @@ pub fn forward_upgrade(
         match upgrade.await {
             Ok((mut stream, response, router)) => {
                 origin.send(ResponsePart::Next { more: true }, &[]);
-                let Ok((mut client, early)) = client.await else {
+                let Ok((client, early)) = client.await else {
                     router.upgrade().iter().for_each(|router| count(&router.counters.forwarding_failures, 1));
                     return origin.send(ResponsePart::Failed { failed: true }, &[]);
                 };
+                let mut client = Closable::new(client, closing);
                 let begun = async {
                     client.write_all(&response).await?;
                     stream.write_all(&early).await
@@ -218,6 +231,7 @@ pub fn forward_upgrade(
     ForwardedRequest {
         wants_more: Arc::default(),
         client_sender: Some(client_sender),
+        hang_up: node.map(|node| (HangUp::new(hang_up_timeout(node.config())), closer)),
         task: task.abort_handle(),
     }
 }

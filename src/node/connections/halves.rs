@@ -1,16 +1,19 @@
 //! The two halves of a tracked connection. Reads return EOF once the server closes it, and writes fail once its client has stalled.
 
 use std::io::{self, IoSlice};
-use std::pin::{Pin, pin};
+use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, ReadHalf, WriteHalf};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
 
 use super::Connections;
+use super::hang_up::{Closable, HangUp};
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::Stream;
 
@@ -20,17 +23,32 @@ const PARTS: u32 = 4;
 /// A tracked connection. Reads return EOF once [`Connections`] closes it.
 pub type Connection<I> = Join<Reader<I>, Writer<I>>;
 
-/// Reads return EOF once the sender of `closing` is dropped.
-pub(super) fn split<I: AsyncRead + AsyncWrite>(
+pub(super) trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for I {}
+
+/// A locally accepted connection, or a stream forwarded by another server. The reader also writes, so its type is erased: the public
+/// halves only require one direction each.
+struct Shared<I>(Arc<Mutex<Closable<dyn Io>>>, PhantomData<fn() -> I>);
+
+impl<I> std::fmt::Debug for Shared<I> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+/// See [`Closable`] for `closing`.
+pub(super) fn split<I: Io>(
     io: Either<I, Stream>,
-    closing: oneshot::Receiver<()>,
+    closing: oneshot::Receiver<HangUp>,
     number: u64,
     connections: &Connections,
 ) -> Connection<I> {
-    let (reader, writer) = tokio::io::split(io);
-    let reader = Reader { io: reader, closing: Some(closing), number, connections: connections.clone() };
+    let io: Arc<Mutex<Closable<dyn Io>>> = Arc::new(Mutex::new(Closable::new(io, closing)));
+    let reader =
+        Reader { io: Shared(Arc::clone(&io), PhantomData), number, connections: connections.clone() };
     let writer = Writer {
-        io: writer,
+        io: Shared(io, PhantomData),
         waiting: None,
         is_over: false,
         backlog: None,
@@ -43,10 +61,7 @@ pub(super) fn split<I: AsyncRead + AsyncWrite>(
 /// The reading half of a connection.
 #[derive(Debug)]
 pub struct Reader<I> {
-    /// A locally accepted connection, or a stream forwarded by another server.
-    io: ReadHalf<Either<I, Stream>>,
-    /// `None` when the connection is closed.
-    closing: Option<oneshot::Receiver<()>>,
+    io: Shared<I>,
     number: u64,
     connections: Connections,
 }
@@ -58,20 +73,11 @@ impl<I> Drop for Reader<I> {
 }
 
 impl<I: AsyncRead> AsyncRead for Reader<I> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let open = self.closing.as_mut().is_some_and(|closing| pin!(closing).poll(cx).is_pending());
-        if !open {
-            self.closing = None;
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.io.0.lock().poll_read_or(cx, buf, |waker| {
             let forwarder = self.connections.forwarder.upgrade();
-            if !forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(cx.waker())) {
-                return Poll::Ready(Ok(()));
-            }
-        }
-        Pin::new(&mut self.io).poll_read(cx, buf)
+            forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(waker))
+        })
     }
 }
 
@@ -80,7 +86,7 @@ impl<I: AsyncRead> AsyncRead for Reader<I> {
 /// A timer measures this, because no socket option works on every platform and with TLS.
 #[derive(Debug)]
 pub struct Writer<I> {
-    io: WriteHalf<Either<I, Stream>>,
+    io: Shared<I>,
     /// While the client is stalled: the timer for the current period of the timeout, and the number of elapsed periods.
     waiting: Option<(Pin<Box<Sleep>>, u32)>,
     /// Whether a call has failed.
@@ -100,7 +106,7 @@ impl<I: AsyncWrite> Writer<I> {
         &mut self,
         cx: &mut Context<'_>,
         discarded: T,
-        poll: impl FnOnce(Pin<&mut WriteHalf<Either<I, Stream>>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(Pin<&mut Closable<dyn Io>>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.is_over {
             return Poll::Ready(Ok(discarded));
@@ -111,7 +117,8 @@ impl<I: AsyncWrite> Writer<I> {
             self.connections.open.lock().closers.remove(&self.number);
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if let Poll::Ready(result) = poll(Pin::new(&mut self.io), cx) {
+        let polled = poll(Pin::new(&mut *self.io.0.lock()), cx);
+        if let Poll::Ready(result) = polled {
             self.waiting = None;
             self.is_over = result.is_err();
             if let Some(backlog) = &self.backlog {
@@ -168,7 +175,7 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
+        self.io.0.lock().is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

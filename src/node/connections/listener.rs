@@ -1,16 +1,19 @@
 //! A listener that accepts client connections, and connections forwarded by other servers.
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::serve::Listener;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::either::Either;
 
+use super::accept_queue::AcceptQueue;
 use super::{Connection, Connections};
 use crate::engine::forwarding::Stream;
 use crate::node::application::listeners::ListenerGuard;
@@ -29,7 +32,11 @@ pub struct Tracked<L> {
     guard: Option<ListenerGuard>,
     /// Connections forwarded by other servers, with the client addresses.
     forwarded: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
-    closed: watch::Receiver<bool>,
+    /// `None` when the listener has closed, and has passed on its last connection.
+    closed: Option<watch::Receiver<bool>>,
+    /// The socket of a closed listener, until the time at which its connections move to `late`.
+    queue: Option<(AcceptQueue, Instant)>,
+    late: VecDeque<(TcpStream, SocketAddr)>,
     is_displaced: Option<watch::Receiver<bool>>,
     connections: Connections,
 }
@@ -40,10 +47,38 @@ impl<L> Tracked<L> {
             listener: Some(listener),
             guard: connections.application.upgrade().map(|application| application.add_listener()),
             forwarded: connections.forwarder.upgrade().map(|forwarded| forwarded.listen()),
-            closed: connections.closed.subscribe(),
+            closed: Some(connections.closed.subscribe()),
+            queue: None,
+            late: VecDeque::new(),
             is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
             connections: connections.clone(),
         }
+    }
+}
+
+impl<L: Listener> Tracked<L> {
+    fn close(&mut self) {
+        self.guard = None;
+        let listener = self.listener.take().and_then(cast::<TcpListener>);
+        let queue = listener.and_then(|it| it.into_std().ok()).map(|it| AcceptQueue::new(it.into()));
+        self.queue = queue.map(|queue| {
+            let time = Instant::now() + queue.pause();
+            (queue, time)
+        });
+    }
+
+    /// The next connection from the accept queue of a closed listener.
+    async fn next_late(&mut self) -> Option<(L::Io, L::Addr)> {
+        if let Some((_, time)) = self.queue {
+            sleep_until(time).await;
+        }
+        if let Some((queue, _)) = self.queue.take() {
+            let accepted = queue.close().into_iter();
+            self.late = accepted
+                .filter_map(|(io, addr)| Some((TcpStream::from_std(io.into()).ok()?, addr.as_socket()?)))
+                .collect();
+        }
+        self.late.pop_front().and_then(cast)
     }
 }
 
@@ -53,6 +88,12 @@ impl<L: Listener> Listener for Tracked<L> {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
+            if self.listener.is_none() {
+                if let Some((io, addr)) = self.next_late().await {
+                    return (self.connections.track(Either::Left(io)), addr);
+                }
+                self.closed = None;
+            }
             let (listener, forwarded, closed) = (&mut self.listener, &mut self.forwarded, &mut self.closed);
             let displaced = async {
                 let is_displaced = self.is_displaced.as_mut()?;
@@ -63,10 +104,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 Some(is_displaced) = displaced => {
                     self.connections.close(if is_displaced { usize::MAX } else { 0 });
                 }
-                () = async { drop(closed.wait_for(|closed| *closed).await) }, if listener.is_some() => {
-                    self.listener = None;
-                    self.guard = None;
-                }
+                Some(()) = async { closed.as_mut()?.wait_for(|closed| *closed).await.ok().map(drop) } => self.close(),
                 Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
                     if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
                         let socket = SockRef::from(tcp);
@@ -80,8 +118,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 Some((mut stream, client)) = async { forwarded.as_mut()?.recv().await } => {
                     stream.is_served = true;
                     // If the listener has a different address type, its local address is used.
-                    let addr = (Box::new(client) as Box<dyn Any>).downcast::<L::Addr>();
-                    if let Some(addr) = addr.map(|addr| *addr).ok().or_else(|| self.local_addr().ok()) {
+                    if let Some(addr) = cast(client).or_else(|| self.local_addr().ok()) {
                         return (self.connections.track(Either::Right(stream)), addr);
                     }
                 }
@@ -94,4 +131,9 @@ impl<L: Listener> Listener for Tracked<L> {
         let closed = || io::Error::new(io::ErrorKind::NotConnected, "the listener is closed");
         self.listener.as_ref().ok_or_else(closed)?.local_addr()
     }
+}
+
+/// The value, if it has the type `T`.
+fn cast<T: Any>(value: impl Any) -> Option<T> {
+    (Box::new(value) as Box<dyn Any>).downcast().ok().map(|value| *value)
 }

@@ -23,7 +23,11 @@
 //! To the client, a connection closed by this module looks like a network error, so it reconnects automatically. The official Socket.IO
 //! client reconnects after a `transport close`, but not after a server-side disconnect (`io server disconnect`).
 
+pub(crate) mod accept_queue;
+pub(crate) mod catch_up;
+mod frames;
 mod halves;
+pub(crate) mod hang_up;
 mod listener;
 
 use std::collections::BTreeMap;
@@ -33,12 +37,13 @@ use std::time::Duration;
 
 use axum::serve::Listener;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 
+use self::halves::Io;
 pub use self::halves::{Connection, Reader, Writer};
+use self::hang_up::{HangUp, hang_up_timeout};
 pub use self::listener::Tracked;
 use crate::engine::Engine;
 use crate::engine::forwarding::{Forwarder, Stream};
@@ -60,7 +65,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 pub struct Connections {
     open: Arc<Mutex<Open>>,
-    /// Whether the listeners are closed.
+    /// Whether the listeners are to close. Each has a receiver until it has passed on its last connection.
     closed: Arc<watch::Sender<bool>>,
     write_timeout: Duration,
     /// For the metrics.
@@ -76,7 +81,7 @@ pub struct Connections {
 #[derive(Debug, Default)]
 struct Open {
     next: u64,
-    closers: BTreeMap<u64, oneshot::Sender<()>>,
+    closers: BTreeMap<u64, oneshot::Sender<HangUp>>,
     /// How many stalled connections were closed since the last warning.
     stuck: u64,
     warning: Warning,
@@ -148,26 +153,25 @@ impl Connections {
         self.open.lock().closers.len()
     }
 
-    /// Closes the listeners. Open connections stay, and the operating system refuses new ones. Forwarded requests for this server's
-    /// sessions are accepted until [`Node::drain`].
+    /// Closes the listeners. Open connections stay, and the operating system refuses new ones. A [`TcpListener`](tokio::net::TcpListener)
+    /// first passes on those in its accept queue. Forwarded requests for this server's sessions are accepted until [`Node::drain`].
     pub fn stop_accepting(&self) {
         self.closed.send_replace(true);
     }
 
-    /// Closes up to `count` connections, the oldest first. Returns how many.
+    /// Closes up to `count` connections at once, the oldest first. Returns how many.
     ///
-    /// Data already written to a connection is still sent. Messages still queued in the server above it are not.
+    /// Clients miss the messages that are still queued in the server, and possibly those that they have not read yet.
     pub fn close(&self, count: usize) -> usize {
-        let mut open = self.open.lock();
-        let count = count.min(open.closers.len());
-        let closers: Vec<_> = (0..count).filter_map(|_| open.closers.pop_first()).collect();
-        drop(open);
         // Dropping the closers wakes the readers, which then end.
-        closers.len()
+        self.take_closers(count).len()
     }
 
     /// Drains all connections in batches, according to [`Config::drain`](crate::Config::drain). Connections opened in the meantime are
     /// closed last. Then waits up to a second for the clients' disconnect handlers to finish.
+    ///
+    /// A WebSocket ends when its client has read the queued messages, which a ping confirms. That may take 5 s, or
+    /// [`Config::drain_timeout`](crate::Config::drain_timeout) if it is shorter.
     ///
     /// With [`any_server`](crate::any_server), it first waits up to a second for clients of other servers to finish their WebSocket
     /// upgrades. With that layer and [`of`](Self::of), a connection also stays open until its running HTTP handler has responded, so the
@@ -178,26 +182,34 @@ impl Connections {
         let handlers = &node.forwarder().handlers;
         let _grace = handlers.begin_grace();
         node.forwarder().upgrades.end().await;
+        let limit = hang_up_timeout(node.config());
+        let hang_up = HangUp::new(limit);
         let mut slices = node.client_slices(self.count());
         while let Some(slice) = slices.next().await {
-            let clients = self.close(slice);
+            let clients = self.hang_up(slice, &hang_up);
             tracing::info!(node = %node.id(), clients, left = self.count(), "closed a batch of clients");
         }
-        self.close(usize::MAX);
-        // A client that used long-polling stays in its rooms until a ping is due.
+        if *self.closed.borrow() {
+            // A listener that nobody polls never closes.
+            let _ = timeout(HANDLERS_TIME, self.closed.closed()).await;
+        }
+        self.hang_up(usize::MAX, &hang_up);
         let gone = async {
-            while node.engine().clients() > 0 {
-                sleep(POLL_INTERVAL).await;
-            }
+            let _ = timeout(limit + POLL_INTERVAL, until(|| !hang_up.is_pending())).await;
+            // A client that used long-polling stays in its rooms until a ping is due.
+            timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await
         };
         let responded = async {
-            while handlers.count() > 0 {
-                sleep(POLL_INTERVAL).await;
-            }
+            // A handler can start until its connection has ended.
+            let is_over = || !hang_up.is_pending() && handlers.count() == 0;
+            let _ = timeout(node.config().drain_timeout, until(is_over)).await;
+            handlers.count() == 0
         };
-        let (gone, responded) =
-            tokio::join!(timeout(HANDLERS_TIME, gone), timeout(node.config().drain_timeout, responded));
-        if responded.is_err() {
+        let (gone, has_responded) = tokio::join!(gone, responded);
+        if let clients @ 1.. = hang_up.unconfirmed() {
+            tracing::info!(node = %node.id(), clients, "closed clients that have not confirmed their last messages");
+        }
+        if !has_responded {
             tracing::warn!(
                 node = %node.id(), requests = handlers.count(),
                 "aborting HTTP requests that are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
@@ -212,7 +224,23 @@ impl Connections {
         }
     }
 
-    fn track<I: AsyncRead + AsyncWrite>(&self, io: Either<I, Stream>) -> Connection<I> {
+    /// Begins the graceful end of up to `count` connections. Returns how many.
+    fn hang_up(&self, count: usize, hang_up: &HangUp) -> usize {
+        let closers = self.take_closers(count);
+        let count = closers.len();
+        for closer in closers {
+            // It fails if the connection has ended.
+            let _ = closer.send(hang_up.clone());
+        }
+        count
+    }
+
+    fn take_closers(&self, count: usize) -> Vec<oneshot::Sender<HangUp>> {
+        let mut open = self.open.lock();
+        std::iter::from_fn(|| Some(open.closers.pop_first()?.1)).take(count).collect()
+    }
+
+    fn track<I: Io>(&self, io: Either<I, Stream>) -> Connection<I> {
         let (closer, closing) = oneshot::channel();
         let mut open = self.open.lock();
         let number = open.next;
@@ -244,6 +272,12 @@ impl Connections {
                 "closed connections of stalled clients that read nothing for too long"
             );
         }
+    }
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -287,6 +321,22 @@ mod tests {
         connections.stop_accepting();
         assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err());
         assert!(TcpStream::connect(addr).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_closed_listener_passes_on_its_accept_queue() {
+        let connections = Connections::new();
+        let mut listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let mut clients = Vec::new();
+        for _ in 0..20 {
+            clients.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        }
+        connections.stop_accepting();
+        for client in clients {
+            let (_, addr) = timeout(Duration::from_secs(60), listener.accept()).await.unwrap();
+            assert_eq!(addr, client.local_addr().unwrap());
+        }
+        assert!(listener.local_addr().is_err());
     }
 
     #[tokio::test]

@@ -13,6 +13,15 @@ pub(crate) fn listeners(among: Option<Vec<i32>>) -> Vec<(i32, String, bool)> {
         .collect()
 }
 
+/// Takes over and closes the last descriptor of a listening socket. Returns the descriptors of the connections in its accept queue.
+#[cfg(unix)]
+#[pyfunction]
+pub(crate) fn close_listener(py: Python<'_>, listener: i32) -> Vec<i32> {
+    #[expect(unsafe_code, reason = "Python has duplicated the descriptor, so nothing else owns it")]
+    let listener = unsafe { std::os::fd::FromRawFd::from_raw_fd(listener) };
+    py.detach(|| roomcast::bridge::close_listener(listener))
+}
+
 fn descriptors() -> Vec<i32> {
     let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

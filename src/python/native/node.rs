@@ -265,6 +265,15 @@ impl Node {
         self.exchanges().map(|all| all.credit(exchange, bytes))
     }
 
+    fn hang_up(&self, exchange: u64) -> PyResult<()> {
+        self.exchanges().map(|all| all.hang_up(exchange))
+    }
+
+    /// How long a client may take to confirm its last messages. 0 if the server has stopped.
+    fn hang_up_seconds(&self) -> f64 {
+        self.node().map_or(0.0, |node| bridge::hang_up_timeout(node.config()).as_secs_f64())
+    }
+
     fn end(&self, exchange: u64) -> PyResult<()> {
         self.exchanges().map(|all| all.end(exchange))
     }

@@ -3,6 +3,7 @@
 //!
 //! Each forwarded request is an *exchange* with a number. Both directions of a WebSocket have credit-based flow control.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,12 +20,12 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message as Frame;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error as FrameError, Message as Frame};
 
 use crate::base::hash::HashMap;
 use crate::base::tasks;
@@ -34,6 +35,7 @@ use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
 use crate::engine::router::Router;
 use crate::node::Node;
+use crate::node::connections::catch_up::{CatchUp, PERIOD};
 
 /// How much of a WebSocket's data may wait for the binding, and as much for the other server. One message may be larger.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -83,6 +85,8 @@ struct Handle {
 struct Windows {
     to_binding: Semaphore,
     unsent_bytes: AtomicUsize,
+    /// Notified by [`Exchanges::hang_up`].
+    hang_up: Notify,
 }
 
 /// Dropping it tells the binding that the exchange is over.
@@ -133,7 +137,7 @@ impl Exchanges {
                 inbox.recv().await;
                 // A client's messages arrive even if it does not wait for the response.
                 if from.method == "POST" {
-                    tokio::time::sleep(STALL_TIME).await;
+                    sleep(STALL_TIME).await;
                 }
             };
             let response = tokio::select! {
@@ -204,12 +208,20 @@ impl Exchanges {
         }
     }
 
+    /// Ends a WebSocket when the binding has got the owner's backlog.
+    pub fn hang_up(&self, number: u64) {
+        if let Some(handle) = self.open.lock().get(&number) {
+            handle.windows.hang_up.notify_one();
+        }
+    }
+
     fn begin(self: &Arc<Self>) -> (Exchange, Inbox) {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let (sender, inbox) = mpsc::unbounded_channel();
         let windows = Arc::new(Windows {
             to_binding: Semaphore::new(WINDOW_BYTES as usize),
             unsent_bytes: AtomicUsize::new(0),
+            hang_up: Notify::new(),
         });
         self.open.lock().insert(number, Handle { sender, windows: Arc::clone(&windows) });
         (Exchange { all: Arc::clone(self), number, windows }, inbox)
@@ -282,13 +294,23 @@ impl Exchange {
             WebSocketConfig::default().read_buffer_size(4096).max_message_size(limit).max_frame_size(limit);
         let (mut sink, mut source) =
             WebSocketStream::from_raw_socket(TokioIo::new(connection), role, Some(config)).await.split();
+        let received_bytes = AtomicUsize::new(0);
         let receive = async {
-            while let Some(Ok(frame)) = source.next().await {
+            // A server that hangs up sends a ping, and may leave the cluster right after the pong.
+            let mut has_pinged = false;
+            let is_broken = loop {
+                let frame = match source.next().await {
+                    Some(Ok(frame)) => frame,
+                    end => break !has_pinged && matches!(end, Some(Err(FrameError::Io(_)))),
+                };
+                has_pinged |= frame.is_ping();
                 if (frame.is_text() || frame.is_binary()) && self.reserve(permits(frame.len())).await? {
+                    received_bytes.fetch_add(frame.len(), Ordering::Relaxed);
                     self.tell(Step::Message { is_text: frame.is_text() }, &frame.into_data());
                 }
-            }
-            self.reserve(WINDOW_BYTES).await
+            };
+            self.reserve(WINDOW_BYTES).await?;
+            is_broken.then(|| self.tell(Step::Broken, &[]))
         };
         let send = async {
             while let Some(FromBinding::Message(frame)) = inbox.recv().await {
@@ -306,6 +328,7 @@ impl Exchange {
         };
         tokio::select! {
             _ = receive => return,
+            never = self.end_after_backlog(&received_bytes) => match never {},
             flushed = send => if flushed.is_none() {
                 return;
             },
@@ -321,6 +344,24 @@ impl Exchange {
             tokio::io::copy(websocket.get_mut(), &mut tokio::io::sink()).await
         };
         let _ = timeout(STALL_TIME, close).await;
+    }
+
+    /// Serves [`Exchanges::hang_up`]. `received_bytes` counts the messages for the binding.
+    async fn end_after_backlog(&self, received_bytes: &AtomicUsize) -> Infallible {
+        self.windows.hang_up.notified().await;
+        let mut catch_up = CatchUp::default();
+        received_bytes.store(0, Ordering::Relaxed);
+        loop {
+            sleep(PERIOD).await;
+            let is_blocked = self.windows.to_binding.available_permits() < WINDOW_BYTES as usize / 2;
+            if catch_up.is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked) {
+                break;
+            }
+        }
+        self.all.end(self.number);
+        // The owner may take long to close its side.
+        self.tell(Step::Closed, &[]);
+        std::future::pending().await
     }
 
     /// Waits for credit from the binding. Returns false if it has ended the exchange, and `None` if it stalls.

@@ -1,0 +1,14 @@
+//! Lets a binding close its web server's port without resetting the connections that wait there.
+
+use std::os::fd::{IntoRawFd, OwnedFd};
+
+use crate::node::connections::accept_queue::AcceptQueue;
+
+/// Closes the last descriptor of a listening socket in non-blocking mode, and returns the descriptors of the connections in its accept
+/// queue. Blocks for a few milliseconds.
+#[expect(clippy::disallowed_methods, reason = "the port has to be closed when the binding's call returns")]
+pub fn close_listener(listener: OwnedFd) -> Vec<i32> {
+    let queue = AcceptQueue::new(listener.into());
+    std::thread::sleep(queue.pause());
+    queue.close().into_iter().map(|(connection, _)| connection.into_raw_fd()).collect()
+}

@@ -1,0 +1,39 @@
+//! Decides when a WebSocket that is to be closed has written its backlog (pure).
+//!
+//! The backlog is out of sight: in a queue of engineioxide, or on the server that owns the session. So this judges by the writes.
+
+use std::time::Duration;
+
+/// The writes are judged in periods of this length, which outlast a round trip between servers.
+pub(crate) const PERIOD: Duration = Duration::from_millis(50);
+/// A backlog fills at least one flow control window in each period. Fewer bytes are live messages.
+const LIVE_BYTES: usize = 16 << 10;
+/// Live messages that exceed [`LIVE_BYTES`] delay the end for this many periods.
+const MAX_BUSY_PERIODS: u32 = 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    busy_periods: u32,
+}
+
+impl CatchUp {
+    /// Takes the bytes of a period, and whether a write is waiting for the client at its end.
+    pub(crate) fn is_over_after(&mut self, bytes: usize, is_blocked: bool) -> bool {
+        self.busy_periods += u32::from(!is_blocked);
+        !is_blocked && (bytes < LIVE_BYTES || self.busy_periods >= MAX_BUSY_PERIODS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_client_is_awaited_and_a_busy_room_only_for_a_while() {
+        let mut catch_up = CatchUp::default();
+        assert!((0..100).all(|_| !catch_up.is_over_after(0, true)));
+        assert!((1..MAX_BUSY_PERIODS).all(|_| !catch_up.is_over_after(LIVE_BYTES, false)));
+        assert!(catch_up.is_over_after(LIVE_BYTES, false));
+        assert!(CatchUp::default().is_over_after(LIVE_BYTES - 1, false));
+    }
+}
