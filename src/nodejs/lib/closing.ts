@@ -1,11 +1,12 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
-import { prepareHangUp } from "./hang-up";
+import { awaitConfirmations, prepareHangUp } from "./hang-up";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
-import { type Engine, QuietConnections } from "./quiet-connections";
+import { type Engine, QuietConnections, REQUEST_MS } from "./quiet-connections";
 import { repelClients, takeOverClients } from "./sticky";
 import { StickyRequests } from "./sticky-requests";
 import { nextTurn, sleep } from "./timers";
@@ -38,11 +39,13 @@ export function closeInOrder(io: any, node: Node): void {
     let end = () => {};
     const ended = new Promise<void>((resolve) => (end = resolve));
     if (io.httpServer) {
-      freePort(io.httpServer, ended);
+      freePort(io.httpServer, ended, quiet);
     }
     let onAdaptersClosed = () => {};
     const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
-    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure.timeoutMs)]).then(() => {});
+    // The HTTP server does not know the WebSockets that other servers forward.
+    const confirmations = adapters.then(() => awaitConfirmations(io.engine));
+    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure.timeoutMs), confirmations]).then(() => {});
     quiet.endUntil(requests);
     const departed = node.departure.close(adapters, requests).finally(end);
     const closed = new Promise<void>((resolve, reject) => {
@@ -71,12 +74,12 @@ async function finishRequests(httpServer: (Server & { _connections?: number }) |
   const endKeepAlive = (_: IncomingMessage, response: ServerResponse) => (response.shouldKeepAlive = false);
   httpServer.prependListener("request", endKeepAlive);
   // Calling `closeIdleConnections` repeatedly would truncate responses that are still being written.
-  httpServer.keepAliveTimeout = 1;
+  httpServer.keepAliveTimeout = REQUEST_MS;
   while (httpServer._connections > 0 && !httpServer.listening) {
     await sleep(POLL_MS);
   }
   httpServer.off("request", endKeepAlive);
-  if (keepAliveTimeout !== 1) {
+  if (keepAliveTimeout !== REQUEST_MS) {
     // Otherwise another Socket.IO server has the original value.
     httpServer.keepAliveTimeout = keepAliveTimeout;
   }
@@ -93,8 +96,8 @@ async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
 }
 
 /** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
-function freePort(httpServer: Server, end: Promise<void>): void {
-  const { close, emit, listening }: any = httpServer;
+function freePort(httpServer: Server & { _connections?: number }, end: Promise<void>, quiet: QuietConnections): void {
+  const { close, closeIdleConnections, emit, listening }: any = httpServer;
   let hasEnded = false;
   let isDelayed = false;
   httpServer.emit = (event: string, ...args: unknown[]) => {
@@ -111,13 +114,18 @@ function freePort(httpServer: Server, end: Promise<void>): void {
       httpServer.emit("close");
     }
   });
+  // Bun does not report its connections.
+  const endIdle = httpServer._connections ? () => quiet.endIdle() : closeIdleConnections;
   if (listening) {
     // Socket.IO would get an error, because the server is closed already.
     httpServer.close = (listener) => {
       httpServer.close = close;
-      httpServer.closeIdleConnections?.();
+      endIdle?.call(httpServer);
       return listener ? httpServer.once("close", listener) : httpServer;
     };
-    close.call(httpServer);
+    // `close` calls it.
+    httpServer.closeIdleConnections = endIdle;
+    closePort(httpServer, () => close.call(httpServer));
+    httpServer.closeIdleConnections = closeIdleConnections;
   }
 }

@@ -1,12 +1,16 @@
-// Ends a session so that every client reconnects. engine.io's own ways fail with two official clients: the Java client ignores a WebSocket
-// close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
+// Ends a session so that every client has its last messages, and reconnects. engine.io's own ways fail with two official clients: the Java client
+// ignores a WebSocket close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
 
+import { randomBytes } from "node:crypto";
+import { inform } from "./log";
 import { clearTimeout, setTimeout } from "./timers";
 
 /** A message that is no Engine.IO packet. Clients treat it as a broken connection. */
 export const NO_PACKET = "the server is closing";
 /** How long a client may take to read its last messages and close its side, in milliseconds. `ws` has the same limit. */
 const CLOSE_MS = 30_000;
+/** How long a client may take to confirm its last messages, in milliseconds. `hang_up.rs` has the same limit, and the reason for it. */
+export const CONFIRM_MS = 5000;
 /** The close packet at the end of a payload, and the packet that only ends a poll. */
 const CLOSE = "\x1e1";
 const NOOP = "6";
@@ -16,7 +20,8 @@ export interface ServerWebSocket {
   /** The TCP or TLS connection. */
   _socket?: { end?(): unknown } | null;
   send(data: string): unknown;
-  ping?(data: undefined, mask: boolean, onWritten: () => void): unknown;
+  ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
+  on?(event: "pong", listener: (data: Buffer) => void): unknown;
   once?(event: "close", listener: () => void): unknown;
   terminate?(): unknown;
 }
@@ -25,7 +30,8 @@ interface Transport {
   name?: string;
   writable?: boolean;
   socket?: object;
-  once?(event: "drain", listener: () => void): unknown;
+  once?(event: "drain" | "close", listener: () => void): unknown;
+  send?(packets: unknown[]): void;
   doClose?(onClosed?: () => void): void;
   write?(payload: unknown, options: unknown): void;
 }
@@ -34,12 +40,18 @@ interface Transport {
 export interface Session {
   protocol?: number;
   request?: { _query?: { t?: unknown } };
+  server?: object;
   transport?: Transport;
+  writeBuffer?: unknown[];
   once(event: "upgrade", listener: () => void): unknown;
   close(discard?: boolean): unknown;
 }
 
 const prepared = new WeakSet<Session>();
+/** The confirmations that each engine.io server waits for. */
+const confirmations = new WeakMap<object, Set<Promise<void>>>();
+/** The clients that have not confirmed in time, since the last line in the log. */
+let unconfirmed = 0;
 
 /** Closes a session after its queued messages, or at once with `discard`. */
 export function hangUp(session: Session, discard?: boolean): void {
@@ -55,34 +67,101 @@ export function prepareHangUp(session: Session): void {
   prepared.add(session);
   const { transport } = session;
   if (transport?.name === "polling") {
-    session.once("upgrade", () => session.transport && omitCloseFrame(session.transport));
+    session.once("upgrade", () => omitCloseFrame(session));
     // JavaScript clients reconnect after a close packet, and report it as `transport close`. A `t` with letters identifies them,
     // and roomcast's own Python and Java clients, which also reconnect.
     if (session.protocol === 4 && !/[^\d.]/.test(String(session.request?._query?.t ?? ""))) {
       omitClosePacket(transport);
     }
-  } else if (transport) {
-    omitCloseFrame(transport);
+  } else {
+    omitCloseFrame(session);
   }
 }
 
+/** Resolves when the WebSockets that this engine.io server has hung up are confirmed or overdue. */
+export async function awaitConfirmations(engine: object | undefined): Promise<void> {
+  await Promise.all((engine && confirmations.get(engine)) ?? []);
+}
+
 /**
- * Ends the connection of a WebSocket after its queued messages, without a close frame. Where the library hides that connection, it sends
- * `NO_PACKET` and calls `close` instead.
+ * Ends the connection of a WebSocket without a close frame, when the pong for a last ping proves that its client has read all messages. If it ended
+ * earlier and the client then wrote, a proxy would discard the rest. Where the library hides that connection, it sends `NO_PACKET`, at which the
+ * client closes, and calls `close` for one that does not.
+ *
+ * @param transport - the WebSocket's transport, if it has one
+ * @param packets - what that transport still has to send
  */
-export function endWebSocket(webSocket: ServerWebSocket, close: () => void): void {
+export function endWebSocket(webSocket: ServerWebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
   const socket = webSocket._socket;
-  if (!socket?.end || !webSocket.ping || !webSocket.once) {
-    try {
-      webSocket.send(NO_PACKET);
-    } catch {
-      // uWebSockets.js throws if the WebSocket has closed.
-    }
-    return close();
+  const canPing = socket?.end && webSocket.ping && webSocket.on && webSocket.once;
+  let isOpen = true;
+  const confirmed = awaitConfirmation((confirm) => {
+    const onClose = (): void => {
+      isOpen = false;
+      confirm();
+    };
+    (transport ?? webSocket).once?.("close", onClose);
+    afterWrites(transport, packets, () => {
+      if (canPing) {
+        const token = randomBytes(8);
+        webSocket.on?.("pong", (data) => token.equals(data) && confirm());
+        // The ping queues behind messages that are still being compressed. Closing only one direction keeps the system from discarding unsent data.
+        webSocket.ping?.(token, false, () => void confirmed.then(() => socket.end?.()));
+        return;
+      }
+      try {
+        webSocket.send(NO_PACKET);
+      } catch {
+        // uWebSockets.js throws if the WebSocket has closed.
+        onClose();
+      }
+    });
+  });
+  if (!canPing) {
+    return confirmed.then(() => void (isOpen && close()));
   }
-  // The ping queues behind messages that are still being compressed. Closing only one direction keeps the system from discarding unsent data.
-  webSocket.ping(undefined, false, () => socket.end?.());
   limitClosing(webSocket);
+  return confirmed;
+}
+
+/** Resolves when `ask` calls its argument, or after `CONFIRM_MS`. */
+function awaitConfirmation(ask: (confirm: () => void) => void): Promise<void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => {
+      countUnconfirmed();
+      resolve();
+    }, CONFIRM_MS);
+    ask(() => {
+      clearTimeout(timer);
+      resolve();
+    });
+  });
+}
+
+/** One line for all clients of a batch. */
+function countUnconfirmed(): void {
+  if (unconfirmed++ === 0) {
+    setTimeout(() => {
+      inform(`closed ${unconfirmed} clients that have not confirmed their last messages`);
+      unconfirmed = 0;
+    }, 0);
+  }
+}
+
+/** Calls `action` when a transport has written its batch, and then `packets`. Older versions of engine.io write one packet at a time. */
+function afterWrites(transport: Transport | undefined, packets: unknown[], action: () => void): void {
+  const sendPackets = (): void => {
+    if (packets.length === 0) {
+      return action();
+    }
+    transport?.once?.("drain", action);
+    transport?.send?.(packets);
+  };
+  if (transport?.writable === false && transport.once) {
+    transport.once("drain", sendPackets);
+  } else {
+    sendPackets();
+  }
 }
 
 function limitClosing(webSocket: ServerWebSocket): void {
@@ -90,21 +169,20 @@ function limitClosing(webSocket: ServerWebSocket): void {
   webSocket.once?.("close", () => clearTimeout(timer));
 }
 
-function omitCloseFrame(transport: Transport): void {
-  const webSocket = transport.socket as ServerWebSocket | undefined;
-  const doClose = transport.doClose?.bind(transport);
-  if (transport.name !== "websocket" || !webSocket || !doClose) {
+function omitCloseFrame(session: Session): void {
+  const { transport, server = session } = session;
+  const webSocket = transport?.socket as ServerWebSocket | undefined;
+  const doClose = transport?.doClose?.bind(transport);
+  if (transport?.name !== "websocket" || !webSocket || !doClose) {
     return;
   }
   transport.doClose = (onClosed) => {
-    const end = (): void => endWebSocket(webSocket, doClose);
-    if (webSocket._socket && transport.writable === false && transport.once) {
-      // Older versions of engine.io pass a batch to the WebSocket one packet at a time.
-      transport.once("drain", end);
-      limitClosing(webSocket);
-    } else {
-      end();
-    }
+    // `io.close()` would discard the messages that wait for a lagging client.
+    const rest = session.writeBuffer?.splice(0) ?? [];
+    const pending = confirmations.get(server) ?? new Set();
+    const confirmed = endWebSocket(webSocket, doClose, transport, rest);
+    confirmations.set(server, pending.add(confirmed));
+    void confirmed.then(() => pending.delete(confirmed));
     onClosed?.();
   };
 }

@@ -64,6 +64,11 @@ export function warn(text: string, logger = current): void {
   toLogger(logger, "warn", text, () => (isExiting ? toStderr(text) : process.emitWarning(text)));
 }
 
+/** @internal Writes a line at the level of the cluster's changes. */
+export function inform(line: string): void {
+  write("info", line);
+}
+
 /** @internal The process exits, so later lines must be written at once. */
 export function noteExit(): void {
   isExiting = true;

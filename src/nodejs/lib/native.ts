@@ -49,6 +49,7 @@ export interface NativeWatch {
 export interface NativeDetour {
   more(): void;
   connect(connection: number | undefined, early: Buffer): number | null;
+  hangUp(): void;
   end(): void;
 }
 
@@ -112,6 +113,7 @@ export interface NativeNode {
 interface Native {
   NativeNode: { start(options: string, isEmitter: boolean, wake: () => void): NativeNode };
   NativeLog: { open(wake: () => void): NativeLog };
+  closeListener?(listener: number, close: () => void): number[];
   readBytes(text: string): number | null;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;

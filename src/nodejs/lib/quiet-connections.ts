@@ -2,10 +2,13 @@
 // holds it for 30 s, and a connection without a request, such as a browser's preconnect, for ever.
 
 import type { Server, Socket } from "node:net";
-import { clearInterval, setInterval } from "./timers";
+import { CONFIRM_MS } from "./hang-up";
+import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
 
 /** How long such a connection may be without progress, in milliseconds. */
 const QUIET_MS = 2000;
+/** How long a keep-alive connection stays open for a request that a proxy has sent, or is about to send, in milliseconds. As in `hang_up.rs`. */
+export const REQUEST_MS = 250;
 
 export interface Engine {
   onWebSocket?(request: { socket?: Socket }, ...rest: unknown[]): unknown;
@@ -35,19 +38,35 @@ export class QuietConnections {
     }
   }
 
-  /** Destroys quiet connections until `closed` settles. A client that is still reading its last messages is not quiet. */
+  /** Replaces `closeIdleConnections`, which resets the requests that are under way. */
+  endIdle(): void {
+    const idle = [...this.open].filter(isKeptAlive).map((socket) => ({ socket, bytesRead: socket.bytesRead }));
+    const end = (): void => idle.forEach(({ socket, bytesRead }) => socket.bytesRead === bytesRead && socket.destroy());
+    // After a stall, the timer comes before the reads.
+    setTimeout(() => setImmediate(end), REQUEST_MS).unref();
+  }
+
+  /** Destroys quiet connections until `closed` settles. A client that is still reading its last messages is not quiet, and each has `CONFIRM_MS` for them. */
   endUntil(closed: Promise<unknown>): void {
     const unsent = (): Map<Socket, number> => new Map(Array.from(this.open, (socket) => [socket, unsentBytes(socket)]));
     let before = unsent();
+    let elapsedMs = 0;
     const timer = setInterval(() => {
+      elapsedMs += QUIET_MS;
       for (const [socket, bytes] of before) {
-        if (this.webSockets.has(socket) ? unsentBytes(socket) >= bytes : isUnused(socket)) socket.destroy();
+        if (this.webSockets.has(socket) ? elapsedMs > CONFIRM_MS && unsentBytes(socket) >= bytes : isUnused(socket)) socket.destroy();
       }
       before = unsent();
     }, QUIET_MS).unref();
     const stop = (): void => clearInterval(timer);
     closed.then(stop, stop);
   }
+}
+
+/** Whether an HTTP/1 connection has written a response, and has no further one. */
+function isKeptAlive(socket: Socket): boolean {
+  const { parser, _httpMessage: response } = socket as { parser?: unknown; _httpMessage?: unknown };
+  return Boolean(parser) && !response && socket.bytesWritten > 0;
 }
 
 /** With `@socket.io/sticky`, another process has read the start of the request. */

@@ -10,7 +10,7 @@ const { ROOMS, PAUSE_US, PARSER, ROOMCAST_HTTP, ROOMCAST_ADMIN, ROOMCAST_ID } = 
 /** One in this many messages is broadcast to the whole namespace. */
 const TO_ALL = 10;
 
-const http = createServer();
+const http = createServer((request, response) => request.resume().on("end", () => response.writeHead(404).end()));
 const adapter = createAdapter({ keepMissed: true });
 const io = new Server(http, { adapter, ...(PARSER === "msgpack" ? { parser: msgpack } : {}) });
 const { node } = io.of("/").adapter;

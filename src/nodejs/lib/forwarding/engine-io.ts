@@ -18,6 +18,7 @@ export interface AcceptedWebSocket {
   readonly readyState: number;
   on(event: "message", listener: (data: Buffer, isBinary: boolean) => void): unknown;
   on(event: "close", listener: (code: number, reason: Buffer) => void): unknown;
+  on(event: "pong", listener: (data: Buffer) => void): unknown;
   on(event: "open" | "error", listener: () => void): unknown;
   send(data: Buffer, options: { binary: boolean }, onSent: () => void): void;
   send(text: string): void;

@@ -4,13 +4,16 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { Duplex } from "node:stream";
+import { CONFIRM_MS } from "../hang-up";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
 import { type Pipes, platform } from "./pipes";
-import { setTimeout } from "../timers";
+import { clearTimeout, setTimeout } from "../timers";
 
 /** How long a client may stall on the remaining data after its WebSocket has ended, in milliseconds. */
 const LINGER_MS = 5000;
+/** The engine ends a hang-up after `CONFIRM_MS`, unless the owner has stalled. This limits that case, in milliseconds. */
+const HANG_UP_MS = CONFIRM_MS + 1000;
 /** How long a POST is still forwarded after its client has disconnected, in milliseconds. */
 const ABANDONED_POST_MS = 60_000;
 
@@ -31,7 +34,7 @@ export type UpgradeRequest = Pick<IncomingMessage, "method" | "url" | "rawHeader
 
 /** A request or a WebSocket that is being forwarded. */
 export interface Forward {
-  /** Refuses the request, or closes the WebSocket. */
+  /** Refuses the request, or closes the WebSocket after its last messages. */
   destroy(): void;
 }
 
@@ -118,7 +121,11 @@ export class Forwarder {
     const headers = req.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
     const request = Buffer.concat([Buffer.from(`${req.method} ${req.url} HTTP/1.1\r\n${headers}\r\n`, "latin1"), head]);
     const native = this.native.askUpgrade(requestId, id, remoteAddress, remotePort, request);
+    let isOpen = false;
+    let hangUpTimer: NodeJS.Timeout | undefined;
     const end = () => {
+      isOpen = false;
+      clearTimeout(hangUpTimer);
       this.end(requestId, native);
       onEnd();
     };
@@ -131,6 +138,7 @@ export class Forwarder {
     socket.once("end", leave).once("close", leave);
     this.pending.set(requestId, ({ more, failed }) => {
       if (more) {
+        isOpen = true;
         socket.off("end", leave);
         this.splice(socket, native, leave);
       } else if (failed) {
@@ -147,7 +155,11 @@ export class Forwarder {
         }
       }
     });
-    return { destroy: leave };
+    const hangUp = (): void => {
+      native.hangUp();
+      hangUpTimer ??= setTimeout(leave, HANG_UP_MS).unref();
+    };
+    return { destroy: () => (isOpen ? hangUp() : leave()) };
   }
 
   /** Splices a client connection to the WebSocket that the owner has opened for it. */

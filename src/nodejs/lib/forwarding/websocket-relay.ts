@@ -49,7 +49,7 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
   });
   near.once("close", () => far.destroy());
   relay(client, owner, () => owner.close());
-  relay(owner, client, () => endWebSocket(client, () => client.close()));
+  relay(owner, client, () => void endWebSocket(client, () => client.close()));
   let openSides = 2;
   const onClose = (): void => {
     if (--openSides === 0) {
@@ -66,8 +66,11 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
   });
   return {
     destroy: () => {
-      client.terminate();
-      owner.terminate();
+      // An open relay passes on the end of its upgrade, after the last messages.
+      if (owner.readyState === WebSocket.CONNECTING) {
+        client.terminate();
+        owner.terminate();
+      }
       upgrade?.destroy();
     },
   };
