@@ -13,11 +13,12 @@ from typing import Any
 from urllib.parse import parse_qsl, quote
 
 from . import _messages
+from ._connection import Connection
 from ._node import Node
-from ._private import FORWARDED, Environ, Headers, Internals
+from ._private import FORWARDED, Environ, Function, Headers, Internals
 from ._receipts import PollBody
 from ._runtime import Condition, Task, call, current_task
-from ._sessions import Connection, Sessions
+from ._sessions import Sessions
 from ._web import client_address
 
 # The client's own web server sets these.
@@ -36,6 +37,8 @@ class Exchange:
         # Called if the exchange ends before this server has responded.
         self.on_abandoned: Callable[[], None] | None = None
         self.is_closed = False
+        # Whether the other server has vanished without ending the WebSocket.
+        self.is_broken = False
         self.changed = Condition(node.runtime)
         self._native = node.native
         self._internals = internals
@@ -50,6 +53,8 @@ class Exchange:
             self.response = (header, payload)
         elif header["step"] == "writable":
             self._is_writable = True
+        elif header["step"] == "broken":
+            self.is_broken = True
         elif header["step"] == "stalled" and self.connection:
             self.connection.abort()
         else:
@@ -96,6 +101,14 @@ class Exchange:
     def confirm(self) -> None:
         self._native.confirm(self.number)
         self.end()
+
+    def hang_up(self) -> None:
+        """Ends a poll at once, and a WebSocket after the messages that its owner has queued."""
+        if self.connection:
+            self.connection.start_timeout()
+            self._native.hang_up(self.number)
+        else:
+            self.end()
 
     def end(self) -> None:
         self._native.end(self.number)
@@ -200,21 +213,26 @@ class Forwarding:
     async def _relay(self, client: Any, owner: Exchange) -> list[bytes]:
         is_writing = True
 
-        async def copy(source: Any, target: Any) -> None:
+        async def copy(source: Any, send: Function) -> None:
             # Each web server has its own exceptions for a closed connection.
             try:
                 with contextlib.suppress(Exception):
                     while (message := await call(source.wait)) is not None:
-                        await call(target.send, message)
+                        await call(send, message)
             finally:
                 self._sessions.linger(connection)
+
+        async def pass_on(message: str | bytes) -> None:
+            # After the owner's end, the client's last pong still has to be read.
+            with contextlib.suppress(ConnectionError):
+                await owner.send(message)
 
         async def write() -> None:
             nonlocal is_writing
             connection.tasks.add(current_task())
             try:
-                await copy(owner, client)
-                await connection.hang_up(self._node.runtime)
+                await copy(owner, client.send)
+                await connection.hang_up(confirms=not owner.is_broken)
             finally:
                 is_writing = False
                 owner.end()
@@ -225,7 +243,7 @@ class Forwarding:
             # This is how Sanic reports a closed connection. The wait below ends in any case,
             # because the connection lingers.
             with contextlib.suppress(asyncio.CancelledError):
-                await copy(client, owner)
+                await copy(client, pass_on)
             owner.end()
             await owner.changed.wait_for(lambda: not is_writing)
         return []

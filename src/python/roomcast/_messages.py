@@ -104,7 +104,7 @@ class WebSocketMessage(TypedDict):
 
 class ExchangeState(TypedDict):
     exchange: int
-    step: Literal["writable", "stalled", "closed"]
+    step: Literal["writable", "stalled", "broken", "closed"]
 
 
 Step = HttpRequest | HttpResponse | WebSocketMessage | ExchangeState

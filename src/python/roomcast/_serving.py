@@ -10,12 +10,13 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from . import _messages
+from ._connection import STEP_SECONDS
 from ._errors import Error, warn_once
 from ._forwarding import FAILED, Forwarding
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Internals
 from ._runtime import Condition, call
-from ._sessions import STEP_SECONDS, Session, Sessions
+from ._sessions import Session, Sessions
 
 # The length of a session id that names a Python or Node.js server.
 NAMED_ID_LENGTH = 36
@@ -188,6 +189,8 @@ class Serving:
                 for close in self._closers():
                     close()
                 await self._node.runtime.sleep(STEP_SECONDS)
+            while any(it.is_hanging_up for it in self.sessions.connections.copy()):
+                await self._node.runtime.sleep(STEP_SECONDS)
             for connection in self.sessions.connections.copy():
                 connection.abort()
             await self.sessions.wait_for_handlers()
@@ -208,7 +211,7 @@ class Serving:
             for session in self.sessions.by_id.copy().values()
             if not session.is_closed
         ]
-        return own + [exchange.end for exchange in self.forwarding.lasting.copy()]
+        return own + [exchange.hang_up for exchange in self.forwarding.lasting.copy()]
 
     def _on_displaced(self, header: _messages.Displaced, _: bytes) -> None:
         self._is_displaced = header["displaced"]

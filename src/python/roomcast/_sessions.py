@@ -1,11 +1,8 @@
-"""Engine.IO sessions and WebSocket connections: tells the engine how far each client is behind, and
-closes them.
-"""
+"""Engine.IO sessions: tells the engine how far each client is behind, and closes them."""
 
 import asyncio
 import contextlib
 import contextvars
-import functools
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -14,55 +11,14 @@ from engineio.exceptions import QueueEmpty
 
 from . import _disconnects, _messages, _native
 from ._codec import Frame
+from ._connection import STEP_SECONDS, Connection
 from ._errors import warn_once
 from ._node import Node
 from ._private import EngineSocket, Internals
-from ._runtime import Runtime, call, current_task
-from ._web import abort_websocket, outlet_of
+from ._runtime import call, current_task
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20
-STEP_SECONDS = 0.02
-# A message that is no Engine.IO packet. Clients treat it as a broken connection.
-NO_PACKET = "the server is closing"
-
-
-class Connection:
-    """A WebSocket that can be aborted while its client does not read."""
-
-    def __init__(self, websocket: Any) -> None:
-        self.websocket = websocket
-        self.tasks = {current_task()}
-        self.is_aborted = False
-        self._close = websocket.close
-
-    async def hang_up(self, runtime: Runtime) -> None:
-        """Ends the connection after its messages, so that every client reconnects.
-
-        The Java client ignores a close frame until its ping timeout.
-        """
-        # Each web server has its own exceptions for a closed connection.
-        with contextlib.suppress(Exception):
-            if getattr(self.websocket, "is_forwarded", False):
-                # The engine sends no close frame.
-                await call(self._close)
-            elif outlet := outlet_of(self.websocket):
-                while outlet.is_writing() and self.tasks and not self.is_aborted:
-                    await runtime.sleep(STEP_SECONDS)
-                outlet.end()
-            else:
-                await call(self.websocket.send, NO_PACKET)
-                await call(self._close)
-
-    def abort(self) -> None:
-        if self.is_aborted:
-            return
-        self.is_aborted = True
-        abort_websocket(self.websocket)
-        # ASGI has no way to drop a connection, except to return.
-        for task in filter(None, self.tasks):
-            self.websocket.close = lambda: asyncio.sleep(0)
-            task.cancel()
 
 
 class Session:
@@ -97,9 +53,8 @@ class Session:
         self.is_closed = True
         if (connection := self.connection) and not connection.is_aborted:
             # Engine.IO calls this when it has written the last message.
-            connection.websocket.close = self._internals.adapt(
-                functools.partial(connection.hang_up, self._runtime)
-            )
+            connection.websocket.close = self._internals.adapt(connection.hang_up)
+            connection.start_timeout()
         self.socket.put(None)
         await self.socket.close()
 
@@ -200,7 +155,7 @@ class Sessions:
 
     @contextlib.contextmanager
     def track(self, websocket: Any) -> Iterator[Connection]:
-        connection = Connection(websocket)
+        connection = Connection(websocket, self._node, self._internals)
         self.connections.add(connection)
         try:
             yield connection
@@ -208,7 +163,7 @@ class Sessions:
             if not connection.is_aborted:
                 raise
         finally:
-            connection.tasks.clear()
+            connection.forget()
             self.connections.discard(connection)
             self._deadlines.pop(connection, None)
 

@@ -8,7 +8,7 @@ from typing import Any
 from .._listeners import listening
 from .._private import Environ
 from .aiohttp import Aiohttp
-from .base import Found, Scene, WebServer, Worker, workers
+from .base import Abort, Found, Scene, WebServer, Worker, workers
 from .daphne import Daphne
 from .generic import Generic
 from .generic import is_in_request as is_in_request
@@ -124,8 +124,10 @@ def outlet_of(websocket: Any) -> Outlet | None:
     return None
 
 
-def abort_websocket(websocket: Any) -> None:
+def abort_of(websocket: Any) -> Abort | None:
     """Drops the TCP connection of a driver's WebSocket, where the web server exposes it."""
     for server in _ALL:
         with contextlib.suppress(*_FOREIGN):
-            server.abort(websocket)
+            if abort := server.abort(websocket):
+                return abort
+    return None

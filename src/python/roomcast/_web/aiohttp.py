@@ -3,7 +3,7 @@
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer
+from .base import Abort, Found, Scene, WebServer
 from .outlet import Outlet
 
 
@@ -22,5 +22,6 @@ class Aiohttp(WebServer):
     def outlet(self, websocket: Any) -> Outlet | None:
         return Outlet.of(websocket.environ["aiohttp.request"].transport)
 
-    def abort(self, websocket: Any) -> None:
-        websocket.environ["aiohttp.request"].transport.abort()
+    def abort(self, websocket: Any) -> Abort | None:
+        abort: Abort = websocket.environ["aiohttp.request"].transport.abort
+        return abort

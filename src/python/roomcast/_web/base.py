@@ -28,6 +28,8 @@ BOOT_PATIENCE_SECONDS = 15
 # How many objects of an application are searched for its Socket.IO server.
 MAX_OBJECTS = 100_000
 
+Abort = Callable[[], object]
+
 
 class Worker(Protocol):
     """A manager with a Socket.IO server, as a web server's hook sees it."""
@@ -177,8 +179,9 @@ class WebServer:
         """The connection of a driver's WebSocket. Raises `AttributeError` for another's."""
         return None
 
-    def abort(self, websocket: Any) -> None:
-        """Drops the connection of a driver's WebSocket. Raises `AttributeError` for another's."""
+    def abort(self, websocket: Any) -> Abort | None:
+        """The function that drops that connection."""
+        return None
 
 
 def stack(frame: FrameType | None) -> Iterator[FrameType]:

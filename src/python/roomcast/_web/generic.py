@@ -1,13 +1,11 @@
 """Any WSGI or ASGI server, as far as those standards and Engine.IO's drivers show it."""
 
-import contextlib
 import inspect
-import socket
 from types import FrameType
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer, stack
+from .base import Abort, Found, Scene, WebServer, stack
 from .outlet import Outlet
 
 
@@ -27,12 +25,11 @@ class Generic(WebServer):
         # simple-websocket
         return Outlet(websocket.ws.sock)
 
-    def abort(self, websocket: Any) -> None:
-        with contextlib.suppress(AttributeError):
-            # simple-websocket
-            websocket.ws.sock.shutdown(socket.SHUT_RDWR)
-        # The WebSocket of a forwarded request.
-        websocket.abort()
+    def abort(self, websocket: Any) -> Abort | None:
+        if getattr(websocket, "is_forwarded", False):
+            abort: Abort = websocket.abort
+            return abort
+        return Outlet(websocket.ws.sock).abort
 
 
 def is_in_request() -> bool:

@@ -1,9 +1,8 @@
 """The WSGI servers of gevent and eventlet, which `socketio.run` uses in those modes."""
 
-import socket
 from typing import Any
 
-from .base import Found, Scene, WebServer, descriptors_of
+from .base import Abort, Found, Scene, WebServer, descriptors_of
 from .outlet import Outlet
 
 
@@ -22,6 +21,6 @@ class Greenlets(WebServer):
         # gevent-websocket
         return Outlet(websocket._sock.handler.socket)
 
-    def abort(self, websocket: Any) -> None:
-        # gevent-websocket
-        websocket._sock.handler.socket.shutdown(socket.SHUT_RDWR)
+    def abort(self, websocket: Any) -> Abort | None:
+        outlet = self.outlet(websocket)
+        return outlet.abort if outlet else None

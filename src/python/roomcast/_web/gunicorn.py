@@ -1,11 +1,14 @@
 """gunicorn. A worker ends after SIGTERM, a reload or `max_requests`."""
 
+import contextlib
 import os
+import socket
 import sys
 from typing import Any
 
 from .._private import Environ
 from .._runtime import run
+from .accept_queue import close_port
 from .base import (
     BOOT_FAILURE,
     BOOT_PATIENCE_SECONDS,
@@ -103,6 +106,7 @@ class Gunicorn(WebServer):
             users_hook(master, own)
 
         own.cfg.set("worker_exit", worker_exit)
+        _close_port_early(own)
         worker = workers.newest(is_async=False)
         if worker is None:
             return
@@ -118,6 +122,37 @@ class Gunicorn(WebServer):
         if is_due and workers.may_be_recycled(self.has_siblings()):
             own.log.info("Autorestarting worker after %s requests.", own.nr)
             own.alive = False
+
+
+def _close_port_early(own: Any) -> None:
+    """A worker with threads stops accepting, but keeps its port open until its clients have gone.
+    New requests would wait for that, and then be reset.
+    """
+    set_accept_enabled: Any = getattr(own, "set_accept_enabled", None)
+
+    def set_accepting(is_enabled: bool) -> None:
+        set_accept_enabled(is_enabled)
+        if is_enabled or own.alive:
+            return
+        for listener in [it for it in own.sockets if it.sock]:
+            for connection in close_port([listener], listener.close):
+                # Its client may have left.
+                with contextlib.suppress(OSError):
+                    own.accept(_Accepted(connection))
+
+    if set_accept_enabled:
+        own.set_accept_enabled = set_accepting
+
+
+class _Accepted:
+    """Passes a connection to a worker, as its listener would."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+        self.getsockname = connection.getsockname
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        return self._connection, self._connection.getpeername()
 
 
 gunicorn = Gunicorn()

@@ -30,8 +30,18 @@ class Outlet:
 
         It bypasses the web server, whose own later writes then fail as on any broken connection.
         """
-        borrowed = _socket.socket(fileno=self.socket.fileno())
+        self._shut_down(_socket.SHUT_WR)
+
+    def abort(self) -> None:
+        """Also ends the reads and writes that are blocked."""
+        self._shut_down(_socket.SHUT_RDWR)
+
+    def _shut_down(self, directions: int) -> None:
+        descriptor = self.socket.fileno()
+        if descriptor < 0:
+            raise ConnectionError("the socket has closed")
+        borrowed = _socket.socket(fileno=descriptor)
         try:
-            borrowed.shutdown(_socket.SHUT_WR)
+            borrowed.shutdown(directions)
         finally:
             borrowed.detach()

@@ -3,7 +3,7 @@
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer, descriptors_of, loaded, workers
+from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded, workers
 from .outlet import Outlet
 
 
@@ -36,5 +36,6 @@ class Sanic(WebServer):
     def outlet(self, websocket: Any) -> Outlet | None:
         return Outlet.of(websocket.environ["sanic.request"].transport)
 
-    def abort(self, websocket: Any) -> None:
-        websocket.environ["sanic.request"].transport.abort()
+    def abort(self, websocket: Any) -> Abort | None:
+        abort: Abort = websocket.environ["sanic.request"].transport.abort
+        return abort

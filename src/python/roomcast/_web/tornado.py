@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer, loaded
+from .base import Abort, Found, Scene, WebServer, loaded
 from .outlet import Outlet
 
 
@@ -31,5 +31,6 @@ class Tornado(WebServer):
         stream = websocket.tornado_handler.ws_connection.stream
         return Outlet(stream.socket, stream.writing)
 
-    def abort(self, websocket: Any) -> None:
-        websocket.tornado_handler.ws_connection.stream.close()
+    def abort(self, websocket: Any) -> Abort | None:
+        abort: Abort = websocket.tornado_handler.ws_connection.stream.close
+        return abort

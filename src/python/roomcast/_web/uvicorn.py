@@ -15,11 +15,14 @@ import sys
 import threading
 from typing import Any
 
-from .. import _last_warnings, _listeners
+from .. import _last_warnings, _listeners, _native
 from .._private import Function
+from .accept_queue import close_port
+from .asgi import protocol_of
 from .base import (
     BOOT_FAILURE,
     BOOT_PATIENCE_SECONDS,
+    Abort,
     Found,
     Scene,
     WebServer,
@@ -37,6 +40,8 @@ from .outlet import Outlet
 OVERLAPPING_RELOADS = (0, 51)
 # roomcast ends the lame-duck period this much earlier than uvicorn would.
 LAME_DUCK_MARGIN_SECONDS = 0.2
+# asyncio sets an accepted connection up in its next steps.
+SETUP_SECONDS = 0.01
 
 
 @dataclasses.dataclass
@@ -107,11 +112,11 @@ class Uvicorn(WebServer):
         return self._has_supervisor and version < OVERLAPPING_RELOADS
 
     def outlet(self, websocket: Any) -> Outlet | None:
-        """Starlette wraps `send`, but not `receive`."""
-        return Outlet.of(websocket.asgi_receive.__self__.transport)
+        return Outlet.of(protocol_of(websocket, "uvicorn.").transport)
 
-    def abort(self, websocket: Any) -> None:
-        websocket.asgi_send.__self__.transport.abort()
+    def abort(self, websocket: Any) -> Abort | None:
+        abort: Abort = protocol_of(websocket, "uvicorn.").transport.abort
+        return abort
 
     async def _start(self, server: Any, sockets: Any, startup: Function) -> None:
         worker = workers.newest(is_async=True)
@@ -162,10 +167,8 @@ class Uvicorn(WebServer):
         try:
             if served and await _play_lame_duck(server, served, shutdown):
                 return
-            for listener in getattr(server, "servers", ()) if served else ():
-                listener.close()
-            for worker in served:
-                await worker.release_clients()
+            if served:
+                await _end_connections(server, served)
             await shutdown()
         finally:
             self._running.pop(server, None)
@@ -177,6 +180,35 @@ class Uvicorn(WebServer):
 
 def _is_asgi(worker: Worker | None) -> bool:
     return bool(worker and worker.internals and worker.internals.eio.async_mode == "asgi")
+
+
+async def _end_connections(server: Any, served: list[Worker]) -> None:
+    """Closes the port, and sends the clients away. uvicorn would reset the requests that it has not
+    read yet.
+    """
+    loop = asyncio.get_running_loop()
+    state = server.server_state
+
+    def create_protocol() -> Any:
+        return server.config.http_protocol_class(
+            config=server.config, server_state=state, app_state=server.lifespan.state
+        )
+
+    late = [
+        loop.connect_accepted_socket(create_protocol, connection, ssl=server.config.ssl)
+        for listener in getattr(server, "servers", ())
+        for connection in close_port(listener.sockets or (), listener.close)
+    ]
+    # A client may have left, or fail its TLS handshake.
+    connecting = asyncio.gather(*late, return_exceptions=True)
+    for worker in served:
+        await worker.release_clients()
+    # A proxy sends no further request over a connection that has had this header.
+    state.default_headers = [*state.default_headers, (b"connection", b"close")]
+    await asyncio.sleep(SETUP_SECONDS)
+    if state.connections or not connecting.done():
+        await asyncio.sleep(_native.REQUEST_SECONDS)
+    connecting.cancel()
 
 
 async def _play_lame_duck(server: Any, served: list[Worker], shutdown: Function) -> bool:

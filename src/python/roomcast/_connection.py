@@ -1,0 +1,135 @@
+"""Ends the WebSocket of a client: gracefully after its last messages, or at once.
+
+If the server closed first and a lagging client then wrote, a proxy would discard what that client
+has not read. So the last message is a ping, and the connection ends at its pong. It is Engine.IO's
+ping, because web servers hide those of WebSockets.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import logger, warn_once
+from ._node import Node
+from ._private import Internals
+from ._runtime import call, current_task
+from ._web import abort_of, outlet_of
+
+STEP_SECONDS = 0.02
+# How long a web server may take to report a closed connection, or to write its last message.
+SETTLE_SECONDS = 0.5
+PING = "2"
+PONG = "3"
+# A message that is no Engine.IO packet. Clients treat it as a broken connection.
+NO_PACKET = "the server is closing"
+
+
+class Connection:
+    """Wraps the methods `send` and `wait` of a driver's WebSocket, to count pings and pongs."""
+
+    def __init__(self, websocket: Any, node: Node, internals: Internals) -> None:
+        self.websocket = websocket
+        self.tasks = {current_task()}
+        self.is_aborted = False
+        self._node = node
+        self._close = websocket.close
+        self._send = websocket.send
+        self._receive = websocket.wait
+        self._is_lost = False
+        self._open_pings = 0
+        # When the client's time to confirm its last messages is up, or was no longer needed.
+        self._deadline: float | None = None
+        websocket.send = self._count_ping
+        websocket.wait = internals.adapt(self._count_pong)
+
+    @property
+    def is_hanging_up(self) -> bool:
+        """Whether an abort would cut a graceful end short."""
+        return self._deadline is not None and time.monotonic() < self._deadline + SETTLE_SECONDS
+
+    def start_timeout(self) -> float:
+        """The client's time includes the messages that are still queued. Returns its end."""
+        self._deadline = self._deadline or time.monotonic() + self._node.native.hang_up_seconds()
+        return self._deadline
+
+    async def hang_up(self, confirms: bool = True) -> None:
+        """Ends the connection after its messages, so that every client reconnects.
+
+        The Java client ignores a close frame until its ping timeout.
+        """
+        try:
+            if confirms:
+                await self._confirm()
+            await self._end()
+        except Exception as error:
+            # Each web server has its own exceptions for a closed connection.
+            if not await self._wait(lambda: False, time.monotonic() + SETTLE_SECONDS):
+                warn_once(f"failed to close a WebSocket after its last messages: {error!r}")
+                self.abort()
+        self._deadline = time.monotonic()
+
+    def abort(self) -> None:
+        if self.is_aborted:
+            return
+        self.is_aborted = True
+        try:
+            if abort := abort_of(self.websocket):
+                abort()
+        except OSError:
+            pass  # it has closed already
+        except Exception as error:
+            warn_once(f"failed to drop the connection of a WebSocket: {error!r}")
+        # ASGI has no way to drop a connection, except to return.
+        for task in filter(None, self.tasks):
+            self.websocket.close = lambda: asyncio.sleep(0)
+            task.cancel()
+
+    def forget(self) -> None:
+        """The handler of the WebSocket has returned."""
+        self._is_lost = True
+        self.tasks.clear()
+
+    async def _confirm(self) -> None:
+        deadline = self.start_timeout()
+        if self._is_lost or self.is_aborted:
+            return
+        await call(self._count_ping, PING)
+        if not await self._wait(lambda: self._open_pings == 0, deadline):
+            logger.info("closed a client that has not confirmed its last messages")
+
+    async def _end(self) -> None:
+        if getattr(self.websocket, "is_forwarded", False):
+            # The engine sends no close frame.
+            await call(self._close)
+        elif outlet := outlet_of(self.websocket):
+            while outlet.is_writing() and self.tasks and not self.is_aborted:
+                await self._node.runtime.sleep(STEP_SECONDS)
+            outlet.end()
+        else:
+            await call(self._send, NO_PACKET)
+            await call(self._close)
+
+    async def _wait(self, holds: Callable[[], bool], deadline: float) -> bool:
+        """Returns false at the deadline, and true if the connection has ended before."""
+        while not (holds() or self._is_lost or self.is_aborted):
+            if time.monotonic() > deadline:
+                return False
+            await self._node.runtime.sleep(STEP_SECONDS)
+        return True
+
+    def _count_ping(self, message: str | bytes) -> Any:
+        if isinstance(message, str) and message == PING:
+            self._open_pings += 1
+        return self._send(message)
+
+    async def _count_pong(self) -> str | bytes | None:
+        message: str | bytes | None = None
+        try:
+            message = await call(self._receive)
+        finally:
+            self._is_lost |= message is None
+        # The ping for a first pong may have come in a poll.
+        if isinstance(message, str) and message == PONG and self._open_pings:
+            self._open_pings -= 1
+        return message

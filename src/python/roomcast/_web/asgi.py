@@ -1,0 +1,41 @@
+"""Finds the web server's object for a WebSocket, behind the wrappers of ASGI middleware."""
+
+import collections
+import contextlib
+import functools
+from types import BuiltinMethodType, FunctionType, MethodType
+from typing import Any
+
+_WRAPPERS = (BuiltinMethodType, FunctionType, MethodType, functools.partial)
+# The limit for the functions that are searched.
+MAX_WRAPPERS = 1000
+
+
+def protocol_of(websocket: Any, package: str) -> Any:
+    """The object of this package whose methods `receive` and `send` end in, or `None`.
+
+    The search follows only functions, so that it reaches no state of other connections.
+    """
+    waiting = collections.deque([websocket.asgi_receive, websocket.asgi_send])
+    seen: set[int] = set()
+    while waiting and len(seen) < MAX_WRAPPERS:
+        wrapper = waiting.popleft()
+        owner = getattr(wrapper, "__self__", None)
+        if any(kind.__module__.startswith(package) for kind in type(owner).__mro__):
+            return owner
+        if id(wrapper) not in seen:
+            seen.add(id(wrapper))
+            waiting.extend(it for it in _held_by(wrapper) if isinstance(it, _WRAPPERS))
+    return None
+
+
+def _held_by(wrapper: Any) -> list[object]:
+    if isinstance(wrapper, functools.partial):
+        return [wrapper.func, *wrapper.args, *wrapper.keywords.values()]
+    if not isinstance(wrapper, FunctionType):
+        return list(getattr(getattr(wrapper, "__self__", wrapper), "__dict__", {}).values())
+    held: list[object] = list(wrapper.__defaults__ or ())
+    for cell in wrapper.__closure__ or ():
+        with contextlib.suppress(ValueError):  # an empty cell
+            held.append(cell.cell_contents)
+    return held
