@@ -51,6 +51,13 @@ const commands = {
     socket.io.uri = url;
     socket.connect();
   },
+  pause({ client }) {
+    sockets.get(client).io.engine.transport.ws.pause();
+    report(client, "paused");
+  },
+  resume({ client }) {
+    sockets.get(client).io.engine.transport.ws?.resume();
+  },
   close({ client }) {
     sockets.get(client).close();
   },

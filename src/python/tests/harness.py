@@ -268,6 +268,7 @@ class JsClient(Client):
         self._number = number
         self._calls = itertools.count()
         self._answers = {}
+        self._is_paused = False
 
     def emit(self, event, *args):
         self._command("emit", event=event, args=args)
@@ -287,6 +288,15 @@ class JsClient(Client):
 
     def call(self, event, *args):
         return self.begin_call(event, *args)()
+
+    def pause(self):
+        """Stops reading the WebSocket."""
+        self._command("pause")
+        until(lambda: self._is_paused, lambda: self)
+
+    def resume(self):
+        self._is_paused = False
+        self._command("resume")
 
     def close(self):
         self._command("close")
@@ -315,6 +325,8 @@ class JsClient(Client):
             self.transport = report["transport"]
             self.connects += 1
             self.connected = True
+        elif report["type"] == "paused":
+            self._is_paused = True
         elif report["type"] == "upgrade":
             self.transport = "websocket"
         elif report["type"] == "disconnect":

@@ -42,6 +42,11 @@ UNPINNED = {
     "gevent-run": ["script", "web.with_flask"],
     "eventlet-run": ["script", "web.with_eventlet"],
 }
+# Behind middleware that wraps both `receive` and `send`.
+TRACED = {
+    "fastapi-traced": ["uvicorn", "web.with_fastapi:traced", *UVICORN],
+    "granian-traced": ["granian", "web.with_fastapi:traced"],
+}
 
 
 def slow(*names):
@@ -49,9 +54,9 @@ def slow(*names):
 
 
 def launch(name, *args, workers, env=None, wait=True, **options):
-    """Starts one of `SETUPS` or `UNPINNED`. `options` are the manager's."""
+    """Starts one of `SETUPS`, `UNPINNED` or `TRACED`. `options` are the manager's."""
     env = {"ASYNC_MODE": "gevent" if "gevent" in name else "threading", "MANAGER": json.dumps(options), **(env or {})}
-    return serve(*(SETUPS | UNPINNED)[name], *args, workers=workers, env=env, wait=wait)
+    return serve(*(SETUPS | UNPINNED | TRACED)[name], *args, workers=workers, env=env, wait=wait)
 
 
 def start(name, *args, workers, **options):

@@ -1,0 +1,179 @@
+"""Shutdowns and slow clients as applications are deployed: behind nginx, in all three languages, and on each Python web server."""
+
+import collections
+import contextlib
+import http.client
+import os
+import re
+import signal
+import threading
+import time
+
+import pytest
+from harness import DEADLINE_SECONDS, at_end, js_clients, stall, until
+from languages import AUTH, PAIRS, SERVERS, metrics, needs_rust, start_servers
+from proxies import needs_nginx, nginx
+from web_servers import SETUPS, TRACED, UNPINNED, complaints, launch, slow
+from web_servers import start as start_web_server
+
+pytestmark = [needs_nginx, needs_rust]
+QUICK = ["Rust", "Node.js", "asyncio"]
+LANGUAGES = [*QUICK, *slow(*(name for name in SERVERS if name not in QUICK))]
+# uWSGI's threads have no WebSockets.
+WEB_SERVERS = [name for name in [*SETUPS, *UNPINNED, *TRACED] if name not in ("uvicorn", "uwsgi") and "preload" not in name]
+# The system's buffers hold the first backlog. Most of the second one is still in the server.
+BACKLOGS = [pytest.param(5000, id="in the proxy"), pytest.param(90_000, id="in the server", marks=pytest.mark.slow)]
+MESSAGES = 100
+# Longer than a forwarding server waits for its last upgrade.
+LAG_SECONDS = 1.5
+
+
+def connect(url, **options):
+    [client] = js_clients(url, **options)
+    until(lambda: client.transport == "websocket" and ("auth" not in options or client.received("joined")), lambda: client)
+    return client
+
+
+def lag_through_shutdown(client, server):
+    """The client keeps sending, and reads again only when the server has begun to close its connection."""
+    server.signal()
+    resume_at = time.monotonic() + LAG_SECONDS
+    while time.monotonic() < resume_at:
+        client.emit("typing")
+        time.sleep(0.05)
+    client.resume()
+    until(lambda: client.emit("typing") or not client.connected, lambda: client)
+    server.wait()
+    assert "not confirmed" not in server.output
+
+
+def assert_lagging_client_gets_all(url, owner, ending, size):
+    client = connect(url, auth=AUTH)
+    author, witness = js_clients(f"http://{owner.address}", 2, auth=AUTH, transports=["websocket"])
+    until(lambda: witness.received("joined") and author.received("joined"))
+    client.pause()
+    for number in range(MESSAGES):
+        author.emit("say", "chat", f"{number:0{size}}")
+    until(lambda: len(witness.received("other")) == MESSAGES, lambda: witness)
+    lag_through_shutdown(client, ending)
+    assert [int(text[-9:]) for text in client.received("other")] == list(range(MESSAGES))
+    assert client.disconnects == ["transport close"]
+
+
+@pytest.mark.parametrize("size", BACKLOGS)
+@pytest.mark.parametrize("name", LANGUAGES)
+def test_a_lagging_client_gets_its_last_messages(name, size):
+    [server] = start_servers(name)
+    assert_lagging_client_gets_all(nginx(server.address).url, server, server, size)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", BACKLOGS)
+@pytest.mark.parametrize("ending", ["owner", "forwarder"])
+@pytest.mark.parametrize(("owner", "forwarder"), PAIRS)
+def test_a_lagging_client_of_two_servers_gets_its_last_messages(owner, forwarder, ending, size):
+    owner, forwarder = start_servers(owner, forwarder)
+    proxy = nginx(owner.address, via=forwarder.address)
+    assert_lagging_client_gets_all(proxy.url, owner, owner if ending == "owner" else forwarder, size)
+
+
+@pytest.mark.parametrize("name", slow(*WEB_SERVERS))
+def test_a_lagging_client_gets_its_last_messages_from_each_web_server(name):
+    server = launch(name, workers=1)
+    client = connect(nginx(f"127.0.0.1:{server.port}").url)
+    client.pause()
+    for _ in range(10):
+        server.get("/app/fill/100000")
+    lag_through_shutdown(client, server)
+    assert len(client.received("said")) == 10
+    assert complaints(server) == []
+
+
+@pytest.mark.parametrize("name", slow(*SERVERS))
+def test_a_stalled_client_is_evicted_and_does_not_keep_its_server(name):
+    [server] = start_servers(name, ROOMCAST_CLIENT_MEMORY_BYTES="2MiB")
+    client = connect(nginx(server.address).url, auth=AUTH)
+    author = connect(f"http://{server.address}", auth=AUTH)
+    client.pause()
+
+    def is_evicted():
+        author.emit("say", "chat", "x" * 90_000)
+        client.emit("typing")
+        return re.search(r"^roomcast_slow_clients_total\S* 1", metrics(server), re.MULTILINE)
+
+    until(is_evicted)
+    server.signal()
+    server.wait()
+    client.resume()
+    until(lambda: not client.connected, lambda: client)
+
+
+@pytest.mark.parametrize("name", slow("fastapi", *TRACED))
+def test_a_mounted_application_drops_the_connection_of_an_evicted_client(name):
+    server = launch(name, workers=1, client_memory_bytes="2MiB")
+    client = connect(nginx(f"127.0.0.1:{server.port}").url)
+    client.pause()
+    until(lambda: server.get("/app/fill/1000000") and f"disconnected {client.sid}" in server.output)
+    # The web server waits for all connections.
+    server.signal()
+    server.wait()
+    assert [line for line in complaints(server) if "longest backlog" not in line] == []
+
+
+def post(address):
+    connection = http.client.HTTPConnection(address, timeout=DEADLINE_SECONDS)
+    connection.request("POST", "/orders", "order")
+    return contextlib.closing(connection)
+
+
+def start(name):
+    if name in QUICK:
+        return start_servers(name)[0]
+    server = start_web_server(name, workers=1)
+    server.address = f"127.0.0.1:{server.port}"
+    return server
+
+
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads")])
+def test_requests_in_the_accept_queue_get_a_response(name):
+    server = start(name)
+    [worker] = getattr(server, "pids", [server.pid])
+    stall(worker)
+    requests = [post(server.address) for _ in range(100)]
+    server.signal()
+    os.kill(worker, signal.SIGTERM)
+    os.kill(worker, signal.SIGCONT)
+    for request in requests:
+        with request as connection:
+            assert connection.getresponse().status == 404
+    server.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keeps_alive", [False, True])
+@pytest.mark.parametrize("name", [*QUICK, "threads", "uvicorn-worker"])
+def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
+    [staying] = start_servers("Rust")
+    statuses = collections.Counter()
+
+    def keep_posting(port, stop):
+        while not stop.is_set():
+            with post(f"127.0.0.1:{port}") as connection:
+                statuses[connection.getresponse().status] += 1
+
+    for _ in range(8):
+        server = start(name)
+        proxy = nginx(server.address, staying.address, keeps_alive=keeps_alive)
+        js_clients(f"http://{server.address}", **({"auth": AUTH} if name in QUICK else {}))
+        stop = threading.Event()
+        at_end(stop.set)
+        threads = [threading.Thread(target=keep_posting, args=[proxy.port, stop]) for _ in range(8)]
+        for thread in threads:
+            thread.start()
+        until(lambda goal=statuses[404] + 200: statuses[404] > goal, lambda: statuses)
+        server.signal()
+        server.wait()
+        stop.set()
+        for thread in threads:
+            thread.join()
+    assert list(statuses) == [404], statuses
