@@ -44,16 +44,16 @@ class Candidate:
     #: Its name while it stays alone.
     alias: str = dataclasses.field(default_factory=lambda: secrets.token_hex(8))
     created_at: float = dataclasses.field(default_factory=time.monotonic)
-    searched_at: float = dataclasses.field(default_factory=time.monotonic)
-
-    def is_search_due(self) -> bool:
-        """The pauses double."""
-        return time.monotonic() - self.searched_at >= self.searched_at - self.created_at
+    searched_at: float = 0
+    due_at: float = 0
 
     def search(self) -> str | Unnamed:
+        began = time.monotonic()
         parts = [part for ref in self.parts if (part := ref()) is not None]
         found = _holders.name_of(parts, self.package)
-        self.searched_at = time.monotonic()
+        now = self.searched_at = time.monotonic()
+        # The pauses double, and searches take no more than a twentieth of the time.
+        self.due_at = now + max(now - self.created_at, 20 * (now - began))
         return found
 
 
@@ -76,7 +76,7 @@ class Application:
         Until then a dispatcher may not have stored its tenant yet, but there is no client either.
         """
         candidate = self.candidate
-        if candidate is None or not (is_final or candidate.is_search_due()):
+        if candidate is None or not (is_final or time.monotonic() >= candidate.due_at):
             return
         found = candidate.search()
         # A variable that has held another application is no name for this one.

@@ -11,9 +11,10 @@ import enum
 import functools
 import gc
 import inspect
+import itertools
 import sys
 import sysconfig
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any
 
@@ -63,6 +64,8 @@ class _Graph:
         # The application's own containers say nothing about tenants.
         self._done = set(map(id, parts))
         self._modules = modules
+        # The number of references, whose limit also bounds the time.
+        self._count = 0
         self._fields: dict[int, list[tuple[str, Any]]] = {}
 
     def holders(self, value: object) -> list[object]:
@@ -70,8 +73,9 @@ class _Graph:
 
     def add(self, roots: list[object]) -> bool:
         """Adds all that these objects lead to. Returns false at the limit."""
+        self._count += len(roots) + 1
         found = search(roots, lambda it: roots if it is roots else self._follow(it))
-        return sum(1 for _ in found) < MAX_OBJECTS
+        return all(self._count < MAX_OBJECTS for _ in found) and self._count < MAX_OBJECTS
 
     def _follow(self, value: object) -> Iterator[object]:
         if id(value) in self._done:
@@ -79,14 +83,19 @@ class _Graph:
         self._done.add(id(value))
         path = self.paths.get(id(value))
         for name, item in self._references(value):
+            if self._count >= MAX_OBJECTS:
+                return
             if gc.is_tracked(item) and not issubclass(type(item), ModuleType):
+                self._count += 1
                 self.incoming[id(item)].append((value, name))
                 if path and name:
                     self.paths.setdefault(id(item), f"{path}.{name}")
                 yield item
 
-    def _references(self, value: Any) -> list[Reference]:
+    def _references(self, value: Any) -> Iterable[Reference]:
         kind = type(value)
+        if kind is dict or kind is list or kind is tuple or kind is set:
+            return _items(gc.get_referents(value))
         if issubclass(kind, ModuleType):
             variables = _named(object.__getattribute__(value, "__dict__"))
             return [(name, it) for name, it in variables if not _is_imported(name, it, value)]
@@ -104,13 +113,13 @@ class _Graph:
         if not held:
             return []
         attributes, known = self._attributes(value)
-        others: list[Reference] = [(None, it) for it in held if id(it) not in known]
+        others: Iterable[object] = (it for it in held if id(it) not in known)
         # A subclass of a container may have the same object as an attribute and as an item.
         if issubclass(kind, dict):
-            others += [(None, it) for it in list(dict.values(value))]
+            others = itertools.chain(others, list(dict.values(value)))
         elif issubclass(kind, list):
-            others += [(None, it) for it in list.copy(value)]
-        return attributes + others
+            others = itertools.chain(others, list.copy(value))
+        return itertools.chain(attributes, _items(others))
 
     def _attributes(self, value: object) -> tuple[list[Reference], set[int]]:
         """Also returns the ids of the objects that they account for."""
@@ -160,6 +169,11 @@ def _dispatcher_state() -> Iterator[object]:
             yield from (value for name, value in list(frame.f_locals.items()) if name in names)
 
 
+def _items(values: Iterable[object]) -> Iterator[Reference]:
+    """Skips plain data quickly. The garbage collector tracks all that can hold an application."""
+    return zip(itertools.repeat(None), filter(gc.is_tracked, values))
+
+
 def _named(variables: dict[Any, object]) -> list[Reference]:
     return [
         (name if type(name) is str else None, value)
@@ -182,11 +196,11 @@ def _closure(function: FunctionType) -> Iterator[Reference]:
             yield name, cell.cell_contents
 
 
-def _cached(cache: Any) -> list[Reference]:
+def _cached(cache: Any) -> Iterable[Reference]:
     """The result of a call without arguments is like an attribute. All others are items."""
     held = [it for it in gc.get_referents(cache) if it is not cache.__dict__]
-    table = next((it for it in held if type(it) is dict and list(it) == [()]), None)
+    table = next((it for it in held if type(it) is dict and len(it) == 1 and () in it), None)
     if table is None:
-        return [(None, it) for it in held]
+        return _items(held)
     # A bounded cache holds its results itself, and not in its table.
     return [("()", it) for it in [*table.values(), *held] if it is not table]

@@ -7,7 +7,7 @@ import signal
 import urllib.request
 
 import pytest
-from harness import DEADLINE_SECONDS, cluster_name, free_port, js_clients, serve, until
+from harness import DEADLINE_SECONDS, cluster_name, free_port, js_clients, python, serve, until
 from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow, start
 
 
@@ -97,6 +97,17 @@ def test_tenants_stay_apart_although_a_variable_holds_each(lazy, layout):
     until(lambda: [client.call("members") for client in clients] == [1] * 4)
     clients[1].send('42["say","for the blog"]')
     assert clients[1].said() == "for the blog"
+
+
+def test_a_program_that_is_too_large_to_search_counts_as_one_with_tenants():
+    source = """
+from roomcast._holders import MAX_OBJECTS, Unnamed, name_of
+app = lambda: None
+assert name_of([app], "__main__").endswith("main__.app")
+rows = [[] for _ in range(MAX_OBJECTS)]
+assert name_of([app], "__main__") is Unnamed.CONTAINED
+"""
+    assert python("-c", source).wait() == 0
 
 
 @pytest.mark.parametrize("name", slow("threads", "aiohttp", "hypercorn", "uvicorn"))
