@@ -56,7 +56,8 @@ def assert_lagging_client_gets_all(url, owner, ending, size):
         author.emit("say", "chat", f"{number:0{size}}")
     until(lambda: len(witness.received("other")) == MESSAGES, lambda: witness)
     lag_through_shutdown(client, ending)
-    assert [int(text[-9:]) for text in client.received("other")] == list(range(MESSAGES))
+    # With threads, the author's events can overtake each other.
+    assert [text[-9:] for text in client.received("other")] == [text[-9:] for text in witness.received("other")]
     assert client.disconnects == ["transport close"]
 
 
@@ -122,7 +123,7 @@ def test_a_mounted_application_drops_the_connection_of_an_evicted_client(name):
 
 def post(address):
     connection = http.client.HTTPConnection(address, timeout=DEADLINE_SECONDS)
-    connection.request("POST", "/orders", "order")
+    connection.request("POST", "/orders/new/1", "order")
     return contextlib.closing(connection)
 
 
@@ -170,10 +171,10 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
         threads = [threading.Thread(target=keep_posting, args=[proxy.port, stop]) for _ in range(8)]
         for thread in threads:
             thread.start()
-        until(lambda goal=statuses[404] + 200: statuses[404] > goal, lambda: statuses)
+        until(lambda goal=statuses.total() + 200: statuses.total() > goal, lambda: statuses)
         server.signal()
         server.wait()
         stop.set()
         for thread in threads:
             thread.join()
-    assert list(statuses) == [404], statuses
+    assert set(statuses) <= {200, 404}, statuses
