@@ -17,6 +17,8 @@ export interface Engine {
 export class QuietConnections {
   private readonly open = new Set<Socket>();
   private readonly webSockets = new WeakSet<Socket>();
+  /** The connections that were writing the rest of a response when the server closed. */
+  private readonly downloads = new WeakSet<Socket>();
 
   watch(httpServer: Server, engine: Engine | undefined): void {
     const { open, webSockets } = this;
@@ -38,8 +40,9 @@ export class QuietConnections {
     }
   }
 
-  /** Replaces `closeIdleConnections`, which resets the requests that are under way. */
+  /** Replaces `closeIdleConnections`, which resets the requests that are under way, and truncates the responses that are being written. */
   endIdle(): void {
+    [...this.open].filter(isDownloading).forEach((socket) => this.downloads.add(socket));
     const idle = [...this.open].filter(isKeptAlive).map((socket) => ({ socket, bytesRead: socket.bytesRead }));
     const end = (): void => idle.forEach(({ socket, bytesRead }) => socket.bytesRead === bytesRead && socket.destroy());
     // After a stall, the timer comes before the reads.
@@ -54,7 +57,8 @@ export class QuietConnections {
     const timer = setInterval(() => {
       elapsedMs += QUIET_MS;
       for (const [socket, bytes] of before) {
-        if (this.webSockets.has(socket) ? elapsedMs > CONFIRM_MS && unsentBytes(socket) >= bytes : isUnused(socket)) socket.destroy();
+        const isOverdue = this.webSockets.has(socket) ? elapsedMs > CONFIRM_MS : this.downloads.has(socket) && isDownloading(socket);
+        if (isOverdue ? unsentBytes(socket) >= bytes : isUnused(socket)) socket.destroy();
       }
       before = unsent();
     }, QUIET_MS).unref();
@@ -67,6 +71,10 @@ export class QuietConnections {
 function isKeptAlive(socket: Socket): boolean {
   const { parser, _httpMessage: response } = socket as { parser?: unknown; _httpMessage?: unknown };
   return Boolean(parser) && !response && socket.bytesWritten > 0;
+}
+
+function isDownloading(socket: Socket): boolean {
+  return (socket as { _httpMessage?: { writableEnded?: boolean } })._httpMessage?.writableEnded === true;
 }
 
 /** With `@socket.io/sticky`, another process has read the start of the request. */

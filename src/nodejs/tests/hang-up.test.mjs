@@ -82,6 +82,22 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
     });
   }
 
+  for (const [version, Class] of Object.entries({ newest: Server, oldest: Oldest })) {
+    test(`gets what the ${version} Socket.IO still holds for it at io.close()`, async (t) => {
+      const server = await start(t, { Server: Class });
+      const webSocket = await connected(server);
+      const ended = rest(webSocket);
+      webSocket.pause();
+      TEXTS.forEach((text) => server.io.local.emit("said", text));
+      await closeInSlices(server.io);
+      const closed = server.io.close();
+      await until("the session has closed", () => server.io.engine.clientsCount === 0);
+      webSocket.resume();
+      assert.equal((await ended).messages.length, TEXTS.length);
+      await closed;
+    });
+  }
+
   test("gets no close frame if its upgrade finishes after the close", async (t) => {
     const { io, url } = await start(t);
     const webSocket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${await begin(url)}`);
@@ -100,7 +116,9 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
       }
     }
     const server = await start(t, { wsEngine: Hiding });
-    const ended = rest(await connected(server));
+    const webSocket = await connected(server);
+    const ended = rest(webSocket);
+    webSocket.on("message", (data) => String(data).startsWith("4") || webSocket.close());
     server.io.local.emit("said");
     await closeInSlices(server.io);
     assert.deepEqual((await ended).messages, ['42["said"]', "the server is closing"]);

@@ -50,6 +50,17 @@ describe("shutdown", { timeout: 250_000, concurrency: true }, () => {
     await closed;
   });
 
+  test("a response that is being written arrives whole", async (t) => {
+    const { options } = await startRemaining(t);
+    const io = new Server(await startHttp(), { adapter: patientAdapter(options) });
+    const bytes = 16 << 20;
+    io.httpServer.on("request", (_request, response) => response.end(Buffer.alloc(bytes)));
+    const [response] = await once(get(`http://127.0.0.1:${io.httpServer.address().port}/`), "response");
+    const closed = io.close();
+    assert.equal(Buffer.concat(await response.toArray()).length, bytes);
+    await closed;
+  });
+
   for (const isShared of [false, true]) {
     test(`a node waits for all its Socket.IO servers, on ${isShared ? "one HTTP server" : "two HTTP servers"}`, async (t) => {
       const { options, orders } = await startRemaining(t);
