@@ -76,6 +76,10 @@ test-java *JARS:
 test-released:
     cluster-tests/scripts/test-released.sh
 
+# Runs the Node.js and Python tests of releases against today's packages; `just test-released-suites 1898295 node replay` for one file.
+test-released-suites *ARGUMENTS:
+    cluster-tests/scripts/test-released-suites.sh "$@"
+
 # Tests the npm package with the newest Node.js and the newest dependencies.
 test-newest-node:
     cluster-tests/scripts/test-newest-node.sh

@@ -10,7 +10,7 @@ forwarding-pipes-all forwarding-stalled-client frameworks frameworks-next framew
 replay-guarantees rolling "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
-options=(--test-concurrency=4 --test-reporter=./tests/reporter.mjs)
+options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")
 if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=480000); else options+=(--test-timeout=240000); fi
 files=()
 for argument; do
@@ -23,7 +23,7 @@ done
 "$SCRIPTS/prepare.sh" programs
 "$SCRIPTS/prepare.sh" node
 [ "${ROOMCAST_SLOW:-}" != 1 ] || "$SCRIPTS/prepare.sh" packages cluster-tests/frameworks
-cd "$ROOT/src/nodejs"
+cd "$TEST_TREE/src/nodejs"
 
 if [ ${#files[@]} -eq 0 ]; then
     for file in tests/*.test.mjs; do

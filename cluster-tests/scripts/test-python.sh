@@ -29,5 +29,5 @@ fi
 
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE
-cd "$ROOT/src/python/tests"
+cd "$TEST_TREE/src/python/tests"
 exec "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"

@@ -38,7 +38,7 @@ export default async function* report(events) {
         file.failures.push(`${data.name}: skipped, because it needs ${data.skip}`);
         process.exitCode = 1;
       }
-    } else if (type === "test:fail" && data.details.error.failureType !== "subtestsFailed") {
+    } else if (type === "test:fail" && !data.todo && data.details.error.failureType !== "subtestsFailed") {
       const { error } = data.details;
       const name = isFile ? position(file) : data.name;
       file.failures.push(`${name}: ${error.cause instanceof Object ? inspect(error.cause) : error.message}`);

@@ -1,0 +1,108 @@
+#!/usr/bin/env bash
+# `test-released-suites.sh [COMMIT [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
+# ones. The default is all releases below, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
+set -euo pipefail
+export ROOMCAST_SLOW=1
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+
+RELEASES=(1898295 236a18a)
+SUPPORT=$ROOT/cluster-tests/released-suites
+# The tests, and the programs and vectors that they run. Nothing else comes from a release, so its packages cannot be loaded by mistake.
+FROM_RELEASE=(src/nodejs/tests src/python/tests README.md src/nodejs/README.md src/python/README.md docs examples/docker examples/python)
+FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json)
+
+# `make_tree COMMIT FOLDER` copies today's checkout with its built packages, and puts the release's tests in the place of today's.
+make_tree() {
+    mkdir "$2"
+    {
+        git ls-files --cached --others --exclude-standard | grep -vxFf <(git ls-files --deleted)
+        printf '%s\n' src/nodejs/{dist,node_modules,roomcast.node} src/python/roomcast/_native.abi3.so
+    } | tar -cf - -T - | tar -xf - -C "$2"
+    (cd "$2" && rm -r "${FROM_RELEASE[@]}")
+    # shellcheck disable=SC2046 # One word for each path that the release has.
+    git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
+    # Tests compare this page with the package, and so would fail for every addition.
+    cp docs/reference.md "$2/docs"
+    for folder in target cluster-tests/{js,frameworks}/node_modules; do
+        ln -s "$ROOT/$folder" "$2/$folder"
+    done
+    # The tests of packing ask git for the files.
+    git -C "$2" init --quiet
+    git -C "$2" add --all
+}
+
+# `entries COMMIT` checks the list, and prints the release's entries as FILE, TEST and KIND, separated by tabs.
+entries() {
+    awk -F ' [|] ' -v wanted="$1" -v known=" ${RELEASES[*]} " '
+        /^(#|$)/ { next }
+        NF != 4 || !index(known, " " $1 " ") || $4 !~ /^(private|corrected): ./ {
+            print FILENAME ":" NR ": expected `COMMIT | FILE | TEST | private: NAME` or `... | corrected: RESULT`" >"/dev/stderr"
+            exit 1
+        }
+        $1 == wanted { sub(/:.*/, "", $4); print $2 "\t" $3 "\t" $4 }' "$SUPPORT/left-out.txt"
+}
+
+# `run_suite COMMIT LANGUAGE FILE...` runs tests in `TEST_TREE`. For each test that it leaves out, the runner appends the entry and the
+# test's name to `LEFT_OUT_MATCHES`.
+run_suite() {
+    local commit=$1 language=$2 files=() file
+    shift 2
+    for file; do
+        if [ "$language" = node ]; then files+=("$(basename "$file" .test.mjs).test.mjs"); else files+=("$(basename "$file")"); fi
+    done
+    export LEFT_OUT=$work/entries LEFT_OUT_MATCHES=$work/matches
+    # An entry for any other file than those of Node.js counts for Python, so none goes unchecked.
+    awk -F '\t' -v language="$language" -v files=" ${files[*]} " \
+        '($1 ~ /\.mjs$/) == (language == "node") && (files == "  " || index(files, " " $1 " "))' "$work/$commit.entries" >"$LEFT_OUT"
+    : >"$LEFT_OUT_MATCHES"
+
+    local began=$SECONDS result=passed
+    if [ "$language" = node ]; then
+        "$SCRIPTS/test-node.sh" "--import=$SUPPORT/leave-out.mjs" "${files[@]}" || result=FAILED
+    else
+        PYTHONPATH=$SUPPORT "$SCRIPTS/test-python.sh" -p leave_out --numprocesses=2 --dist=loadfile "${files[@]}" || result=FAILED
+    fi
+    if cut -f 1-3 "$LEFT_OUT_MATCHES" | grep -vxFf - "$LEFT_OUT" | sed 's/^/this entry of left-out.txt matches no test: /' | grep .; then
+        result=FAILED
+    fi
+    [ "$result" = passed ] || status=1
+    results+=("$result  $commit $language in $((SECONDS - began)) s; left out: $(count private) for a private name, $(count corrected) for a corrected result")
+}
+
+count() {
+    sort -u "$LEFT_OUT_MATCHES" | awk -F '\t' -v kind="$1" '$3 == kind { tests++ } END { print tests + 0 }'
+}
+
+releases=("${RELEASES[@]}")
+languages=(node python)
+if [[ " ${releases[*]} " != *" ${1:-${releases[0]}} "* || " ${languages[*]} " != *" ${2:-node} "* ]]; then
+    echo "usage: test-released-suites.sh [COMMIT [node|python [FILE]...]], where COMMIT is one of ${RELEASES[*]}" >&2
+    exit 2
+fi
+[ $# -lt 1 ] || releases=("$1")
+[ $# -lt 2 ] || languages=("$2")
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+for commit in "${releases[@]}"; do
+    entries "$commit" >"$work/$commit.entries"
+done
+for part in node python "packages cluster-tests/js" "packages cluster-tests/frameworks"; do
+    # shellcheck disable=SC2086 # A part and its argument.
+    "$SCRIPTS/prepare.sh" $part
+done
+
+results=()
+status=0
+for commit in "${releases[@]}"; do
+    export TEST_TREE=$work/$commit
+    make_tree "$commit" "$TEST_TREE"
+    for language in "${languages[@]}"; do
+        printf '\n--- the tests of %s for %s\n' "$commit" "$language"
+        run_suite "$commit" "$language" "${@:3}"
+    done
+done
+printf '\n'
+printf '%s\n' "${results[@]}"
+exit "$status"
