@@ -300,3 +300,16 @@ fn timed_out(awaited: &[Arc<Peer>]) -> FlushError {
     }
     FlushError { missing }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_request_matches_the_released_bytes() {
+        let mut recording = Recording::of("flush");
+        recording.check_bytes("namespace", servers().path());
+        recording.check_bytes("event", REQUEST);
+    }
+}

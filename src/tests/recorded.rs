@@ -254,6 +254,7 @@ fn extensions_match_the_released_bytes() {
     ];
     recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
     recording.check_bytes("numbers of 0.4.0", [Extension::Retention as u8, Extension::HostReplicas as u8]);
+    recording.check_bytes("numbers of 0.5.0", [Extension::Substitute as u8]);
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
         ("frame barrier", Header::Barrier { until_us: 1 << 33 }),
@@ -265,6 +266,12 @@ fn extensions_match_the_released_bytes() {
         let (read, _) = decode_header(&recorded[LENGTH_BYTES..]).unwrap();
         assert_eq!(format!("{read:?}"), format!("{header:?}"));
     }
+}
+
+#[cfg(any(feature = "bridge", feature = "socketioxide"))]
+#[test]
+fn the_flag_of_a_command_by_id_matches_the_released_bytes() {
+    Recording::of("command flag").check_bytes("socket id", [flags::SOCKET_ID]);
 }
 
 #[test]

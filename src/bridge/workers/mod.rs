@@ -125,7 +125,7 @@ impl Turn {
                 ..Notice::default()
             },
             folder: folder.clone(),
-            keys: scoped("notice"),
+            keys: scoped(strangers::NOTICE),
             opposite_keys: scoped(&(!has_settings).to_string()),
         };
         let worker = Worker {

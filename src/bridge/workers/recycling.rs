@@ -11,6 +11,8 @@ use crate::node::Node;
 /// After this time, a worker ends without its turn: the replacement of a sibling may be unable to start.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The subject under which a worker lists its turn.
+const RECYCLED: &str = "recycled";
 
 /// Waits until another server has been live for `settle_time`, and no sibling has its turn. The turn lasts until this server stops.
 pub(in crate::bridge) async fn take_turn(node: &Node, worker: Option<&Worker>, settle_time: Duration) {
@@ -36,7 +38,7 @@ fn has_heir(node: &Node, settle_time: Duration) -> bool {
 
 async fn claim(node: &Node, worker: Option<&Worker>, settle_time: Duration) -> bool {
     let Some(worker) = worker else { return true };
-    let keys = worker.keys_for("recycled");
+    let keys = worker.keys_for(RECYCLED);
     // Without the folder, it is enough that the other server has not announced its end.
     let Ok(_lock) = worker.folder.take_turn().await else { return true };
     let is_taken = worker.folder.list::<()>(&keys).is_ok_and(|others| !others.is_empty());
@@ -48,4 +50,15 @@ async fn claim(node: &Node, worker: Option<&Worker>, settle_time: Duration) -> b
         node.run_until_stopped(registration.keep());
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_turn_matches_the_released_bytes() {
+        Recording::of("worker recycling").check_bytes("key", RECYCLED);
+    }
 }

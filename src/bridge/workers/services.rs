@@ -12,6 +12,10 @@ use crate::node::Node;
 
 /// The time in which a worker opens all its ports.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The subject under which a worker lists its ports.
+const SERVES: &str = "serves";
+/// The subject under which a worker notes that it has warned.
+const WARNED: &str = "warned of ports";
 
 /// A port or a socket path on which a worker serves clients.
 #[derive(Serialize, Deserialize)]
@@ -27,7 +31,7 @@ pub(in crate::bridge) fn report_port(node: &Node, worker: &Arc<Worker>, port: St
     }
     let worker = Arc::clone(worker);
     let own = Served { id: worker.own.id.clone(), port };
-    let keys = worker.keys_for("serves");
+    let keys = worker.keys_for(SERVES);
     let Ok(registration) = worker.folder.register(&keys, &own) else { return };
     node.run_until_stopped(registration.keep());
     node.run_until_stopped(async move {
@@ -35,7 +39,7 @@ pub(in crate::bridge) fn report_port(node: &Node, worker: &Arc<Worker>, port: St
         let Ok(turn) = worker.folder.take_turn().await else { return };
         let served: Vec<Served> = worker.folder.list(&keys).unwrap_or_default();
         let Some(other) = find_other(&served, &own.id) else { return };
-        let warned = worker.keys_for("warned of ports");
+        let warned = worker.keys_for(WARNED);
         if worker.folder.list::<()>(&warned).is_ok_and(|marks| !marks.is_empty()) {
             return;
         }
@@ -59,6 +63,18 @@ fn find_other<'a>(served: &'a [Served], id: &str) -> Option<&'a Served> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn ports_match_the_released_bytes() {
+        let mut recording = Recording::of("worker service");
+        recording.check_bytes("key", SERVES);
+        recording.check_bytes("key of the warning", WARNED);
+        let served = Served { id: "a".into(), port: "3000".into() };
+        let recorded = recording.check_bytes("content", serde_json::to_vec(&served).unwrap());
+        let read: Served = serde_json::from_slice(&recorded).unwrap();
+        assert_eq!(serde_json::to_vec(&read).unwrap(), recorded);
+    }
 
     #[test]
     fn one_common_port_makes_one_service() {

@@ -13,6 +13,9 @@ use super::folder::{Folder, unique_name};
 use super::{LOOK_INTERVAL, MEET_TIMEOUT, Record};
 use crate::node::Node;
 
+/// Part of the keys of the notices.
+pub(super) const NOTICE: &str = "notice";
+
 /// How a worker looks for the others.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -117,5 +120,27 @@ impl Strangers {
             tracing::warn!(node = %self.own.id, peer = stranger, "the workers of this application form separate clusters, so broadcasts \
                 reach only some clients: {cause}. If they are different applications, give each its own ROOMCAST_CLUSTER");
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn notices_match_the_released_bytes() {
+        let mut recording = Recording::of("worker notice");
+        recording.check_bytes("key", NOTICE);
+        let notice = Notice {
+            name: "7-00000000000000ff".into(),
+            id: "a".into(),
+            folder: "/tmp/roomcast-0".into(),
+            has_settings: true,
+            has_seeds: false,
+        };
+        let recorded = recording.check_bytes("content", serde_json::to_vec(&notice).unwrap());
+        let read: Notice = serde_json::from_slice(&recorded).unwrap();
+        assert_eq!(serde_json::to_vec(&read).unwrap(), recorded);
     }
 }

@@ -284,7 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_matches_the_released_bytes() {
-        Recording::of("forwarding").check_body("refusal code", &REFUSED.into_inner());
+    fn the_refusal_and_the_preamble_match_the_released_bytes() {
+        let mut recording = Recording::of("forwarding");
+        recording.check_body("refusal code", &REFUSED.into_inner());
+        let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), receipt: None };
+        let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
+        for (name, preamble) in [("preamble", plain), ("preamble with a receipt", poll)] {
+            let recorded = recording.check_bytes(name, preamble.encode());
+            assert_eq!(Preamble::decode(&recorded[1..]), preamble);
+        }
     }
 }

@@ -18,6 +18,7 @@ use super::ledger::{End, Host, Record};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::protocol::{Control, ResumeRequest, Version};
+use super::replicas::MessageRange;
 use super::ticket::{Since, Ticket};
 use super::verdict::{ALL_EMITTERS, Cursor, Horizon, Incomplete, Loss};
 use super::{client_hash, legacy};
@@ -196,6 +197,27 @@ fn host_replicas_match_the_released_bytes() {
     recording.check_body("single until", &vec![Part::SingleHostUntil(Stamp(STAMP))]);
     for (name, ip) in [("IPv4", "10.0.0.7"), ("IPv6", "fd00::7")] {
         recording.check_body(name, &vec![Part::Host(Host { ip: ip.parse().unwrap(), until: Stamp(STAMP) })]);
+    }
+}
+
+#[test]
+fn substitutes_match_the_released_bytes() {
+    let mut recording = Recording::of("replay substitute");
+    let range = MessageRange { oldest: Stamp(STAMP), newest: Stamp(STAMP + 2), origins: smallvec![A, B] };
+    for (name, kind) in [
+        ("request", Kind::Substitute(range.clone())),
+        ("request fetch range", Kind::FetchRange(range)),
+        ("request unsent", Kind::Unsent(vec![ROOM, 21])),
+    ] {
+        let request = Request {
+            stamp: Stamp(STAMP + 1),
+            horizon: HORIZON,
+            has_replay: true,
+            was_apart: false,
+            knows_emitters: true,
+            kind,
+        };
+        recording.check_body(name, &request);
     }
 }
 
