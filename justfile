@@ -50,7 +50,7 @@ lint-scripts:
 
 # Builds all that `test`, `test-released` and `kubernetes-e2e` need. Each of them also builds what it lacks.
 build:
-    cargo test --workspace --locked --no-run && for part in programs node python "release 1898295"; do cluster-tests/scripts/prepare.sh $part || exit; done
+    cargo test --workspace --locked --no-run && for part in programs node python "release 236a18a"; do cluster-tests/scripts/prepare.sh $part || exit; done
 
 # Runs the quick tests of all three languages. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
 test:
@@ -170,7 +170,7 @@ packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
 
 # Checks that the Rust API is compatible with all released versions; run before a release, needs cargo-semver-checks.
 semver:
-    for released in 82a755f 7396061 a758daa d7dbae1 1898295; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
+    for released in 82a755f 7396061 a758daa d7dbae1 1898295 236a18a; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
 # Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and the crate and both packages as users install them.
 release: deny deny-advisories docs semver packages

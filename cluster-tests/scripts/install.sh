@@ -15,6 +15,6 @@ pinned=(--constraint src/python/tests/requirements.txt --constraint src/python/t
 "$prepare" python-example
 "$prepare" site-tools
 # The release keeps its own versions of the crates that affect the wire format.
-"$prepare" source 1898295
-cargo fetch --quiet --manifest-path "$BUILT/release-1898295/Cargo.toml"
+"$prepare" source 236a18a
+cargo fetch --quiet --manifest-path "$BUILT/release-236a18a/Cargo.toml"
 wait $!

@@ -21,11 +21,14 @@ done
 "$SCRIPTS/prepare.sh" node
 export CHAT=$BUILT/examples/chat SELECTS=$BUILT/examples/selects RETURNS=$BUILT/examples/returns
 [ -n "${TEST_PYTHON:-}" ] || "$SCRIPTS/prepare.sh" python
-# Without the history of the repository, the tests with a release skip themselves.
-if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source 1898295; then
-    "$SCRIPTS/prepare.sh" release 1898295
-    export RELEASED_PYTHON_0_4_0=$BUILT/release-1898295/src/python
-fi
+# Without the history of the repository, the tests with a release skip themselves. `TEST_RELEASES` limits the releases that are built.
+for release in ${TEST_RELEASES-0_4_0=1898295 0_5_0=236a18a}; do
+    commit=${release#*=}
+    if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source "$commit"; then
+        "$SCRIPTS/prepare.sh" release "$commit"
+        export "RELEASED_PYTHON_${release%=*}=$BUILT/release-$commit/src/python"
+    fi
+done
 
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE

@@ -39,9 +39,20 @@ async fn without_the_flush_acknowledged_posts_are_lost_unnoticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_posts_survive_on_a_replica_of_0_4_0() {
-    let Some(released) = Release::V0_4_0.build() else { return };
-    let Some(tutorial) = Tutorial::new("acknowledged-released", true) else { return };
-    let servers = [tutorial.nodejs(0, PACKAGE.as_ref(), true), tutorial.nodejs(1, &released.package, false)];
+    posts_survive_beside(Release::V0_4_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_posts_survive_between_servers_of_0_5_0_and_today() {
+    posts_survive_beside(Release::V0_5_0).await;
+}
+
+/// From 0.5.0 on, the release's server can flush, and takes posts too.
+async fn posts_survive_beside(release: Release) {
+    let Some(released) = release.build() else { return };
+    let Some(tutorial) = Tutorial::new(&format!("acknowledged-{}", release.commit()), true) else { return };
+    let older = tutorial.nodejs(1, &released.package, release >= Release::V0_5_0);
+    let servers = [tutorial.nodejs(0, PACKAGE.as_ref(), true), older];
     let result = tutorial.play(&servers, 4).await;
     assert!(result["kills"] == 4 && result["missingUntold"] == 0, "{result}");
 }

@@ -24,8 +24,8 @@ const SERVER_JS: &str = "tests/versions-server.mjs";
 
 /// With a shared library, the mixed-version tests would compare today's code with itself.
 #[test]
-fn the_library_of_0_4_0_is_not_todays() {
-    assert!(Release::NEWEST == Release::V0_4_0, "`just test-released` and this test name the newest release");
+fn the_library_of_0_5_0_is_not_todays() {
+    assert!(Release::NEWEST == Release::V0_5_0, "`just test-released` and this test name the newest release");
     let Some(released) = Release::NEWEST.build() else { return };
     assert_ne!(released.library, support::programs::library());
 }
@@ -58,6 +58,12 @@ async fn servers_of_0_3_0_and_today_are_one_cluster_in_both_languages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_of_0_4_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_4_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_of_0_5_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_5_0).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
@@ -149,6 +155,11 @@ async fn presence_lists_clients_of_a_0_4_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn presence_lists_clients_of_a_0_5_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_5_0).await;
+}
+
 async fn are_in_the_list_until_they_leave(release: Release) {
     let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
@@ -184,6 +195,11 @@ async fn clients_that_move_to_a_server_of_0_3_0_get_nothing_twice() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_move_to_a_server_of_0_4_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_4_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_move_to_a_server_of_0_5_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_5_0).await;
 }
 
 async fn moved_clients_get_nothing_twice(release: Release) {
@@ -236,6 +252,11 @@ async fn an_idle_server_is_not_suspected_by_0_4_0() {
     an_idle_server_is_not_suspected(Release::V0_4_0, "0.4.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_server_is_not_suspected_by_0_5_0() {
+    an_idle_server_is_not_suspected(Release::V0_5_0, "0.5.0").await;
+}
+
 async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
     let Some(released) = release.build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
@@ -286,17 +307,50 @@ fn node_js_servers_are_updated_from_0_4_0_and_back() {
     node_js_servers_are_updated(Release::V0_4_0);
 }
 
+#[cfg(unix)]
+#[test]
+fn node_js_servers_are_updated_from_0_5_0_and_back() {
+    node_js_servers_are_updated(Release::V0_5_0);
+}
+
 /// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
 #[cfg(unix)]
 fn node_js_servers_are_updated(release: Release) {
     let Some(released) = release.build() else { return };
-    let Some(node) = prepare::npm_package() else { return };
     let from = released.package.join("tests/rolling-server.mjs");
     let goes_back = if release >= Release::V0_1_1 { "1" } else { "" };
+    let variables = [("ROLLING_FROM", from.as_os_str()), ("ROLLING_BACK", goes_back.as_ref())];
+    run_node_tests(&["tests/rolling.test.mjs"], &variables);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn node_js_workers_without_settings_are_reloaded_from_0_4_0_and_back() {
+    node_js_workers_are_reloaded(Release::V0_4_0);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn node_js_workers_without_settings_are_reloaded_from_0_5_0_and_back() {
+    node_js_workers_are_reloaded(Release::V0_5_0);
+}
+
+#[cfg(target_os = "linux")]
+fn node_js_workers_are_reloaded(release: Release) {
+    let Some(released) = release.build() else { return };
+    let arguments = ["--test-name-pattern=all workers are replaced", "tests/workers.test.mjs"];
+    run_node_tests(&arguments, &[("RELOAD_FROM", released.package.as_os_str())]);
+}
+
+#[cfg(unix)]
+fn run_node_tests(arguments: &[&str], variables: &[(&str, &std::ffi::OsStr)]) {
+    let Some(node) = prepare::npm_package() else { return };
     let mut test = Command::new(&node);
-    test.current_dir(PACKAGE).args(["--test", "tests/rolling.test.mjs"]);
+    test.current_dir(PACKAGE).args(["--test", "--test-reporter=tap"]).args(arguments);
     test.env_remove("ROOMCAST_SECRET").env_remove(processes::EXTRA_CERTIFICATES);
-    let output = test.env("ROLLING_FROM", from).env("ROLLING_BACK", goes_back).output().unwrap();
+    let output = test.envs(variables.iter().copied()).output().unwrap();
     let printed = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
+    let printed = String::from_utf8_lossy(&printed);
+    // A pattern that matches no test would pass.
+    assert!(output.status.success() && !printed.contains("# pass 0"), "{printed}");
 }

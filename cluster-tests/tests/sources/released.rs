@@ -10,8 +10,8 @@ use support::{ROOT, folder};
 use crate::docs::compile_code;
 
 /// The programs in `tests/released`.
-const PROGRAMS: [&str; 6] =
-    ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs", "api_0_3_0.rs", "api_0_4_0.rs"];
+const PROGRAMS: [&str; 7] =
+    ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs", "api_0_3_0.rs", "api_0_4_0.rs", "api_0_5_0.rs"];
 
 /// The programs are compiled unchanged, because everything they use is stable API.
 #[test]
@@ -58,7 +58,11 @@ fn released_variables_routes_metrics_and_flags_are_still_in_the_reference() {
     let rows: Vec<&str> = reference.lines().filter_map(|line| line.strip_prefix('|')).collect();
     // A cell may gain words, such as another command for a flag.
     let covers = |cell: &str, released: &str| words(released).all(|word| words(cell).any(|it| it == word));
-    let names = [include_str!("../released/names_0_3_0.txt"), include_str!("../released/names_0_4_0.txt")];
+    let names = [
+        include_str!("../released/names_0_3_0.txt"),
+        include_str!("../released/names_0_4_0.txt"),
+        include_str!("../released/names_0_5_0.txt"),
+    ];
     for line in names.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#')) {
         let is_match =
             |row: &&str| row.split('|').zip(line.split('|')).all(|(cell, released)| covers(cell, released));

@@ -23,9 +23,9 @@ export class Machine {
     });
   }
 
-  start(env = {}) {
+  start(env = {}, script = SCRIPT) {
     // On a busy machine, the default would cut a drain short.
-    const application = new Application({ TMPDIR: this.folder, ROOMCAST_DRAIN_TIMEOUT: "60s", ...env });
+    const application = new Application({ TMPDIR: this.folder, ROOMCAST_DRAIN_TIMEOUT: "60s", ...env }, script);
     this.#applications.push(application);
     return application;
   }
@@ -35,8 +35,8 @@ class Application {
   #calls = [];
   #exited = new Set();
 
-  constructor(env) {
-    this.primary = spawn(process.execPath, [SCRIPT], { env: { ...process.env, ...env }, stdio: ["pipe", 2, 2, "ipc"], detached: true });
+  constructor(env, script) {
+    this.primary = spawn(process.execPath, [script], { env: { ...process.env, ...env }, stdio: ["pipe", 2, 2, "ipc"], detached: true });
     this.primary.on("message", ({ call, result, error, exited }) => {
       if (exited) {
         this.#exited.add(exited);

@@ -54,6 +54,7 @@ test("the documentation's code and programs for released versions compile in an 
   cpSync(join(PACKAGE, "tests/released/api-0.2.0.ts"), join(folder, "released-api-0.2.0.ts"));
   cpSync(join(PACKAGE, "tests/released/api-0.3.0.ts"), join(folder, "released-api-0.3.0.ts"));
   cpSync(join(PACKAGE, "tests/released/api-0.4.0.ts"), join(folder, "released-api-0.4.0.ts"));
+  cpSync(join(PACKAGE, "tests/released/api-0.5.0.ts"), join(folder, "released-api-0.5.0.ts"));
   const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) => codeOf(page).map((code) => ({ page, code })));
   assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
   code.forEach(({ page, code }, index) => {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { existsSync, readdirSync, rmSync, statSync } from "node:fs";
+import { existsSync, readFileSync, readdirSync, realpathSync, rmSync, statSync, symlinkSync, unlinkSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { io as connect } from "socket.io-client";
@@ -11,6 +11,7 @@ import { Node } from "../dist/index.js";
 import { Machine, untilCluster } from "./application.mjs";
 import { SECRET, listen, metrics, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
+import { PACKAGE } from "./project.mjs";
 
 const OPTIONS = { timeout: 300_000, skip: process.platform === "win32" && "a Unix system" };
 const adapters = (...options) => ({ ADAPTERS: JSON.stringify(options) });
@@ -74,25 +75,42 @@ test("workers without settings serve default clients as one cluster", OPTIONS, a
   });
 });
 
+// With `RELOAD_FROM`, the workers start from that released package, are updated to this one, and are rolled back.
 test("clients miss nothing while all workers are replaced", OPTIONS, async (t) => {
-  const application = new Machine(t).start(adapters({ keepMissed: true }));
-  const workers = await application.forkAll(2);
+  const { RELOAD_FROM } = process.env;
+  const machine = new Machine(t);
+  // As in a deploy, new workers find another package behind the same path.
+  const current = join(machine.folder, "current");
+  symlinkSync(RELOAD_FROM ?? PACKAGE, current);
+  const application = machine.start(adapters({ keepMissed: true }), join(current, "tests/fixtures/worker.mjs"));
+  const fork = async () => {
+    const worker = await application.fork();
+    // Both packages may have the same version number.
+    if (RELOAD_FROM) assert.ok(readFileSync(`/proc/${worker.pid}/maps`, "utf8").includes(realpathSync(join(current, "roomcast.node"))));
+    return worker;
+  };
+  const workers = await Promise.all([fork(), fork()]);
   const verdicts = [];
   const clients = await connectAll(t, workers[0].url, 6, keepUp);
   await Promise.all(clients.map((client) => client.emitWithAck("pid")));
   clients.forEach((client) => client.on("rejoined", (_room, _ticket, isComplete, reason) => verdicts.push(isComplete || reason)));
   const said = [];
-  for (const old of workers) {
-    const successor = await application.fork();
-    let isRunning = true;
-    const ending = old.end("SIGINT").finally(() => (isRunning = false));
-    await until("the old worker has exited", async () => {
-      await successor.ask("emit", said.push(said.length) - 1);
-      return !isRunning;
-    });
-    await ending;
+  for (const next of RELOAD_FROM ? [PACKAGE, RELOAD_FROM] : [PACKAGE]) {
+    unlinkSync(current);
+    symlinkSync(next, current);
+    for (const old of workers.splice(0)) {
+      const successor = await fork();
+      workers.push(successor);
+      let isRunning = true;
+      const ending = old.end("SIGINT").finally(() => (isRunning = false));
+      await until("the old worker has exited", async () => {
+        await successor.ask("emit", said.push(said.length) - 1);
+        return !isRunning;
+      });
+      await ending;
+    }
+    await untilReceived(clients, said);
   }
-  await untilReceived(clients, said);
   await until("each client has a verdict", () => verdicts.length >= clients.length);
   assert.deepEqual([...new Set(verdicts)], [true]);
 });

@@ -1,4 +1,4 @@
-"""Starts the programs in `released/v0_4_0`, with today's package or with a released one."""
+"""Starts the programs in `released`, with today's package or with a released one."""
 
 import os
 from pathlib import Path
@@ -6,7 +6,9 @@ from pathlib import Path
 import roomcast
 from harness import TESTS, js_clients, python, serve, until
 
-PROGRAMS = TESTS / "released" / "v0_4_0"
+RELEASED = TESTS / "released"
+# A release's folder has programs for what it added, which may import those of earlier ones.
+PROGRAMS = sorted(RELEASED.glob("v*"))
 TODAY = Path(roomcast.__file__).resolve().parents[1]
 CHAT_SERVERS = {
     "asyncio": ["uvicorn", "chat_asgi:app"],
@@ -17,7 +19,7 @@ CHAT_SERVERS = {
 
 def environment(package=TODAY, **variables):
     """`package` is the folder from which a process imports roomcast."""
-    return {"PYTHONPATH": os.pathsep.join(map(str, [package, PROGRAMS])), **variables}
+    return {"PYTHONPATH": os.pathsep.join(map(str, [package, *PROGRAMS])), **variables}
 
 
 def start_chat(*servers):
@@ -48,3 +50,10 @@ def check_job(program, package, servers):
         until(lambda client=client: len(client.received(event)) >= 10, lambda client=client: client.events)
         assert client.received(event) == list(range(10))
         until(lambda client=client: event in [text for _, text in client.call("about")["notes"]], "the job's server event")
+
+
+def check_client(program, package, first, second):
+    """Runs a Python client that moves from one server to another, and checks its replay and its presence list."""
+    client = python("-m", program, first.url, second.url, env=environment(package))
+    assert client.wait() == 0
+    assert f"kept up with {package / 'roomcast'}\n" in client.output

@@ -8,6 +8,7 @@ import importlib
 import inspect
 import pkgutil
 import re
+import typing
 from inspect import Parameter
 
 MODULES = ["roomcast", "roomcast.client", "roomcast.testing", "roomcast.testing.plugin"]
@@ -30,6 +31,8 @@ def describe():
         value = pkgutil.resolve_name(path)
         if inspect.isclass(value):
             api.update(_describe_class(path, value))
+        elif typing.get_origin(value):
+            api[path] = ("type alias", "")
         elif path.startswith("roomcast.testing.plugin."):
             api[path] = ("fixture", "")
         else:

@@ -13,7 +13,7 @@ import pytest
 import roomcast
 import signatures
 from harness import APPS, REPOSITORY, python, until
-from released_programs import PROGRAMS, TODAY
+from released_programs import RELEASED, TODAY
 
 PACKAGE = TODAY / "roomcast"
 EXPORTED = [f"{module}.{name}" for module in signatures.MODULES for name in importlib.import_module(module).__all__]
@@ -135,12 +135,12 @@ def mypy(cache, *args):
 
 
 @pytest.mark.slow
-def test_a_typed_program_gets_the_exact_types(tmp_path):
-    mypy(tmp_path, "--strict", APPS / "typed.py")
+def test_typed_programs_get_the_exact_types(tmp_path):
+    mypy(tmp_path, "--strict", APPS / "typed.py", RELEASED / "v0_5_0/annotated.py")
 
 
 @pytest.mark.slow
 def test_released_programs_pass_mypy(tmp_path):
     # They have no annotations, so only their calls and comparisons are checked.
     ignored = [f"--disable-error-code={code}" for code in ["attr-defined", "misc", "var-annotated"]]
-    mypy(tmp_path, "--check-untyped-defs", "--strict-equality", *ignored, *PROGRAMS.glob("*.py"))
+    mypy(tmp_path, "--check-untyped-defs", "--strict-equality", *ignored, *RELEASED.glob("*/*.py"))

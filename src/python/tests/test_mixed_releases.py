@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from features import verdicts
 from harness import DEADLINE_SECONDS, serve, until
-from released_programs import CHAT_SERVERS, TODAY, check_job, connect, environment, start_chat
+from released_programs import CHAT_SERVERS, TODAY, check_client, check_job, connect, environment, start_chat
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module", params=["0_4_0"])
+@pytest.fixture(scope="module", params=["0_4_0", "0_5_0"])
 def released(request):
     """The folder that has the release's package."""
     variable = f"RELEASED_PYTHON_{request.param}"
@@ -117,6 +117,14 @@ def test_a_client_misses_nothing_while_it_moves_between_the_versions(servers):
     until(lambda: len(verdicts(client, "lobby")) == 5 and len(client.received("said")) >= len(expected), lambda: client.events)
     client.leave()
     assert (sorted(client.received("said")), verdicts(client, "lobby")) == (sorted(expected), [None] * 5)
+
+
+@pytest.mark.parametrize("program", ["client_threads", "client_asyncio"])
+def test_a_python_client_moves_to_a_server_of_the_other_version(servers, released, program):
+    older, newer = servers[:2]
+    check_client(program, TODAY, newer, older)
+    # 0.4.0 has no Python client.
+    check_client(program, released if (released / "roomcast/_client").exists() else TODAY, older, newer)
 
 
 @pytest.mark.parametrize("program", ["job_threads", "job_asyncio"])

@@ -4,8 +4,8 @@ import json
 
 import pytest
 import signatures
-from harness import TESTS, free_port, python, serve, until
-from released_programs import PROGRAMS, TODAY, check_job, environment, start_chat
+from harness import free_port, python, serve, until
+from released_programs import RELEASED, TODAY, check_client, check_job, environment, start_chat
 
 
 @pytest.fixture(scope="module")
@@ -13,7 +13,7 @@ def chat():
     return start_chat(("asyncio", TODAY))
 
 
-@pytest.mark.parametrize("recorded", sorted(TESTS.glob("released/*/api.txt")), ids=lambda path: path.parent.name)
+@pytest.mark.parametrize("recorded", sorted(RELEASED.glob("*/api.txt")), ids=lambda path: path.parent.name)
 def test_the_api_is_compatible(recorded):
     assert list(signatures.incompatibilities(recorded.read_text(), signatures.describe())) == []
 
@@ -45,10 +45,17 @@ def test_a_removed_name_or_base_is_incompatible(api):
     assert list(signatures.incompatibilities("class roomcast.LostError(builtins.Exception, roomcast.Error)", api))
 
 
-@pytest.mark.parametrize("selected", ["features", pytest.param("faults", marks=pytest.mark.slow)])
-def test_servers_and_their_tests_pass(selected):
+@pytest.mark.parametrize(
+    ("file", "selected"),
+    [
+        ("v0_4_0/kit.py", "features"),
+        pytest.param("v0_4_0/kit.py", "faults", marks=pytest.mark.slow),
+        pytest.param("v0_5_0/posts_kit.py", "posts", marks=pytest.mark.slow),
+    ],
+)
+def test_servers_and_their_tests_pass(file, selected):
     options = ["-p", "roomcast.testing.plugin", "-p", "no:cacheprovider", "--noconftest", "--tb=short", "-k", selected]
-    tests = python("-m", "pytest", PROGRAMS / "kit.py", *options, env=environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD=1))
+    tests = python("-m", "pytest", RELEASED / file, *options, env=environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD=1))
     until(lambda: not tests.is_running(), "the end of pytest", timeout=300)
     assert tests.wait() == 0
     assert "2 passed" in tests.output
@@ -62,6 +69,11 @@ def test_a_program_with_all_settings_starts_and_stops_its_managers_and_runs_the_
 @pytest.mark.parametrize("program", ["job_threads", "job_asyncio"])
 def test_a_job_emits_and_flushes(chat, program):
     check_job(program, TODAY, chat)
+
+
+@pytest.mark.parametrize("program", ["client_threads", "client_asyncio"])
+def test_a_python_client_gets_replay_and_presence(chat, program):
+    check_client(program, TODAY, chat[0], chat[0])
 
 
 @pytest.mark.parametrize("program", ["first_emit_flask", "first_emit_aiohttp"])
