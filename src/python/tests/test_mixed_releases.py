@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from features import verdicts
-from harness import DEADLINE_SECONDS, serve, until
+from harness import DEADLINE_SECONDS, scope, serve, until
 from released_programs import CHAT_SERVERS, TODAY, check_client, check_job, connect, environment, start_chat
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,9 @@ def released(request):
 
 @pytest.fixture(scope="module")
 def servers(released):
-    return start_chat(*itertools.product(["asyncio", "threads"], [released, TODAY]))
+    # They have to end before those for the next release start.
+    with scope():
+        yield start_chat(*itertools.product(["asyncio", "threads"], [released, TODAY]))
 
 
 @pytest.fixture
