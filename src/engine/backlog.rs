@@ -20,6 +20,7 @@ use tokio::task;
 use tokio::time::Instant;
 
 use crate::base::hash::HashMap;
+use crate::engine::fill::Fill;
 use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;
 use crate::peers::peer::count;
@@ -42,9 +43,9 @@ pub(crate) struct Backlogs {
     pub(crate) bytes: AtomicUsize,
     /// The number of transports that cannot accept a message now.
     behind: AtomicUsize,
-    all: Mutex<WeakMap<usize>>,
+    all: Mutex<WeakMap<usize, Backlog>>,
     /// The sessions whose WebSocket a task is about to accept.
-    upgrades: Mutex<WeakMap<task::Id>>,
+    upgrades: Mutex<WeakMap<task::Id, Backlog>>,
     warning: Warning,
 }
 
@@ -58,6 +59,7 @@ pub(crate) struct Lease {
 pub(crate) struct Backlog {
     all: Arc<Backlogs>,
     queue: Mutex<Queue>,
+    pub(crate) fill: Fill,
 }
 
 #[derive(Default)]
@@ -82,9 +84,9 @@ struct Queue {
     close: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// Backlogs by key. Entries of ended sessions are pruned whenever the map has doubled.
-pub(crate) struct WeakMap<K> {
-    entries: HashMap<K, Weak<Backlog>>,
+/// Sessions by key. Entries of ended sessions are pruned whenever the map has doubled.
+pub(crate) struct WeakMap<K, V> {
+    entries: HashMap<K, Weak<V>>,
     pruned_len: usize,
 }
 
@@ -98,7 +100,7 @@ impl Backlogs {
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
     pub(crate) fn open(self: &Arc<Self>) -> Arc<Backlog> {
         let queue = Mutex::new(Queue { ready_since: Some(Instant::now()), ..Queue::default() });
-        let backlog = Arc::new(Backlog { all: Arc::clone(self), queue });
+        let backlog = Arc::new(Backlog { all: Arc::clone(self), queue, fill: Fill::default() });
         self.all.lock().insert(Arc::as_ptr(&backlog).addr(), &backlog);
         backlog
     }
@@ -126,7 +128,7 @@ impl Backlogs {
         Some(self.new_lease(bytes))
     }
 
-    fn new_lease(self: &Arc<Self>, bytes: usize) -> Arc<Lease> {
+    pub(crate) fn new_lease(self: &Arc<Self>, bytes: usize) -> Arc<Lease> {
         self.bytes.fetch_add(bytes + OVERHEAD_BYTES, Ordering::Relaxed);
         Arc::new(Lease { all: Arc::clone(self), bytes })
     }
@@ -144,6 +146,14 @@ impl Backlogs {
             if worst.evict() {
                 self.count_eviction(bytes);
             }
+        }
+    }
+
+    /// Closes the sessions that use long-polling, which would outlast their connections until a ping is due.
+    pub(crate) fn close_polling_sessions(&self) {
+        let all: Vec<_> = self.all.lock().entries.values().filter_map(Weak::upgrade).collect();
+        for close in all.iter().filter_map(|backlog| backlog.queue.lock().close.take()) {
+            close();
         }
     }
 
@@ -194,12 +204,20 @@ impl Backlog {
 
     /// Credits bytes that the session's WebSocket has written.
     pub(crate) fn credit_websocket(&self, bytes: usize) {
+        self.fill.take(bytes);
         let mut queue = self.queue.lock();
         queue.credit(bytes);
         if let Some(probe_bytes) = queue.probe_bytes {
             queue.probe_bytes = probe_bytes.checked_sub(bytes);
             drop(queue);
             self.set_writable();
+        }
+    }
+
+    /// The WebSocket has been flushed without having blocked before. engineioxide does that when its queue is empty.
+    pub(crate) fn websocket_flushed(&self) {
+        if self.queue.lock().probe_bytes.is_none() {
+            self.fill.clear();
         }
     }
 
@@ -219,6 +237,10 @@ impl Backlog {
 
     pub(crate) fn is_evicted(&self) -> bool {
         self.queue.lock().is_evicted
+    }
+
+    pub(crate) fn is_observed(&self) -> bool {
+        self.queue.lock().is_observed
     }
 
     pub(crate) fn set_observed(&self, is_observed: bool) {
@@ -253,8 +275,8 @@ impl Backlog {
         }
     }
 
-    /// Sets how an eviction closes a session with long-polling. `close` must not wait.
-    pub(crate) fn on_eviction(&self, close: impl FnOnce() + Send + 'static) {
+    /// Sets how to close a session with long-polling. `close` must not wait.
+    pub(crate) fn set_closer(&self, close: impl FnOnce() + Send + 'static) {
         self.queue.lock().close = Some(Box::new(close));
     }
 
@@ -289,8 +311,8 @@ impl Backlog {
         (queue.ready_since.is_none() && has_lease).then_some(queue.bytes)
     }
 
-    /// Returns false if another thread was first.
-    fn evict(&self) -> bool {
+    /// Closes the session. An idle WebSocket ends at its next write. Returns false if another thread was first.
+    pub(crate) fn evict(&self) -> bool {
         let mut queue = self.queue.lock();
         let is_first = !std::mem::replace(&mut queue.is_evicted, true);
         queue.clear();
@@ -354,22 +376,22 @@ impl std::fmt::Debug for Backlog {
     }
 }
 
-impl<K> Default for WeakMap<K> {
+impl<K, V> Default for WeakMap<K, V> {
     fn default() -> Self {
         Self { entries: HashMap::default(), pruned_len: 0 }
     }
 }
 
-impl<K: Hash + Eq> WeakMap<K> {
-    pub(crate) fn insert(&mut self, key: K, backlog: &Arc<Backlog>) {
+impl<K: Hash + Eq, V> WeakMap<K, V> {
+    pub(crate) fn insert(&mut self, key: K, value: &Arc<V>) {
         if self.entries.len() > 2 * self.pruned_len + 16 {
-            self.entries.retain(|_, backlog| backlog.strong_count() > 0);
+            self.entries.retain(|_, value| value.strong_count() > 0);
             self.pruned_len = self.entries.len();
         }
-        self.entries.insert(key, Arc::downgrade(backlog));
+        self.entries.insert(key, Arc::downgrade(value));
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<Arc<Backlog>> {
+    pub(crate) fn get(&self, key: &K) -> Option<Arc<V>> {
         self.entries.get(key)?.upgrade()
     }
 }

@@ -14,6 +14,11 @@ pub(crate) mod clients;
 pub(crate) mod directory;
 #[cfg(feature = "events")]
 pub(crate) mod fan_out;
+#[cfg_attr(
+    not(all(feature = "socketioxide", feature = "status")),
+    expect(dead_code, reason = "adapters add, and listeners take")
+)]
+pub(crate) mod fill;
 pub(crate) mod flush;
 pub(crate) mod forwarding;
 mod link_host;
@@ -165,6 +170,12 @@ impl Engine {
     pub(crate) fn client_data(&self, data: &[u8]) -> Result<Bytes, DataError> {
         let (got, limit) = (data.len(), self.rpc.config.max_data_bytes);
         if got > limit { Err(DataError { got, limit }) } else { Ok(Bytes::copy_from_slice(data)) }
+    }
+
+    /// The number of clients whose disconnect handlers are running.
+    #[cfg(feature = "status")]
+    pub(crate) fn disconnecting(&self) -> usize {
+        self.adapters.all().iter().map(|(_, adapter)| adapter.disconnecting()).sum()
     }
 
     /// The number of clients on this server.

@@ -12,6 +12,7 @@ mod delivery;
 mod docs;
 mod forwarding;
 mod harness;
+mod last_hop;
 mod late_join;
 #[cfg(target_os = "linux")]
 mod machines;

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::acks::AckStream;
 use super::backlog::SocketBacklogs;
+use super::departures::MARK;
 use super::members::RoomMembers;
 use super::replay::room_names;
 use super::selection::is_listed;
@@ -131,7 +132,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     pub(super) fn leave_all(&self, sid: Sid) {
         let mut members = self.members.lock();
-        self.local.del_all(sid);
+        let mut rooms = self.local.socket_rooms(sid);
+        if rooms.remove(&MARK) {
+            self.local.del(sid, Vec::from_iter(rooms));
+        } else {
+            self.local.del_all(sid);
+        }
         members.retain_rooms(sid, |_| false);
     }
 
@@ -164,7 +170,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         // Dropping the last reference to a socket runs user code, so the lock is released first.
         let socket =
             known.filter(|(_, was_connected)| *was_connected).and_then(|(socket, _)| socket.upgrade());
-        socket.is_some_and(|socket| !socket.is_connected())
+        socket.is_some_and(|socket| !socket.is_connected()) || self.backlogs.is_kicked(sid)
     }
 
     /// Makes the selected local sockets leave rooms, except for rooms that they joined after `late_us`.
@@ -186,6 +192,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Called before a socket joins or leaves rooms with socketioxide's own `SocketRef`.
     fn bypassed(&self) {
+        self.remove_marks(true);
         let (router, ns) = (&self.ctr.engine.router, &self.ns);
         if self.members.lock().handle.is_some() && router.rooms.want_namespace(ns.everyone()) {
             // Once for all namespaces, because clients can create any number of dynamic ones.
@@ -200,16 +207,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Called before a disconnecting socket leaves its rooms. socketioxide does not report which socket it is.
-    fn reconcile_soon(&self) {
+    /// Called before a disconnecting socket leaves its rooms. socketioxide does not report which socket it is. Takes no lock.
+    pub(super) fn reconcile_soon(&self) {
         let Some(runtime) = self.runtime() else { return };
         if self.disconnects.fetch_add(1, Ordering::AcqRel) > 0 {
             return;
         }
-        let sockets = u32::try_from(self.members.lock().sockets.len()).unwrap_or(u32::MAX);
-        let pause = RECONCILE_PAUSE + RECONCILE_PAUSE_PER_SOCKET * sockets;
         let (adapter, mut seen) = (self.me(), 1);
         tasks::spawn_on(&runtime, async move {
+            let sockets = adapter.upgrade().map_or(0, |adapter| adapter.members.lock().sockets.len());
+            let pause =
+                RECONCILE_PAUSE + RECONCILE_PAUSE_PER_SOCKET * u32::try_from(sockets).unwrap_or(u32::MAX);
             loop {
                 tokio::time::sleep(pause).await;
                 let Some(adapter) = adapter.upgrade() else { return };
@@ -235,15 +243,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             tokio::task::yield_now().await;
         }
         self.backlogs.clean_up();
+        self.remove_marks(false);
         let mut members = self.members.lock();
         members.data.retain(|_, data| data.strong_count() > 0);
-        members.known.retain(|_, (socket, _)| socket.strong_count() > 0);
+        self.forget_dropped(&mut members);
         members.sessions.clean_up(|sid| self.is_local(sid));
     }
 }
 
 impl<E> RoomcastAdapter<E> {
-    fn close_now(&self) {
+    pub(super) fn close_now(&self) {
         let mut members = self.members.lock();
         let sockets: Vec<Sid> = members.sockets.keys().copied().collect();
         sockets.into_iter().for_each(|sid| members.retain_rooms(sid, |_| false));
@@ -294,6 +303,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) -> Self::InitRes {
+        let opening = self.ctr.opening.lock();
         let result = self.open();
         match &result {
             // Called immediately, because until then socketioxide recreates a dynamic namespace for every client.
@@ -304,6 +314,9 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             }
             Err(_) => {}
         }
+        let replaced = self.predecessors();
+        drop(opening);
+        replaced.iter().for_each(|adapter| adapter.retire());
         let node = self.ctr.node.clone();
         InitRes(Box::pin(async move {
             result?;
@@ -366,10 +379,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     /// Disconnects the selected sockets: local sockets immediately, remote ones after this server's earlier messages.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let command = self.prepare(Op::Disconnect, &opts, &[]).map_err(AdapterError::from)?;
-        let errors = self
-            .command(command, &opts, |local_opts| self.disconnect_selected(local_opts))
-            .unwrap_or_default();
-        if errors.is_empty() { Ok(()) } else { Err(BroadcastError::Socket(errors)) }
+        self.command(command, &opts, |local_opts| self.disconnect_selected(local_opts));
+        Ok(())
     }
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Self::Error> {
@@ -403,7 +414,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             match caller.file().rsplit(['/', '\\']).next() {
                 Some("ns.rs") => self.reconcile_soon(),
                 Some("operators.rs") => {}
-                _ if ROOMS_CALL.get() == Some(&Some(caller)) => {}
+                _ if ROOMS_CALL.get() == Some(&Some(caller)) => self.remove_marks(true),
                 _ => self.bypassed(),
             }
         }

@@ -1,119 +1,176 @@
-//! Charges outgoing messages to the sockets' [`Backlog`]s. A message is charged before it is queued, and refunded if the socket's buffer
-//! is full.
+//! Queues messages for local sockets, and charges them to their [`Backlog`]s. A message is charged before it is queued, because a
+//! transport may write it immediately.
 
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
+use socketioxide_core::Sid;
 use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, SocketEmitter};
-use socketioxide_core::packet::{Packet, PacketData};
-use socketioxide_core::{Sid, Value};
+use socketioxide_core::packet::Packet;
 
 use super::RoomcastAdapter;
-use super::members::Connection;
-use crate::base::hash::HashMap;
+use super::connection::Connection;
+use super::overflow::{Recipient, payload_bytes};
+use crate::base::hash::{HashMap, HashSet};
 use crate::engine::backlog::{Backlog, Lease};
 
-/// The sockets of a namespace whose sessions have a backlog.
+/// The sockets of a namespace whose connect handler or middleware has taken roomcast's `SocketRef`.
 #[derive(Default)]
-pub(super) struct SocketBacklogs(RwLock<HashMap<Sid, Recipient>>);
+pub(super) struct SocketBacklogs(RwLock<Table>);
 
-#[derive(Clone)]
-struct Recipient {
-    backlog: Weak<Backlog>,
-    socket: Weak<dyn Connection>,
+#[derive(Default)]
+struct Table {
+    recipients: HashMap<Sid, Arc<Recipient>>,
+    /// Whether any socket has had a backlog. Until then, broadcasts need not look at their recipients.
+    has_backlogs: bool,
+    /// The sockets whose DISCONNECT packet waits for a slot in their buffers.
+    kicked: HashSet<Sid>,
 }
 
-/// A message that was charged to its recipients.
-struct Charge {
-    lease: Arc<Lease>,
-    recipients: Vec<Sid>,
+/// The recipients of a message, by how they get it.
+#[derive(Default)]
+struct Plan {
+    /// These do not get it from socketioxide's broadcast.
+    excepted: Vec<Sid>,
+    /// These were charged with the lease.
+    charged: Vec<Arc<Recipient>>,
+    lease: Option<Arc<Lease>>,
+    drops: usize,
 }
 
 impl SocketBacklogs {
-    pub(super) fn add(&self, sid: Sid, backlog: &Arc<Backlog>, socket: Weak<dyn Connection>) {
-        self.0.write().insert(sid, Recipient { backlog: Arc::downgrade(backlog), socket });
+    pub(super) fn add(
+        &self,
+        sid: Sid,
+        backlog: Option<&Arc<Backlog>>,
+        socket: Weak<dyn Connection>,
+        buffer: usize,
+    ) {
+        let mut table = self.0.write();
+        table.has_backlogs |= backlog.is_some();
+        table.recipients.insert(sid, Arc::new(Recipient::new(sid, backlog.cloned(), socket, buffer)));
+    }
+
+    pub(super) fn get(&self, sid: Sid) -> Option<Arc<Recipient>> {
+        self.0.read().recipients.get(&sid).cloned()
+    }
+
+    /// Returns false if the socket already had that state.
+    pub(super) fn set_kicked(&self, sid: Sid, is_kicked: bool) -> bool {
+        let kicked = &mut self.0.write().kicked;
+        if is_kicked { kicked.insert(sid) } else { kicked.remove(&sid) }
+    }
+
+    pub(super) fn is_kicked(&self, sid: Sid) -> bool {
+        self.0.read().kicked.contains(&sid)
     }
 
     /// Removes the entries of dropped sockets.
     pub(super) fn clean_up(&self) {
-        self.0.write().retain(|_, recipient| recipient.socket.strong_count() > 0);
+        let is_dropped = |_: &Sid, recipient: &mut Arc<Recipient>| recipient.socket.strong_count() == 0;
+        // A backlog holds the application's layers, so it is dropped without the lock.
+        let _dropped: Vec<_> = self.0.write().recipients.extract_if(is_dropped).collect();
     }
 
-    /// See [`Backlog::has_capacity`].
-    pub(super) fn has_capacity(&self, sid: Sid) -> bool {
-        let backlog = self.0.read().get(&sid).and_then(|recipient| recipient.backlog.upgrade());
-        backlog.is_none_or(|backlog| backlog.has_capacity())
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        let table = self.0.read();
+        table.recipients.is_empty() && table.kicked.is_empty()
     }
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
-    /// Queues a packet for the selected local sockets, and enforces the limit on the total backlog.
+    /// Queues a packet for the selected local sockets, and enforces the limit on the total backlog. For a socket whose buffer is full, it
+    /// waits in the [overflow](super::overflow).
     pub(super) fn enqueue(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
-        let Some(charge) = self.charge(&packet, &opts) else { return self.local.broadcast(packet, opts) };
-        let queued = self.local.broadcast(packet, opts);
-        if queued.is_err() {
-            self.refund_full(&charge);
-        }
-        drop(charge);
-        self.ctr.engine.backlogs.enforce();
-        queued
+        let plan = self.plan(&packet, &opts, true);
+        let queued = self.with_except(opts, &plan.excepted, |opts| self.local.broadcast(packet, opts));
+        let mut errors = queued.err().unwrap_or_default();
+        errors.extend(std::iter::repeat_n(SocketError::InternalChannelFull, plan.drops));
+        self.settle(plan, !errors.is_empty());
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
-    /// Like [`enqueue`](Self::enqueue), for a packet that the sockets acknowledge.
+    /// Like [`enqueue`](Self::enqueue), for a packet that the sockets acknowledge. It cannot wait, because its timeout runs.
     pub(super) fn enqueue_with_ack<T>(
         &self,
         packet: Packet,
         opts: BroadcastOptions,
         queue: impl FnOnce(Packet, BroadcastOptions) -> T,
     ) -> T {
-        let charge = self.charge(&packet, &opts);
-        let queued = queue(packet, opts);
-        if let Some(charge) = charge {
-            self.refund_full(&charge);
-        }
-        self.ctr.engine.backlogs.enforce();
+        let plan = self.plan(&packet, &opts, false);
+        let queued = self.with_except(opts, &plan.excepted, |opts| queue(packet, opts));
+        self.settle(plan, true);
         queued
     }
 
-    /// Must be called before the packet is queued, because a transport may write it immediately.
-    fn charge(&self, packet: &Packet, opts: &BroadcastOptions) -> Option<Charge> {
-        // A client has at most one volatile message queued.
-        if opts.has_flag(BroadcastFlags::Volatile) || self.backlogs.0.read().is_empty() {
-            return None;
+    /// Queues a packet for one socket, for a caller that can wait.
+    pub(super) fn try_enqueue(&self, packet: Packet, sid: Sid) -> Result<(), SocketError> {
+        if self.backlogs.get(sid).is_some_and(|recipient| !recipient.has_room()) {
+            return Err(SocketError::InternalChannelFull);
         }
-        let lease = self.ctr.engine.backlogs.lease(payload_bytes(packet)?)?;
-        let (recipients, known) = (self.local.sockets(opts.clone()), self.backlogs.0.read());
-        for backlog in recipients.iter().filter_map(|sid| known.get(sid)?.backlog.upgrade()) {
-            backlog.charge(&lease);
-        }
-        Some(Charge { lease, recipients })
+        let opts = BroadcastOptions::new(sid);
+        let plan = self.plan(&packet, &opts, false);
+        let queued = self.with_except(opts, &plan.excepted, |opts| self.local.broadcast(packet, opts));
+        self.settle(plan, queued.is_err());
+        queued.or_else(|mut errors| errors.pop().map_or(Ok(()), Err))
     }
 
-    /// socketioxide does not report which socket's queue was full, so this probes each recipient.
-    fn refund_full(&self, Charge { lease, recipients }: &Charge) {
-        for sid in recipients {
-            // The lock is not held, because dropping the last reference to a socket runs user code.
-            let Some(Recipient { backlog, socket }) = self.backlogs.0.read().get(sid).cloned() else {
-                continue;
-            };
-            if let Some(backlog) = backlog.upgrade()
-                && socket.upgrade().is_some_and(|socket| socket.is_full())
-            {
-                backlog.refund(lease);
+    fn plan(&self, packet: &Packet, opts: &BroadcastOptions, may_overflow: bool) -> Plan {
+        let table = self.backlogs.0.read();
+        let is_needed = table.has_backlogs || !table.kicked.is_empty();
+        drop(table);
+        let Some(bytes) = payload_bytes(packet).filter(|_| is_needed) else { return Plan::default() };
+        // A client has at most one volatile message queued.
+        let is_volatile = opts.has_flag(BroadcastFlags::Volatile);
+        let backlogs = &self.ctr.engine.backlogs;
+        let mut plan = Plan { lease: backlogs.lease(bytes).filter(|_| !is_volatile), ..Plan::default() };
+        let (selected, mut crowded) = (self.local.sockets(opts.clone()), Vec::new());
+        let table = self.backlogs.0.read();
+        for sid in selected {
+            match table.recipients.get(&sid) {
+                _ if table.kicked.contains(&sid) => plan.excepted.push(sid),
+                Some(it) if it.is_closed() || (is_volatile && it.has_overflow()) => plan.excepted.push(sid),
+                Some(it) if is_volatile || it.backlog.is_none() => {}
+                Some(it) if may_overflow && it.may_be_full() => crowded.push(Arc::clone(it)),
+                Some(it) => plan.charge(it, bytes),
+                None => {}
             }
         }
+        // Probing a socket can drop its last reference, which runs user code.
+        drop(table);
+        for recipient in crowded {
+            if recipient.takes_broadcast() {
+                plan.charge(&recipient, bytes);
+                continue;
+            }
+            let lease = plan.lease.get_or_insert_with(|| backlogs.new_lease(bytes));
+            plan.drops += usize::from(!self.overflow(&recipient, packet, lease));
+            plan.excepted.push(recipient.sid);
+        }
+        plan
+    }
+
+    /// socketioxide does not report which socket's buffer was full, so after a failure this probes each recipient.
+    fn settle(&self, Plan { charged, lease, .. }: Plan, may_have_failed: bool) {
+        let Some(lease) = lease else { return };
+        for recipient in charged.iter().filter(|it| may_have_failed && !it.has_slots(1)) {
+            recipient.backlog.iter().for_each(|backlog| backlog.refund(&lease));
+        }
+        drop(lease);
+        self.ctr.engine.backlogs.enforce();
     }
 }
 
-fn payload_bytes(packet: &Packet) -> Option<usize> {
-    let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
-        return None;
-    };
-    Some(match value {
-        Value::Str(text, attachments) => {
-            text.len() + attachments.iter().flatten().map(|attachment| attachment.len()).sum::<usize>()
+impl Plan {
+    fn charge(&mut self, recipient: &Arc<Recipient>, bytes: usize) {
+        let Some(backlog) = &recipient.backlog else { return };
+        backlog.fill.add(bytes);
+        if let Some(lease) = &self.lease {
+            backlog.charge(lease);
+            // The others have too few messages to be full.
+            self.charged.extend(recipient.may_be_full().then(|| Arc::clone(recipient)));
         }
-        Value::Bytes(bytes) => bytes.len(),
-    })
+    }
 }

@@ -12,7 +12,7 @@ use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
 use tokio::time::sleep;
 
 use super::RoomcastAdapter;
-use super::members::Connection;
+use super::connection::Connection;
 use crate::base::tasks;
 
 /// How often the sockets with full buffers are checked.
@@ -91,5 +91,5 @@ fn is_connected(socket: &Weak<dyn Connection>) -> bool {
 }
 
 fn is_full(socket: &Weak<dyn Connection>) -> bool {
-    socket.upgrade().is_some_and(|socket| socket.is_full())
+    socket.upgrade().is_some_and(|socket| !socket.has_slots(1))
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
 
+use super::connection::Connection;
 use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
@@ -35,6 +36,8 @@ pub(super) struct RoomMembers {
     /// The newest socket with each id, and whether it has ever been connected. The flag distinguishes a disconnecting socket from one
     /// that is still in a middleware. A client that reconnects to a namespace gets its old id.
     pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
+    /// The sockets that have got a [mark](super::departures).
+    pub(super) marked: HashSet<Sid>,
     /// The sockets whose buffers are full, with the number of messages dropped for each.
     pub(super) full: HashMap<Sid, usize>,
     /// The most recently connected sockets, with their connection times on this server's clock.
@@ -51,17 +54,6 @@ const NEWEST: usize = 1 << 16;
 const NEWEST_US: u64 = 30_000_000;
 /// On a busy machine, a socket is recorded up to this long after its client learns that it is connected.
 const RECORD_DELAY_US: u64 = 10_000;
-
-/// A socket, independent of its adapter type.
-pub(super) trait Connection: Send + Sync {
-    fn is_connected(&self) -> bool;
-    /// Whether the socket is connected and its buffer is full.
-    fn is_full(&self) -> bool;
-
-    /// Installs the resync handler for a presence event. A handler that the application registers later replaces it. No lock may be held,
-    /// because this waits for any handler that is being called.
-    fn enable_resync(&self, event: &Arc<str>);
-}
 
 impl RoomMembers {
     pub(super) fn connects(&mut self, sid: Sid, now_us: u64) {

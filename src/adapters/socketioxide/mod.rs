@@ -13,12 +13,14 @@
 //! wait for other servers. A request completes when every server has responded, has left or does not have the namespace. Servers whose
 //! responses are missing are logged.
 //!
-//! socketioxide buffers `max_buffer_size` messages for a slow client and drops the rest. Its default of 128 is too small for the burst
-//! that follows a short outage between two servers, so `into_builder` sets it to 4,096, and a server that keeps the default warns
-//! once, when a connect handler or middleware takes this module's `SocketRef`.
-//! Dropped messages are logged and counted (`roomcast_client_drops_total`). Accept connections with `roomcast::connections`,
-//! which closes the connection of a client that has stopped reading. Together with the `any_server` layer, it also bounds the total
-//! backlog of all clients: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
+//! Use the `any_server` layer and accept connections with `roomcast::connections`, also with sticky sessions. Then an upgrade to a
+//! WebSocket loses nothing, the connection of a client that has stopped reading is closed, and broadcasts for a slow client wait, up to
+//! [`Config::client_memory_bytes`](crate::Config::client_memory_bytes) for all clients. This needs a connect handler or middleware that takes
+//! this module's `SocketRef`.
+//!
+//! Otherwise socketioxide buffers `max_buffer_size` messages for a slow client and drops the rest. Its default of 128 is too small for the
+//! burst that follows a short outage between two servers, so `into_builder` sets it to 4,096, and a server that keeps the default warns
+//! once. Dropped messages are logged and counted (`roomcast_client_drops_total`).
 //!
 //! socketioxide connects a client before your connect handler runs, so the client's first events can arrive too early. Join rooms and
 //! register handlers in a middleware, as in the example. Async handlers run as separate tasks, which can overtake each other: wrap them
@@ -35,11 +37,15 @@ mod acks;
 mod adapter;
 mod aliases;
 mod backlog;
+mod connection;
+mod departures;
+mod disconnect;
 mod drops;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod in_order;
 mod members;
+mod overflow;
 mod replay;
 mod selection;
 mod send;
@@ -47,6 +53,7 @@ mod serve;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod unguarded;
 
 use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;
@@ -128,6 +135,8 @@ pub struct RoomcastAdapterCtr {
     has_replay: bool,
     /// Whether `into_builder` has set `max_buffer_size`, so that any other value is the application's choice.
     has_buffer_size: bool,
+    /// Held while a namespace is added, so that the last one to open is the one that socketioxide keeps.
+    opening: Arc<Mutex<()>>,
     /// Keeps the server running while an adapter needs it.
     node: Option<Node>,
 }
@@ -142,6 +151,7 @@ struct Warnings {
     rejoin: Warning,
     settings: OnceLock<()>,
     bypassed: OnceLock<()>,
+    unguarded: OnceLock<()>,
 }
 
 impl RoomcastAdapterCtr {
@@ -199,6 +209,7 @@ impl RoomcastAdapterCtr {
             warnings: Arc::default(),
             has_replay: false,
             has_buffer_size: false,
+            opening: Arc::default(),
             node: None,
         }
     }
@@ -222,9 +233,9 @@ impl RoomcastAdapterCtr {
 
     /// Warns once if client buffers have socketioxide's default size, and if clients may send more than the cluster carries.
     /// socketioxide shows its settings only through a socket.
-    fn check_settings(&self, config: impl FnOnce() -> SocketIoConfig) {
+    fn check_settings(&self, config: &SocketIoConfig) {
         self.warnings.settings.get_or_init(|| {
-            let config = config().engine_config;
+            let config = &config.engine_config;
             let max_buffer_size = config.max_buffer_size;
             if !self.has_buffer_size && max_buffer_size == SocketIoConfig::default().engine_config.max_buffer_size {
                 tracing::warn!(
@@ -239,6 +250,16 @@ impl RoomcastAdapterCtr {
             {
                 tracing::warn!(node = %self.engine.router.id, "{warning}");
             }
+        });
+    }
+
+    fn warn_of_unguarded_upgrade(&self) {
+        self.warnings.unguarded.get_or_init(|| {
+            tracing::warn!(
+                node = %self.engine.router.id,
+                "a client can miss a message if it upgrades to a WebSocket with more than `max_payload` queued: add \
+                 `.layer(roomcast::any_server(&node))` after socketioxide's layer, also with sticky sessions",
+            );
         });
     }
 

@@ -11,7 +11,10 @@ use socketioxide_core::parser::Parse;
 use socketioxide_core::{Sid, Value};
 
 use super::RoomcastAdapter;
+use super::overflow::{Recipient, payload_bytes};
+use super::unguarded::{Decision, Unguarded};
 use crate::base::hash::{HashMap, HashSet};
+use crate::base::tasks;
 use crate::engine::replay::offset::{Encoded, Offset};
 use crate::engine::replay::{
     Admission, Gate, ReplayTarget, ResumeRequest, RoomName, Session, SessionId, Version,
@@ -42,6 +45,11 @@ impl Sessions {
         self.by_socket.contains_key(&sid)
     }
 
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_socket.is_empty() && self.early.is_empty()
+    }
+
     /// Removes the entries of disconnected sockets.
     pub(super) fn clean_up(&mut self, is_local: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
@@ -60,6 +68,8 @@ struct Target<E> {
     adapter: Weak<RoomcastAdapter<E>>,
     kind: PayloadKind,
     sid: Sid,
+    recipient: Option<Arc<Recipient>>,
+    unguarded: Option<Unguarded>,
 }
 
 impl<E: SocketEmitter> ReplayTarget for Target<E> {
@@ -69,13 +79,23 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
 
     fn send(&self, event: Value, is_control: bool) -> bool {
         let Some(adapter) = self.adapter.upgrade() else { return true };
-        if !is_control && !adapter.backlogs.has_capacity(self.sid) {
+        let backlog = self.recipient.as_ref().and_then(|recipient| recipient.backlog.as_ref());
+        if !is_control && backlog.is_some_and(|backlog| !backlog.has_capacity()) {
             return false;
         }
         let packet = Packet::event(adapter.local.path().clone(), event);
-        let sent = adapter.enqueue(packet, BroadcastOptions::new(self.sid));
-        !sent
-            .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
+        if let Some(unguarded) = &self.unguarded {
+            match unguarded.decide(payload_bytes(&packet).unwrap_or_default()) {
+                Decision::Send => {}
+                Decision::Wait => return false,
+                Decision::SendAndWatch => adapter.report_drop_if(self.sid, unguarded.upgraded()),
+            }
+        }
+        !matches!(adapter.try_enqueue(packet, self.sid), Err(SocketError::InternalChannelFull))
+    }
+
+    fn wants_replay(&self) -> bool {
+        self.recipient.as_ref().is_none_or(|recipient| recipient.is_within_window())
     }
 }
 
@@ -86,13 +106,20 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         sid: Sid,
         auth: Option<&Value>,
         is_connected: bool,
+        unguarded: Option<Unguarded>,
     ) -> Option<Arc<Session>> {
         if !self.ctr.has_replay {
             return None;
         }
         self.session(sid).inspect(|before| before.close());
         let session = self.read_field(auth).map(|field| {
-            let target = Box::new(Target { adapter: self.me(), kind: self.kind, sid });
+            let target = Box::new(Target {
+                adapter: self.me(),
+                kind: self.kind,
+                sid,
+                recipient: self.backlogs.get(sid),
+                unguarded,
+            });
             Arc::new(
                 Session::open(
                     &self.ctr.engine.replay,
@@ -118,6 +145,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             session.skip(early);
         }
         session
+    }
+
+    fn report_drop_if(&self, sid: Sid, has_dropped: impl Future<Output = bool> + Send + 'static) {
+        let (Some(runtime), adapter) = (self.runtime(), self.me()) else { return };
+        tasks::spawn_on(&runtime, async move {
+            if has_dropped.await {
+                adapter.upgrade().and_then(|it| it.session(sid)).inspect(|session| session.report_drop());
+            }
+        });
     }
 
     pub(super) fn session(&self, sid: Sid) -> Option<Arc<Session>> {

@@ -48,6 +48,28 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         done
     }
 
+    /// Calls `action` with a selection that excepts these sockets.
+    pub(super) fn with_except<T>(
+        &self,
+        mut opts: BroadcastOptions,
+        sids: &[Sid],
+        action: impl FnOnce(BroadcastOptions) -> T,
+    ) -> T {
+        if opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast) {
+            // With a single selected socket, excepted rooms are ignored.
+            opts.sid = opts.sid.filter(|sid| !sids.contains(sid));
+            return action(opts);
+        }
+        if sids.is_empty() {
+            return action(opts);
+        }
+        let room = self.join_temporary_room(sids);
+        opts.except.push(room.clone());
+        let done = action(opts);
+        sids.iter().for_each(|sid| self.leave_temporary_room(*sid, &room, &self.members.lock()));
+        done
+    }
+
     /// The usual case, which needs no temporary room: one id, whose room has no members.
     fn single(&self, opts: &BroadcastOptions, selected: &[Sid]) -> Option<BroadcastOptions> {
         let ([_], [], &[sid]) = (&opts.rooms[..], &opts.except[..], selected) else { return None };

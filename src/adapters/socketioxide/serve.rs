@@ -3,16 +3,13 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::smallvec;
 use socketioxide_core::Sid;
-use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
 use socketioxide_core::packet::Packet;
-use tokio::runtime::Handle;
 
 use super::RoomcastAdapter;
 use super::acks::{StallTolerantAcks, respond_with_acks};
@@ -68,6 +65,11 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
 
     fn clients(&self) -> usize {
         self.local.sockets(everyone()).len()
+    }
+
+    #[cfg(feature = "status")]
+    fn disconnecting(&self) -> usize {
+        self.local.sockets(everyone()).into_iter().filter(|sid| self.is_disconnecting(*sid)).count()
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
@@ -173,29 +175,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         })
     }
 
-    /// Calls `action` for the selected sockets that were present before `late_us`, if it is set: see [`Request::late_us`]. Newer sockets
-    /// are put into a temporary room, which is excepted. Joins up to `grace_us` later still count.
+    /// Calls `action` for the selected sockets that were present before `late_us`, if it is set: see [`Request::late_us`]. Joins up to `grace_us` later still count.
     pub(super) fn with_present_before<T>(
         &self,
         late_us: Option<u64>,
         grace_us: u64,
-        mut opts: BroadcastOptions,
+        opts: BroadcastOptions,
         action: impl FnOnce(BroadcastOptions) -> T,
     ) -> T {
         let newer =
             late_us.map(|late_us| self.newer(&opts.rooms, late_us, late_us + grace_us)).unwrap_or_default();
-        if newer.is_empty() {
-            return action(opts);
-        }
-        let room = self.join_temporary_room(&newer);
-        if opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast) {
-            // With a single selected socket, excepted rooms are ignored.
-            opts.sid = opts.sid.filter(|sid| !newer.contains(sid));
-        }
-        opts.except.push(room.clone());
-        let done = action(opts);
-        newer.into_iter().for_each(|sid| self.leave_temporary_room(sid, &room, &self.members.lock()));
-        done
+        self.with_except(opts, &newer, action)
     }
 
     /// The sockets that connected after `connected_us`, or joined the first of these rooms after `joined_us`.
@@ -280,28 +270,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
             tracing::warn!(%node, %ns, %error, "dropped a message of another server");
         }
-    }
-
-    /// Disconnects the selected local sockets, and logs and returns the errors. Each disconnection runs user code, whose panic must not
-    /// keep the other sockets connected.
-    pub(super) fn disconnect_selected(&self, opts: BroadcastOptions) -> Vec<SocketError> {
-        // socketioxide runs disconnect handlers as tasks.
-        let runtime = self.runtime();
-        let _entered = runtime.as_ref().map(Handle::enter);
-        let mut errors = Vec::new();
-        for sid in self.local.sockets(opts) {
-            let disconnect = || self.local.disconnect_socket(BroadcastOptions::new(sid));
-            let (node, ns) = (&self.ctr.engine.router.id, &self.ns);
-            match catch_unwind(AssertUnwindSafe(disconnect)) {
-                Ok(Ok(())) => {}
-                Ok(Err(failed)) => {
-                    tracing::warn!(%node, %ns, %sid, errors = ?failed, "failed to disconnect a socket");
-                    errors.extend(failed);
-                }
-                Err(_) => tracing::error!(%node, %ns, %sid, "a disconnect handler panicked"),
-            }
-        }
-        errors
     }
 
     /// Disconnects clients from this server's other namespaces, where their sockets have the same ids. The official client then closes

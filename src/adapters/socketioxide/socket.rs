@@ -1,6 +1,7 @@
 //! The socket extractor for handlers, whose room methods notify the cluster. A socket that was replaced by a reconnect with the same id
 //! never changes its successor's state.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
@@ -14,20 +15,22 @@ use ::socketioxide::adapter::Adapter;
 use ::socketioxide::extract::{AckSender, SocketRef as Inner};
 use ::socketioxide::handler::{DisconnectHandler, FromConnectParts, FromDisconnectParts, FromMessageParts};
 use ::socketioxide::socket::{DisconnectReason, Socket};
-use ::socketioxide::{ParserError, SendError, SocketError};
+use ::socketioxide::{ParserError, SendError, SocketError, TransportType};
 use bytes::Bytes;
 use serde::ser::{Error, Serialize, Serializer};
 use socketioxide_core::Value;
-use socketioxide_core::adapter::{BroadcastOptions, Room, RoomParam};
+use socketioxide_core::adapter::{Room, RoomParam};
 use socketioxide_core::packet::Packet;
 use socketioxide_core::parser::Parse;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::adapter::{adapter_behind, locate_rooms_call};
-use super::members::Connection;
+use super::connection::Connection;
+use super::departures::Tombstone;
 use super::replay::room_names;
 use super::selection::is_listed;
+use super::unguarded::Unguarded;
 use crate::adapters::native::EmitError;
 use crate::base::tasks;
 use crate::engine::DataError;
@@ -73,9 +76,9 @@ impl<A: Adapter> SocketRef<A> {
         };
         // Encode here, because the backlog needs the encoded size.
         let event = adapter.local.parser().encode_value(data, Some(event.as_ref()))?;
-        let queued = adapter
-            .enqueue(Packet::event(adapter.local.path().clone(), event), BroadcastOptions::new(self.id));
-        queued.err().and_then(|mut errors| errors.pop()).map_or(Ok(()), |error| Err(SendError::Socket(error)))
+        adapter
+            .try_enqueue(Packet::event(adapter.local.path().clone(), event), self.id)
+            .map_err(SendError::Socket)
     }
 
     /// Emits an event to the client, which acknowledges it.
@@ -97,7 +100,7 @@ impl<A: Adapter> SocketRef<A> {
     /// The number of rooms is not limited. If clients choose room names, limit the number per client, because every server stores them.
     pub fn join(&self, rooms: impl RoomParam) {
         let Some(adapter) = self.adapter() else { return self.socket.join(rooms) };
-        if self.is_replaced(&adapter) {
+        if self.has_gone(&adapter) {
             return;
         }
         adapter.join(self.id, rooms.into_room_iter().collect(), None);
@@ -140,7 +143,7 @@ impl<A: Adapter> SocketRef<A> {
             self.join(rooms);
             return Ok(());
         };
-        if self.is_replaced(adapter) {
+        if self.has_gone(adapter) {
             return Ok(());
         }
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
@@ -220,10 +223,15 @@ impl<A: Adapter> SocketRef<A> {
     /// # Errors
     /// [`SocketError::InternalChannelFull`] if the client could not be notified. The socket stays connected.
     pub fn disconnect(self) -> Result<(), SocketError> {
-        if self.adapter().is_some_and(|adapter| self.is_replaced(&adapter)) {
+        let adapter = self.adapter();
+        if adapter.as_ref().is_some_and(|adapter| self.is_replaced(adapter)) {
             return Ok(());
         }
-        self.socket.disconnect()
+        let recipient = adapter.and_then(|adapter| adapter.backlogs.get(self.id));
+        let was_connected = self.connected();
+        self.socket.disconnect()?;
+        recipient.filter(|_| was_connected).inspect(|recipient| recipient.close());
+        Ok(())
     }
 
     /// Removes a disconnecting socket from the member lists of its rooms. socketioxide keeps it in the rooms until the handler returns,
@@ -241,16 +249,12 @@ impl<A: Adapter> SocketRef<A> {
     /// disconnects. Replaces the entries of an earlier socket with the same id.
     fn record_connecting(&self, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
         let Some(adapter) = self.adapter() else { return };
-        if let Some(backlog) = self.backlog() {
-            let socket: Weak<Socket<A>> = Arc::downgrade(socket);
-            adapter.backlogs.add(self.id, backlog, socket);
+        if self.extensions.get::<ConnectTimeRecorded>().is_none() {
+            self.begin(&adapter, socket, auth);
         }
-        locate_rooms_call(socket);
-        adapter.ctr.check_settings(|| {
-            let Ok(io) = ::socketioxide::SocketIo::<A>::from_connect_parts(socket, &None);
-            io.config().clone()
-        });
-        self.begin_replay(&adapter, socket, auth);
+        if let Some(session) = self.extensions.get::<Arc<Session>>().filter(|_| self.was_connected) {
+            session.connected();
+        }
         let now_us = adapter.ctr.engine.router.clock.now_us();
         let mut members = adapter.members.lock();
         let known = members.known.get(&self.id);
@@ -271,32 +275,45 @@ impl<A: Adapter> SocketRef<A> {
         let rooms = adapter.local.socket_rooms(self.id);
         members.retain_rooms(self.id, |room| rooms.contains(room));
         members.connects(self.id, now_us);
+        members.marked.remove(&self.id);
+        if !self.was_connected {
+            adapter.mark(self.id, &mut members);
+        }
         drop(members);
         let events = adapter.ctr.engine.presence.events.of(adapter.ns.path());
         events.iter().for_each(|event| socket.enable_resync(event));
     }
 
-    /// Opens the replay session of a client that requests replay, and notifies the session when the client is connected.
-    fn begin_replay(&self, adapter: &super::Adapter, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
-        if self.extensions.get::<ConnectTimeRecorded>().is_none()
-            && let Some(session) = adapter.open_session(self.id, auth, self.was_connected)
-        {
+    /// Registers a new socket as a recipient, and opens its replay session if it requests one.
+    fn begin(&self, adapter: &super::Adapter, socket: &Arc<Socket<A>>, auth: Option<&Value>) {
+        let Ok(io) = ::socketioxide::SocketIo::<A>::from_connect_parts(socket, &None);
+        let (config, weak) = (&io.config().engine_config, || Arc::downgrade(socket));
+        adapter.backlogs.add(self.id, self.backlog(), weak(), config.max_buffer_size);
+        self.extensions.insert(Arc::new(Tombstone(adapter.me())));
+        locate_rooms_call(socket);
+        adapter.ctr.check_settings(io.config());
+        let may_upgrade = socket.is_polling() && config.allowed_transport(TransportType::Websocket);
+        let unguarded = (may_upgrade && self.backlog().is_none()).then(|| {
+            adapter.ctr.warn_of_unguarded_upgrade();
+            Unguarded::new(weak(), usize::try_from(config.max_payload).unwrap_or(usize::MAX))
+        });
+        if let Some(session) = adapter.open_session(self.id, auth, self.was_connected, unguarded) {
             self.extensions.insert(session);
             if !self.was_connected {
                 // Poll, because the connect handler might not take a `SocketRef`.
-                tasks::spawn(wait_until_connected(Arc::downgrade(socket)));
+                tasks::spawn(wait_until_connected(weak()));
             }
-        }
-        if let Some(session) = self.extensions.get::<Arc<Session>>().filter(|_| self.was_connected) {
-            session.connected();
         }
     }
 
-    /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. A socket that was never connected is still
-    /// in a middleware, or its client was fast and has already sent an event.
+    fn has_gone(&self, adapter: &super::Adapter) -> bool {
+        !self.connected() && (self.is_replaced(adapter) || adapter.has_gone(self.id, self.was_connected))
+    }
+
+    /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. It can do that just before it marks the socket
+    /// as connected.
     fn undo_join_if_gone(&self, adapter: &super::Adapter) {
-        let was_connected = || self.was_connected || adapter.is_disconnecting(self.id);
-        if !self.connected() && was_connected() && !adapter.is_local(self.id) {
+        if adapter.has_gone(self.id, self.was_connected) && !self.is_replaced(adapter) {
             adapter.leave_all(self.id);
         }
     }
@@ -439,17 +456,29 @@ impl<A: Adapter> Connection for Socket<A> {
         });
     }
 
-    fn is_full(&self) -> bool {
-        // socketioxide reserves a buffer slot before it encodes the data. Encoding then fails, so nothing is sent.
-        matches!(self.emit("", &Unsendable), Err(SendError::Socket(SocketError::InternalChannelFull)))
+    fn is_polling(&self) -> bool {
+        self.transport_type() == TransportType::Polling
+    }
+
+    fn has_slots(&self, slots: usize) -> bool {
+        let probe = Probe { socket: self, slots, has_rest: Cell::new(true) };
+        let is_full =
+            || matches!(self.emit("", &probe), Err(SendError::Socket(SocketError::InternalChannelFull)));
+        slots == 0 || (!is_full() && probe.has_rest.get())
     }
 }
 
-/// Data that cannot be encoded.
-struct Unsendable;
+/// socketioxide reserves a buffer slot before it encodes the data. This data probes for further slots meanwhile, and then fails, so
+/// nothing is sent.
+struct Probe<'a, A: Adapter> {
+    socket: &'a Socket<A>,
+    slots: usize,
+    has_rest: Cell<bool>,
+}
 
-impl Serialize for Unsendable {
+impl<A: Adapter> Serialize for Probe<'_, A> {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        self.has_rest.set(self.socket.has_slots(self.slots - 1));
         Err(S::Error::custom("never sent"))
     }
 }

@@ -18,7 +18,7 @@ impl SessionBacklog {
         let all = Arc::clone(&host.node()?.engine().backlogs);
         let own = all.open();
         let queue = Arc::clone(&host.queue);
-        own.on_eviction(move || queue.put(&Message::Evict { session: &session }, &[]));
+        own.set_closer(move || queue.put(&Message::Evict { session: &session }, &[]));
         own.set_observed(true);
         Ok(Self { all, own })
     }

@@ -51,6 +51,12 @@ pub(crate) trait Adapter: PresenceSource + Any {
     /// The number of clients.
     fn clients(&self) -> usize;
 
+    /// The number of clients whose disconnect handlers are running.
+    #[cfg(feature = "status")]
+    fn disconnecting(&self) -> usize {
+        0
+    }
+
     /// Whether connection state recovery is on: clients that reconnect to another server then receive their missed messages there.
     fn recovers(&self) -> bool {
         false

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tower_layer::Layer;
 
 use super::backlogs::{Sessions, close_request};
+use super::polling::PollingSession;
 use super::polls::PollCheck;
 use super::receipts::confirm_when_written;
 use super::requests::{is_poll, parameter};
@@ -155,17 +156,21 @@ impl AnyServer {
         head.headers.remove(ACCEPT_ENCODING);
         let mut request = Request::from_parts(head.clone(), body);
         request.extensions_mut().insert(Arc::clone(&backlog));
-        let response = next.clone().run(request).await;
-        let begin = |id: &str| {
+        let session = PollingSession::new(backlog);
+        request.extensions_mut().insert(Arc::clone(&session));
+        let response = session.handshake(request, next.clone()).await;
+        let begin = |id: &str, settings: &str| {
+            session.set_max_payload(max_payload(settings).unwrap_or(usize::MAX));
             let token = parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default();
             self.forwarder.polls.begin(&self.forwarder.name(id), token);
-            self.sessions.begin_polling(id, &backlog, head, next);
+            self.sessions.begin_polling(id, &session, head, next);
         };
         self.name_session(response, begin).await
     }
 
-    /// Appends this server's identity to the session id in a handshake response, `0{"sid":"...",...}`. `begin` gets the plain id.
-    async fn name_session(&self, response: Response, begin: impl FnOnce(&str)) -> Response {
+    /// Appends this server's identity to the session id in a handshake response, `0{"sid":"...",...}`. `begin` gets the plain id, and the
+    /// text after it.
+    async fn name_session(&self, response: Response, begin: impl FnOnce(&str, &str)) -> Response {
         let length: Option<u64> =
             response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         if response.status() != StatusCode::OK || length.is_none_or(|length| length > MAX_HANDSHAKE_BYTES) {
@@ -177,7 +182,7 @@ impl AnyServer {
         };
         let named = std::str::from_utf8(&body).ok().and_then(|body| {
             let (id, rest) = body.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
-            begin(id);
+            begin(id, rest);
             Some(format!(r#"0{{"sid":"{}"{rest}"#, self.forwarder.name(id)))
         });
         if let Some(named) = named {
@@ -218,6 +223,11 @@ async fn detached(
         _ = sender.send(response);
     });
     receiver.await.unwrap_or_else(|_| Err("this server is shutting down".into()))
+}
+
+/// The limit for the response to a poll, from the text of a handshake response.
+fn max_payload(settings: &str) -> Option<usize> {
+    settings.split_once(r#""maxPayload":"#)?.1.split([',', '}']).next()?.parse().ok()
 }
 
 /// The same URI with the plain session id that engineioxide knows.

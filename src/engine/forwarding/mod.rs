@@ -9,6 +9,8 @@
 mod backlogs;
 #[cfg(feature = "status")]
 pub(crate) mod layer;
+#[cfg(feature = "status")]
+mod polling;
 pub(crate) mod polls;
 #[cfg(feature = "status")]
 pub(crate) mod pool;

@@ -36,6 +36,9 @@ pub(crate) struct Application {
     listeners: Mutex<Listeners>,
     ping: OnceLock<Ping>,
     pulse: Mutex<Pulse>,
+    /// Its `Connections`, whose module depends on this one.
+    #[cfg(feature = "status")]
+    pub(super) trackers: Mutex<Vec<Box<dyn std::any::Any + Send>>>,
 }
 
 #[derive(Default, PartialEq, Eq)]

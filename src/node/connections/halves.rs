@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
@@ -51,6 +51,7 @@ pub(super) fn split<I: Io>(
         io: Shared(io, PhantomData),
         waiting: None,
         is_over: false,
+        has_blocked: false,
         backlog: None,
         number,
         connections: connections.clone(),
@@ -91,6 +92,8 @@ pub struct Writer<I> {
     waiting: Option<(Pin<Box<Sleep>>, u32)>,
     /// Whether a call has failed.
     is_over: bool,
+    /// Whether a call has been pending since the last flush.
+    has_blocked: bool,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
     number: u64,
@@ -126,6 +129,7 @@ impl<I: AsyncWrite> Writer<I> {
             }
             return Poll::Ready(result);
         }
+        self.has_blocked = true;
         if let Some(backlog) = &self.backlog {
             backlog.set_behind(Some(cx.waker()));
         }
@@ -179,7 +183,11 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.call(cx, (), |io, cx| io.poll_flush(cx))
+        let flushed = ready!(self.call(cx, (), |io, cx| io.poll_flush(cx)));
+        if !std::mem::take(&mut self.has_blocked) {
+            self.backlog.iter().for_each(|backlog| backlog.websocket_flushed());
+        }
+        Poll::Ready(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

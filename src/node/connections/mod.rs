@@ -38,7 +38,7 @@ use std::time::Duration;
 use axum::serve::Listener;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::either::Either;
 
 use self::halves::Io;
@@ -115,13 +115,23 @@ impl Connections {
     pub fn of(node: &Node) -> Self {
         node.inner.application.expect_listener();
         let (router, forwarder) = (&node.engine().router, node.forwarder());
-        Self {
+        let connections = Self {
             router: Arc::downgrade(router),
             forwarder: Arc::downgrade(forwarder),
             engine: Arc::downgrade(node.engine()),
             application: Arc::downgrade(&node.inner.application),
             ..Self::default()
-        }
+        };
+        let mut trackers = node.inner.application.trackers.lock();
+        trackers.retain(|it| it.downcast_ref().is_some_and(|it: &Self| Arc::strong_count(&it.open) > 1));
+        trackers.push(Box::new(connections.clone()));
+        connections
+    }
+
+    /// For the test harness: the trackers that [`of`](Self::of) has created for `node`.
+    #[doc(hidden)]
+    pub fn all_of(node: &Node) -> Vec<Self> {
+        node.inner.application.trackers.lock().iter().filter_map(|it| it.downcast_ref().cloned()).collect()
     }
 
     /// How long a client may stall, that is, read none of the pending data. Its connection is then closed, which frees its backlog. Default
@@ -168,7 +178,8 @@ impl Connections {
     }
 
     /// Drains all connections in batches, according to [`Config::drain`](crate::Config::drain). Connections opened in the meantime are
-    /// closed last. Then waits up to a second for the clients' disconnect handlers to finish.
+    /// closed last, and so are the long-polling sessions of the [`any_server`](crate::any_server) layer. Disconnect handlers may run until
+    /// [`Config::drain_timeout`](crate::Config::drain_timeout) after the last batch, and for at least a second.
     ///
     /// A WebSocket ends when its client has read the queued messages, which a ping confirms. That may take 5 s, or
     /// [`Config::drain_timeout`](crate::Config::drain_timeout) if it is shorter.
@@ -194,10 +205,21 @@ impl Connections {
             let _ = timeout(HANDLERS_TIME, self.closed.closed()).await;
         }
         self.hang_up(usize::MAX, &hang_up);
+        let handlers_end = Instant::now() + node.config().drain_timeout;
         let gone = async {
-            let _ = timeout(limit + POLL_INTERVAL, until(|| !hang_up.is_pending())).await;
-            // A client that used long-polling stays in its rooms until a ping is due.
-            timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await
+            // Pending polls can still take messages, and until the last connection has ended, clients can open sessions.
+            for time in [HANDLERS_TIME.min(limit), limit.saturating_sub(HANDLERS_TIME) + POLL_INTERVAL] {
+                let _ = timeout(time, until(|| !hang_up.is_pending())).await;
+                node.engine().backlogs.close_polling_sessions();
+            }
+            let gone = timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await;
+            if timeout_at(handlers_end, until(|| node.engine().disconnecting() == 0)).await.is_err() {
+                tracing::warn!(
+                    node = %node.id(), clients = node.engine().disconnecting(),
+                    "disconnect handlers are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
+                );
+            }
+            gone
         };
         let responded = async {
             // A handler can start until its connection has ended.
@@ -289,7 +311,7 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::net::{TcpListener, TcpStream};
-    use tokio::time::{Instant, advance, timeout};
+    use tokio::time::advance;
 
     use super::*;
 

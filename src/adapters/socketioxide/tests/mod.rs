@@ -1,3 +1,4 @@
+mod departures;
 mod fake;
 mod limits;
 mod requests;

@@ -21,16 +21,20 @@ use crate::quic::wire::PayloadKind;
 
 type RawSocketRef = ::socketioxide::extract::SocketRef<Adapter>;
 
-struct Server {
-    engine: Arc<Engine>,
+pub(super) struct Server {
+    pub(super) engine: Arc<Engine>,
     addr: std::net::SocketAddr,
-    io: SocketIo<Adapter>,
+    pub(super) io: SocketIo<Adapter>,
 }
 
 impl Server {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
+        Self::with(|ctr| ctr).await
+    }
+
+    pub(super) async fn with(configure: fn(RoomcastAdapterCtr) -> RoomcastAdapterCtr) -> Self {
         let engine = server("a", 100, 100);
-        let ctr = RoomcastAdapterCtr::with_engine(&engine);
+        let ctr = configure(RoomcastAdapterCtr::with_engine(&engine));
         let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(ctr).build_layer();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -40,7 +44,7 @@ impl Server {
     }
 
     /// Waits until the server advertises exactly these rooms of a namespace to its peers.
-    async fn until_wanted(&self, ns: &str, rooms: &[&str]) {
+    pub(super) async fn until_wanted(&self, ns: &str, rooms: &[&str]) {
         let ns = ids::NamespaceId::new(ns).unwrap();
         let deadline = Instant::now() + Duration::from_secs(30);
         let all = ["lobby", "hall", "late", "moved"].map(|room| (room, ns.room(room)));
@@ -62,13 +66,13 @@ impl Server {
 }
 
 /// A client of one server.
-struct Client {
+pub(super) struct Client {
     addr: std::net::SocketAddr,
     path: String,
 }
 
 impl Client {
-    async fn connect(server: &Server) -> Self {
+    pub(super) async fn connect(server: &Server) -> Self {
         let mut client = Self { addr: server.addr, path: "/socket.io/?EIO=4&transport=polling".to_owned() };
         let open = client.http("GET", "").await;
         let sid = open.split("\"sid\":\"").nth(1).unwrap().split('"').next().unwrap();
@@ -77,15 +81,15 @@ impl Client {
         client
     }
 
-    async fn send(&self, packet: &str) {
+    pub(super) async fn send(&self, packet: &str) {
         assert_eq!(self.http("POST", packet).await, "ok");
     }
 
-    async fn receive(&self) -> String {
+    pub(super) async fn receive(&self) -> String {
         self.http("GET", "").await
     }
 
-    async fn http(&self, method: &str, body: &str) -> String {
+    pub(super) async fn http(&self, method: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(self.addr).await.unwrap();
         let (path, length) = (&self.path, body.len());
         let request = format!(

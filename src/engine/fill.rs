@@ -1,0 +1,49 @@
+//! Estimates how full engineioxide's queue of a session is, which it does not expose. The adapter adds what it queues, and the transport
+//! reports what it takes.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Messages that can wait elsewhere are queued only up to this many bytes, so that a ping reaches a slow client in time. It is more than
+/// two polls take by default.
+const WINDOW_BYTES: usize = 256 << 10;
+/// The least that a WebSocket writes for an event beside its payload.
+const FRAMING_BYTES: usize = 4;
+
+#[derive(Default)]
+pub(crate) struct Fill {
+    /// The messages since the queue was last empty: an upper bound for those that the adapter has in it.
+    messages: AtomicUsize,
+    /// The bytes that the transport has not taken yet. Packets that bypass the adapter make it too low.
+    bytes: AtomicUsize,
+}
+
+impl Fill {
+    pub(crate) fn add(&self, payload_bytes: usize) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(payload_bytes + FRAMING_BYTES, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take(&self, bytes: usize) {
+        let _ = self
+            .bytes
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it.saturating_sub(bytes)));
+    }
+
+    /// The transport has found the queue empty.
+    pub(crate) fn clear(&self) {
+        self.messages.store(0, Ordering::Relaxed);
+        self.bytes.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn messages(&self) -> usize {
+        self.messages.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_within_window(&self) -> bool {
+        self.bytes() < WINDOW_BYTES
+    }
+}

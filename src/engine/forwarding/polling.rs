@@ -1,0 +1,268 @@
+//! Serves the polls of a local session, and times its upgrade to a WebSocket so that no message is lost.
+//!
+//! When the response to a poll reaches `max_payload`, engineioxide parks the next packet, and its WebSocket never sends that one. A poll
+//! that has to wait proves that nothing is parked, and parks nothing itself. So the request for the WebSocket is held until a poll waits,
+//! and meanwhile a poll takes everything that is queued. engineioxide 0.17.9 needs this.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::Request;
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::requests::parameter;
+use crate::engine::backlog::Backlog;
+
+/// Separates the packets in the response to a poll.
+const SEPARATOR: u8 = 0x1e;
+/// The packet with which an upgrade ends a poll.
+const NOOP: &[u8] = b"6";
+/// A response that takes the whole queue ends beyond this size. The next poll continues.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// A client that has got a small response polls again within this time, if it polls during its upgrade at all.
+const NEXT_POLL_TIME: Duration = Duration::from_secs(2);
+/// If a packet is probably parked and no poll waits within this further time, the upgrade is refused.
+const SLOW_POLL_TIME: Duration = Duration::from_secs(20);
+/// engineioxide begins an upgrade in a task of its own, and no poll may park a packet until then. Polls pause for the usual delay, and
+/// take the whole queue until the longest one is over.
+const USUAL_START: Duration = Duration::from_millis(50);
+const LONGEST_START: Duration = Duration::from_secs(2);
+
+/// A session that has begun with long-polling. Its handshake request owns it.
+pub(super) struct PollingSession {
+    pub(super) backlog: Arc<Backlog>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// How long a poll may be pending before it counts as waiting. Zero unless a layer inside `any_server` is asynchronous.
+    patience: Duration,
+    max_payload: usize,
+    /// Set from the start of a poll until it waits.
+    may_be_parked: bool,
+    last_response_bytes: usize,
+    /// Wakes the request for a WebSocket.
+    upgrade: Option<oneshot::Sender<()>>,
+    /// When such a request was last passed on.
+    upgraded_at: Option<Instant>,
+}
+
+/// A pending poll. When it ends or is cancelled, the client counts as behind until its next poll.
+struct PendingPoll<'a>(&'a Backlog);
+
+impl PollingSession {
+    pub(super) fn new(backlog: Arc<Backlog>) -> Arc<Self> {
+        Arc::new(Self { backlog, state: Mutex::default() })
+    }
+
+    /// Serves the handshake. It passes the same layers as a poll and never waits, so its time tells how long those take.
+    pub(super) async fn handshake(&self, request: Request, next: Next) -> Response {
+        let (began, mut response) = (Instant::now(), pin!(next.run(request)));
+        if let Some(response) = poll_once(&mut response).await {
+            return response;
+        }
+        let response = response.await;
+        self.state.lock().patience = (began.elapsed() * 4).clamp(USUAL_START / 5, NEXT_POLL_TIME / 4);
+        response
+    }
+
+    pub(super) fn set_max_payload(&self, bytes: usize) {
+        self.state.lock().max_payload = bytes;
+    }
+
+    /// Serves a request for a WebSocket, once no packet is parked.
+    pub(super) async fn upgrade(&self, request: Request, next: Next) -> Response {
+        let (sender, mut is_safe) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            state.upgrade = Some(sender);
+            state.release_upgrade();
+        }
+        let may_pass = match timeout(NEXT_POLL_TIME, &mut is_safe).await {
+            Ok(result) => result.is_ok(),
+            Err(_) if self.is_nearly_empty() => true,
+            Err(_) => timeout(SLOW_POLL_TIME, is_safe).await.is_ok_and(|result| result.is_ok()),
+        };
+        if !may_pass {
+            return (StatusCode::BAD_REQUEST, "continue with long-polling").into_response();
+        }
+        self.state.lock().upgraded_at = Some(Instant::now());
+        next.run(request).await
+    }
+
+    pub(super) async fn poll(&self, request: Request, next: Next) -> Response {
+        let (mut head, _) = request.into_parts();
+        let upgraded_at = self.state.lock().upgraded_at;
+        if let Some(start) = upgraded_at.map(|at| at + USUAL_START).filter(|start| Instant::now() < *start) {
+            sleep_until(start).await;
+        }
+        let takes_all = {
+            let mut state = self.state.lock();
+            state.may_be_parked = true;
+            state.upgrade.as_ref().is_some_and(|upgrade| !upgrade.is_closed())
+                || state.upgraded_at.is_some_and(|at| at.elapsed() < LONGEST_START)
+        };
+        let _pending = PendingPoll::new(&self.backlog);
+        // Version 3 joins packets in another way.
+        if takes_all && parameter(head.uri.query().unwrap_or_default(), "EIO") == Some("4") {
+            head.headers.remove(ACCEPT_ENCODING);
+            return self.take_all(head, next).await;
+        }
+        let mut response = pin!(next.run(Request::from_parts(head, Body::empty())));
+        let response = match self.unless_waiting(&mut response).await {
+            Some(response) => response,
+            None => response.await,
+        };
+        match self.read(response).await {
+            Ok((head, payload)) => Response::from_parts(head, Body::from(payload)),
+            Err(response) => response,
+        }
+    }
+
+    /// Joins the responses of engineioxide, up to the first one that has waited.
+    async fn take_all(&self, head: Parts, next: Next) -> Response {
+        let (mut joined, mut last_head) = (Vec::new(), None);
+        loop {
+            let mut response = pin!(next.clone().run(Request::from_parts(head.clone(), Body::empty())));
+            let (response, has_waited) = match self.unless_waiting(&mut response).await {
+                Some(response) => (response, false),
+                None if joined.is_empty() => (response.await, true),
+                // The upgrade ends this poll, unless its client has gone.
+                None => match timeout(LONGEST_START, response).await {
+                    Ok(response) => (response, true),
+                    Err(_) => break,
+                },
+            };
+            let (head, payload) = match self.read(response).await {
+                Ok((_, payload)) if payload.is_empty() && !joined.is_empty() => break,
+                Ok(parts) => parts,
+                Err(response) if joined.is_empty() => return response,
+                // The next poll gets the error.
+                Err(_) => break,
+            };
+            joined.extend((!joined.is_empty()).then_some(SEPARATOR));
+            joined.extend_from_slice(&payload);
+            last_head = Some(head);
+            let is_over =
+                payload.is_empty() || payload.rsplit(|byte| *byte == SEPARATOR).next() == Some(NOOP);
+            if has_waited || is_over || joined.len() > MAX_RESPONSE_BYTES {
+                break;
+            }
+        }
+        let mut head = last_head.expect("the loop ends only after a payload");
+        head.headers.insert(CONTENT_LENGTH, HeaderValue::from(joined.len()));
+        Response::from_parts(head, Body::from(joined))
+    }
+
+    /// The response, if engineioxide has packets for it. Otherwise its queue is empty, and an upgrade may begin.
+    async fn unless_waiting(
+        &self,
+        response: &mut (impl Future<Output = Response> + Unpin),
+    ) -> Option<Response> {
+        if let Some(response) = poll_once(response).await {
+            return Some(response);
+        }
+        let patience = self.state.lock().patience;
+        if !patience.is_zero()
+            && let Ok(response) = timeout(patience, unconstrained(response)).await
+        {
+            return Some(response);
+        }
+        self.backlog.fill.clear();
+        let mut state = self.state.lock();
+        state.may_be_parked = false;
+        state.release_upgrade();
+        None
+    }
+
+    /// Takes the payload of a response, and credits it to the backlog. Returns other responses as errors.
+    async fn read(&self, response: Response) -> Result<(axum::http::response::Parts, Bytes), Response> {
+        let bytes = response.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        self.state.lock().last_response_bytes = bytes.unwrap_or(usize::MAX);
+        if response.status() != StatusCode::OK {
+            return Err(response);
+        }
+        if response.headers().contains_key(CONTENT_ENCODING) {
+            self.backlog.set_observed(false);
+            return Err(response);
+        }
+        let (head, body) = response.into_parts();
+        // engineioxide has the whole body in memory, so this neither copies nor fails.
+        let payload = to_bytes(body, usize::MAX).await.unwrap_or_default();
+        self.state.lock().last_response_bytes = payload.len();
+        self.backlog.fill.take(payload.len());
+        if !self.backlog.is_empty() {
+            self.backlog.credit(payload_bytes(&payload));
+        }
+        Ok((head, payload))
+    }
+
+    /// Whether the last response has had ample room for all messages that the adapter knows of.
+    fn is_nearly_empty(&self) -> bool {
+        let state = self.state.lock();
+        state.last_response_bytes.saturating_add(self.backlog.fill.bytes()) < state.max_payload / 2
+    }
+}
+
+impl State {
+    fn release_upgrade(&mut self) {
+        if let Some(upgrade) = self.upgrade.take_if(|_| !self.may_be_parked)
+            && upgrade.send(()).is_ok()
+        {
+            self.upgraded_at = Some(Instant::now());
+        }
+    }
+}
+
+impl<'a> PendingPoll<'a> {
+    fn new(backlog: &'a Backlog) -> Self {
+        backlog.set_ready();
+        Self(backlog)
+    }
+}
+
+impl Drop for PendingPoll<'_> {
+    fn drop(&mut self) {
+        self.0.set_behind(None);
+    }
+}
+
+/// Without tokio's budget, which would end a response after 128 packets, and make a queue seem empty.
+async fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    let mut future = pin!(unconstrained(future));
+    poll_fn(|cx| match future.as_mut().poll(cx) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => Poll::Ready(None),
+    })
+    .await
+}
+
+/// The size of the packets in a response, before binary ones were encoded in Base64.
+fn payload_bytes(body: &[u8]) -> usize {
+    let bytes = |packet: &[u8]| if packet.starts_with(b"b") { packet.len() * 3 / 4 } else { packet.len() };
+    body.split(|byte| *byte == SEPARATOR).map(bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_packets_count_with_their_decoded_size() {
+        assert_eq!(payload_bytes(b"42[\"a\"]\x1ebAAAAAAAA\x1e2"), 7 + 6 + 1);
+    }
+}
