@@ -8,6 +8,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use roomcast::connections::Connections;
 use roomcast::{ClusterSecret, Config, Node};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -124,6 +125,12 @@ impl Backend for Local {
         let running = self.server(server);
         let node = running.agent.node().clone();
         running.runtime.spawn(async move {
+            node.leave();
+            let trackers = Connections::all_of(&node);
+            trackers.iter().for_each(Connections::stop_accepting);
+            for connections in trackers {
+                connections.close_in_slices(&node).await;
+            }
             node.drain().await;
             node.stop().await;
             let _ = left.send(());

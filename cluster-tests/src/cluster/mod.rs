@@ -318,7 +318,8 @@ impl Cluster {
         }
     }
 
-    /// Shuts a server down gracefully: it drains, leaves the cluster, and stops.
+    /// Shuts a server down gracefully, as the manual does: it closes the clients of its `Connections::of`, whose disconnect handlers run. Then
+    /// it drains, leaves the cluster, and stops.
     #[doc(alias = "drain")]
     pub async fn shut_down(&mut self, server: usize) {
         self.backend.leave(server).await;

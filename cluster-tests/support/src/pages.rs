@@ -32,18 +32,18 @@ pub struct Split {
     pub server: String,
     /// The server after the change that the page shows.
     pub changed: String,
-    /// The test, which fails before the change.
+    /// The tests, which fail before the change.
     pub test: String,
 }
 
 impl Split {
     /// Reads it from the page.
     pub fn of(page: &str) -> Self {
-        let [server, test] = &blocks(page, "rust")[..] else { panic!("{page} has a server and a test") };
+        let [server, tests @ ..] = &blocks(page, "rust")[..] else { panic!("{page} has a server and tests") };
         let change = block(page, "diff", "RoomcastAdapter");
         let before = side(&change, '+');
         assert!(server.contains(&before), "{page} changes this, which is not in the server:\n{before}");
         let changed = server.replace(&before, &side(&change, '-'));
-        Self { server: server.clone(), changed, test: test.clone() }
+        Self { server: server.clone(), changed, test: tests.concat() }
     }
 }
