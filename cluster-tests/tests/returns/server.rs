@@ -43,6 +43,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         parser = SocketIoParser::MsgPack;
         builder = builder.with_parser(ParserConfig::msgpack());
     }
+    if env::var("PING_INTERVAL_MS").is_ok() {
+        builder = builder.ping_interval(Duration::from_millis(number("PING_INTERVAL_MS")?));
+        builder = builder.ping_timeout(Duration::from_millis(number("PING_TIMEOUT_MS")?));
+    }
     let (layer, io) = builder.build_layer();
     let connected = async |socket: SocketRef, TryData(auth): TryData<Auth>| {
         let Ok(Auth { rooms }) = auth else { return };
