@@ -6,13 +6,14 @@ import { Server } from "socket.io";
 import msgpack from "socket.io-msgpack-parser";
 import { closeInSlices, createAdapter, rejoin } from "../dist/index.js";
 
-const { ROOMS, PAUSE_US, PARSER, ROOMCAST_HTTP, ROOMCAST_ADMIN, ROOMCAST_ID } = process.env;
+const { ROOMS, PAUSE_US, PARSER, PING_INTERVAL_MS, PING_TIMEOUT_MS, ROOMCAST_HTTP, ROOMCAST_ADMIN, ROOMCAST_ID } = process.env;
 /** One in this many messages is broadcast to the whole namespace. */
 const TO_ALL = 10;
 
 const http = createServer((request, response) => request.resume().on("end", () => response.writeHead(404).end()));
 const adapter = createAdapter({ keepMissed: true });
-const io = new Server(http, { adapter, ...(PARSER === "msgpack" ? { parser: msgpack } : {}) });
+const pings = PING_INTERVAL_MS ? { pingInterval: Number(PING_INTERVAL_MS), pingTimeout: Number(PING_TIMEOUT_MS) } : {};
+const io = new Server(http, { adapter, ...pings, ...(PARSER === "msgpack" ? { parser: msgpack } : {}) });
 const { node } = io.of("/").adapter;
 io.on("connection", async (socket) => {
   socket.on("say", (room, text) => socket.to(room).emit("other", text));

@@ -19,13 +19,14 @@ SERVERS = {
 PAIRS = [("Rust", "Node.js"), ("Node.js", "asyncio"), ("asyncio", "threads"), ("threads", "Rust")]
 PAIRS += [pytest.param(*pair, marks=pytest.mark.slow) for pair in [("gevent", "Node.js"), ("Rust", "gevent"), ("Node.js", "Rust")]]
 AUTH = {"rooms": ["chat"]}
+SECRET = "5f" * 32
 
 needs_rust = pytest.mark.skipif("RETURNS" not in os.environ, reason="the Rust example `returns` in RETURNS")
 
 
 def start_servers(*names, **variables):
     first = free_port(len(names))
-    env = {"ROOMCAST_SECRET": "5f" * 32, "ROOMCAST_SEEDS": f"127.0.0.1:{first}-{first + len(names) - 1}", "ROOMS": 1, "PAUSE_US": 10**6}
+    env = {"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": f"127.0.0.1:{first}-{first + len(names) - 1}", "ROOMS": 1, "PAUSE_US": 10**6}
     env |= {"ROOMCAST_HTTP": "127.0.0.1:0", "ROOMCAST_ADMIN": "127.0.0.1:0", **variables}
     servers = [
         Process(*SERVERS[name][1], env={**env, "ROOMCAST_ID": SERVERS[name][0], "ROOMCAST_LISTEN": f"127.0.0.1:{first + number}"})

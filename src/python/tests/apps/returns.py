@@ -32,6 +32,8 @@ ROOMS = int(os.environ["ROOMS"])
 # A server that falls behind does not catch up, so a busy machine gets fewer messages.
 PAUSE_SECONDS = int(os.environ["PAUSE_US"]) / 1e6
 OPTIONS = {"async_mode": MODE, "serializer": "msgpack" if os.environ.get("PARSER") == "msgpack" else "default"}
+if "PING_INTERVAL_MS" in os.environ:
+    OPTIONS |= {"ping_interval": int(os.environ["PING_INTERVAL_MS"]) / 1000, "ping_timeout": int(os.environ["PING_TIMEOUT_MS"]) / 1000}
 # Each incarnation has its own name, because its sequence numbers start at 0.
 NAME = f"{os.environ['ROOMCAST_ID']}:{os.getpid()}"
 

@@ -1,0 +1,65 @@
+"""Between a server and its official clients, on networks with delays: each client has every message once and in order, or is told.
+
+The scenes and their check are in `last_hop`. `LAST_HOP_SEEDS=7` or `LAST_HOP_SEEDS=1-30` selects the seeds of the slow test.
+"""
+
+import json
+import os
+import re
+
+import pytest
+from harness import TESTS, Process
+from languages import SECRET, SERVERS, needs_rust, start_servers
+
+pytestmark = needs_rust
+QUICK = ["Rust", "Node.js", "asyncio"]
+# A replay, a forwarded one, a live burst without `keepUp`, and a failed upgrade. None of them waits for a timeout.
+QUICK_SEEDS = [3, 7, 12, 25]
+
+
+def play(scenes, forwarders=QUICK, **variables):
+    """Returns the results of the scenes that have failed."""
+    names = list(dict.fromkeys([*forwarders, *(scene["owner"] for scene in scenes)]))
+    servers = dict(zip(names, start_servers(*names, **variables), strict=True))
+    seeds = ",".join(re.search(r"listen=(\S+)", server.output)[1] for server in servers.values())
+    script = {"addresses": {name: server.address for name, server in servers.items()}, "forwarders": forwarders, "scenes": scenes}
+    player = Process("node", TESTS / "last_hop/play.mjs", json.dumps(script), env={"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": seeds})
+    # Each scene has its own deadline.
+    player.popen.wait()
+    assert player.wait() == 0
+    results = [json.loads(line) for line in player.lines if line.startswith('{"owner":')]
+    assert len(results) == len(scenes)
+    print(player.output)
+    return [result for result in results if "problem" in result]
+
+
+def play_seeds(owners, seeds):
+    failures = [
+        f"{result['owner']}, seed {result['seed']}: {result['problem']}\n  {result}\n"
+        f"  ROOMCAST_SLOW=1 LAST_HOP_SEEDS={result['seed']} just test-python test_last_hop.py -k 'many_seeds and {result['owner']}'"
+        for result in play([{"owner": owner, "seed": seed} for owner in owners for seed in seeds])
+    ]
+    if failures:
+        pytest.fail("\n".join(failures), pytrace=False)
+
+
+def test_a_few_seeds():
+    play_seeds(QUICK, QUICK_SEEDS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("owner", SERVERS)
+def test_many_seeds(owner):
+    first, _, last = os.environ.get("LAST_HOP_SEEDS", "1-200").partition("-")
+    play_seeds([owner], range(int(first), int(last or first) + 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("owner", SERVERS)
+def test_a_slow_replay_outlasts_the_ping_timeout(owner):
+    """The replay takes 15 s, and fits into the system's buffers, where a ping would wait behind it."""
+    forwarder = "asyncio" if owner == "Node.js" else "Node.js"
+    plan = {"hasKeepUp": True, "count": 3000, "missed": 3000, "meanBytes": 1000, "roundTripMs": 40, "bytesPerSecond": 200_000}
+    routes = [{"transports": ["polling"]}, {"transports": ["websocket"]}, {}, {"forwarder": forwarder}]
+    scenes = [{"owner": owner, "plan": plan | route} for route in routes]
+    assert play(scenes, [forwarder], PING_INTERVAL_MS=1000, PING_TIMEOUT_MS=5000) == []
