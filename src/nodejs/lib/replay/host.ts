@@ -4,6 +4,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import type { NativeSession } from "../native";
 import type { Packets, Received } from "../packets";
 import type { Connection } from "./dropped-writes";
+import type { PingedConnection } from "./heartbeats";
 
 /** The members of a Socket.IO socket that replay uses. Some are private in its types, and some are missing in older versions. */
 export interface Socket {
@@ -13,7 +14,7 @@ export interface Socket {
   rooms: Set<unknown>;
   handshake: { auth?: { roomcast?: unknown } };
   acks: Map<number, unknown>;
-  conn: Connection & {
+  conn: Connection & PingedConnection & {
     readyState: string;
     writeBuffer: unknown[];
     off(event: string, listener: () => void): unknown;

@@ -7,6 +7,7 @@ import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
 import { closeOnDrop } from "./dropped-writes";
 import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
+import { interleavePings } from "./heartbeats";
 import type { Host, Socket } from "./host";
 
 /** The type of the Socket.IO packet for an event. */
@@ -49,6 +50,7 @@ export class Session {
   ) {
     socket.conn.once("close", onAbort);
     closeOnDrop(socket.conn, () => host.warn("dropped", "disconnected a client because uWebSockets.js dropped a message: raise `maxBackpressure`"));
+    interleavePings(socket.conn);
     this.version = native.version;
     this.gate(native.gated() ? [null] : []);
   }
