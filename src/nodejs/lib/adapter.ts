@@ -4,6 +4,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "./client";
 import { clientsOf, refuseClients } from "./connections";
 import { endUpgrades } from "./forwarding/index";
+import { preventGhosts } from "./ghosts";
 import { hangUp } from "./hang-up";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
@@ -53,6 +54,7 @@ export class RoomcastAdapter extends ServingAdapter {
     private readonly ownsNode: boolean,
   ) {
     super(nsp, node);
+    preventGhosts(nsp);
     node.anyServer?.add(nsp.server);
     process.nextTick(() => node.uploads.check(nsp.server));
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.

@@ -11,6 +11,8 @@ import { performance, setTimeout } from "./timers";
 const MIN_INTERVAL_MS = 50;
 /** An interval is at least this many times as long as the measurement before it. */
 const INTERVAL_FACTOR = 20;
+/** How long the response to a poll may outlast its session, in milliseconds. `ws` gives a WebSocket as long. */
+const LINGER_MS = 30_000;
 /** The memory of a queued packet beside its data, in bytes. */
 const PACKET_BYTES = 96;
 /** V8 stores a string with two bytes per character if it has a character beyond Latin-1. */
@@ -193,7 +195,10 @@ export class Backlogs {
     const shared = new Map<object, Shared>();
     const backlogs: Backlog[] = [];
     for (const [connection, flush] of this.flushed) {
-      if (connection.readyState === "closed" || (connection.transport.writable && !connection.upgrading)) {
+      if (connection.readyState === "closed") {
+        this.flushed.delete(connection);
+        limitLingering(flush.response);
+      } else if (connection.transport.writable && !connection.upgrading) {
         this.flushed.delete(connection);
       } else {
         backlogs.push({ ...measure(connection, flush, shared), connection, isStalled: flush.isSeen });
@@ -238,6 +243,13 @@ export class Backlogs {
         response.destroy?.();
       }
     });
+  }
+}
+
+/** Node.js has no timeout for writes, so a client that does not read would keep its response and its connection for ever. */
+function limitLingering(response: Response | undefined): void {
+  if (isOpen(response)) {
+    setTimeout(() => isOpen(response) && response.destroy?.(), LINGER_MS).unref();
   }
 }
 

@@ -1,0 +1,72 @@
+// Keeps sockets that have gone out of all rooms. Socket.IO keeps the rooms of a client that leaves during a middleware until that has finished.
+// Versions without `Socket._cleanup`, such as 4.4, keep them for ever, also after a refusal, and let a disconnected socket join further rooms.
+
+/** The members of a Socket.IO socket that this file uses. */
+interface Socket {
+  conn: Connection;
+  connected: boolean;
+  recovered?: boolean;
+  join(rooms: unknown): unknown;
+  leaveAll(): void;
+  _onclose(...args: unknown[]): unknown;
+  _cleanup?(): void;
+}
+
+interface Connection {
+  once(event: "close", listener: () => void): unknown;
+}
+
+interface Namespace {
+  /** The middlewares, and the method that runs them. An emitter's namespace has neither. */
+  _fns?: unknown[];
+  run?(socket: Socket, done: (error?: Error) => void): void;
+}
+
+/** The sockets of each connection that are in a middleware. */
+const connecting = new WeakMap<Connection, Set<Socket>>();
+
+export function preventGhosts(nsp: Namespace): void {
+  const run = nsp.run?.bind(nsp);
+  if (!run) {
+    return;
+  }
+  nsp.run = (socket, done) => {
+    // A recovered socket shares its id with its successor, and Socket.IO's own cleanup stores its rooms for that one.
+    const waiting = nsp._fns?.length && !socket.recovered ? connectingOn(socket.conn).add(socket) : undefined;
+    run(socket, (error) => {
+      waiting?.delete(socket);
+      done(error);
+      if (!socket._cleanup) {
+        // Socket.IO connects or rejects the socket in the next tick.
+        process.nextTick(() => (socket.connected ? banishAtDisconnect(socket) : banish(socket)));
+      }
+    });
+  };
+}
+
+function connectingOn(conn: Connection): Set<Socket> {
+  const known = connecting.get(conn);
+  if (known) {
+    return known;
+  }
+  const sockets = new Set<Socket>();
+  connecting.set(conn, sockets);
+  conn.once("close", () => sockets.forEach(banish));
+  return sockets;
+}
+
+function banishAtDisconnect(socket: Socket): void {
+  const disconnect = socket._onclose.bind(socket);
+  socket._onclose = (...args) => {
+    try {
+      return disconnect(...args);
+    } finally {
+      banish(socket);
+    }
+  };
+}
+
+function banish(socket: Socket): void {
+  socket.join = () => {};
+  socket.leaveAll();
+}
