@@ -132,6 +132,10 @@ class ServerHooks:
             session.write(frames)
             if found:
                 found[0].native.connected(found[1].number)
+            if sent.packet_type == packet.DISCONNECT:
+                sid = self._internals.server.manager.sid_from_eio_sid(eio_sid, sent.namespace)
+                if leaving := self._adapter.find(sid, sent.namespace):
+                    leaving[1].is_leaving = True
         return True
 
     def on_enter(

@@ -31,7 +31,7 @@ class Client:
         self.rooms: dict[str | int, Hashable] = {}
         # The ids of the acknowledgements that other servers wait for, by request.
         self.acks: dict[int, int] = {}
-        # Whether another server has disconnected it.
+        # Whether a server has disconnected it. It stays in its rooms for its disconnect handler.
         self.is_leaving = False
 
 
@@ -53,6 +53,8 @@ class Namespace:
     def connect(
         self, sid: str, eio_sid: str, session: Session | None, replay: str | None
     ) -> Client:
+        if session and replay is not None:
+            session.expect_replay()
         number = self.native.connect(sid, session.backlog if session else None, replay)
         client = self.by_sid[sid] = self._by_number[number] = Client(sid, eio_sid, number, session)
         return client

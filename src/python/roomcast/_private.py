@@ -10,6 +10,7 @@ import functools
 import hashlib
 import importlib.metadata
 import inspect
+import math
 import operator
 import re
 import sys
@@ -29,7 +30,7 @@ Headers = list[tuple[str, str]]
 
 _SERVER_NEEDS = (
     "_handle_connect _handle_disconnect _handle_eio_connect _handle_eio_disconnect "
-    "_send_eio_packet _send_packet environ packet_class "
+    "_send_eio_packet _send_packet _trigger_event environ packet_class "
     "eio._async eio._cors_headers eio.generate_id eio.handle_request eio.sockets "
     "manager._generate_ack_id manager.basic_disconnect manager.basic_enter_room "
     "manager.basic_leave_room manager.callbacks manager.pending_disconnect manager.rooms"
@@ -141,6 +142,7 @@ class Internals:
         self._manager.basic_disconnect = hooks.on_disconnect
         self._hook_server(hooks)
         self._hook_driver(hooks)
+        self._hook_failed_disconnects(hooks)
         if self.eio.async_mode == "threading":
             self._hook_disconnects()
 
@@ -285,6 +287,24 @@ class Internals:
         self.eio.disconnect = self.adapt(drop)
         self.eio.generate_id = lambda: hooks.on_new_id(generate_id())
 
+    def _hook_failed_disconnects(self, hooks: Hooks) -> None:
+        """python-socketio leaves a client in its rooms if its disconnect handler raises."""
+        trigger = self.server._trigger_event
+
+        async def disconnected(path: str, sid: str, *args: Any) -> Any:
+            try:
+                return await call(trigger, "disconnect", path, sid, *args)
+            except Exception:
+                # A client can also emit an event with this name.
+                if self.is_disconnected(sid, path):
+                    hooks.on_disconnect(sid, path)
+                raise
+
+        guarded = self.adapt(disconnected)
+        self.server._trigger_event = lambda event, *args, **kwargs: (
+            guarded(*args) if event == "disconnect" else trigger(event, *args, **kwargs)
+        )
+
     def _hook_disconnects(self) -> None:
         server = self.server
         handle_disconnect = server._handle_disconnect
@@ -341,9 +361,28 @@ class EngineSocket:
         self.put: Callable[[object], None] = self._queue.put_nowait
         self.poll: Function = self._socket.poll
         self._socket.poll = internals.adapt(poll)
+        self.ping_timeout: float = internals.eio.ping_timeout
 
     def limit_batches(self, packets: int) -> None:
-        self._socket.queue = _BatchedQueue(self._queue, packets, self._empty)
+        self._batched().most_packets = packets
+
+    def limit_batch_bytes(self, size: float) -> None:
+        self._batched().most_bytes = size
+
+    def is_ping_queued(self) -> bool:
+        """Also true if the ping has just been taken, and other packets wait."""
+        return bool(self._socket.last_ping) and not self._queue.empty()
+
+    def ignore_further_pongs(self) -> None:
+        """Older versions of Engine.IO start another series of pings at each pong."""
+        schedule_ping = self._socket.schedule_ping
+
+        def on_pong() -> None:
+            if self._socket.last_ping:
+                schedule_ping()
+                self._socket.last_ping = None
+
+        self._socket.schedule_ping = on_pong
 
     def is_busy(self) -> bool:
         return bool(self._socket.upgrading or not self._queue.empty())
@@ -375,18 +414,26 @@ class EngineSocket:
         reason = {"reason": reasons.TRANSPORT_CLOSE} if reasons else {}
         await call(self._socket.close, wait=False, abort=True, **reason)
 
+    def _batched(self) -> "_BatchedQueue":
+        if self._socket.queue is self._queue:
+            self._socket.queue = _BatchedQueue(self._queue, self._empty)
+        batched: _BatchedQueue = self._socket.queue
+        return batched
+
 
 class _BatchedQueue:
     """A poll waits for one packet, and then takes more until the queue is empty.
 
-    This one seems empty after `limit` packets.
+    This one seems empty after `most_packets`, or once the further ones have `most_bytes`.
     """
 
-    def __init__(self, queue: Any, limit: int, empty: type[Exception]) -> None:
+    def __init__(self, queue: Any, empty: type[Exception]) -> None:
+        self.most_packets = math.inf
+        self.most_bytes = math.inf
         self._queue = queue
-        self._limit = limit
         self._empty = empty
         self._taken = 0
+        self._taken_bytes = 0
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._queue, name)
@@ -395,13 +442,16 @@ class _BatchedQueue:
         if not block:
             return self.get_nowait()
         self._taken = 1
+        self._taken_bytes = 0
         return self._queue.get(**timeout)
 
     def get_nowait(self) -> Any:
-        if self._taken >= self._limit:
+        if self._taken >= self.most_packets or self._taken_bytes >= self.most_bytes:
             raise self._empty
+        packet = self._queue.get_nowait()
         self._taken += 1
-        return self._queue.get_nowait()
+        self._taken_bytes += getattr(packet, "charged", 0)
+        return packet
 
 
 _CLIENT_NEEDS = (

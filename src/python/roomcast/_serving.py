@@ -126,7 +126,8 @@ class Serving:
         if request := _current.get():
             request.session = session
             if request.user_agent.lower().startswith("python"):
-                session.socket.limit_batches(PYTHON_CLIENT_PACKETS)
+                # One more can be a ping: see `_pacing`.
+                session.socket.limit_batches(PYTHON_CLIENT_PACKETS - 1)
 
     async def serve_websocket(self, websocket: Any, proceed: Function) -> Any:
         request = _current.get()

@@ -14,6 +14,7 @@ from ._codec import Frame
 from ._connection import STEP_SECONDS, Connection
 from ._errors import warn_once
 from ._node import Node
+from ._pacing import Pacer
 from ._private import EngineSocket, Internals
 from ._runtime import call, current_task
 
@@ -37,6 +38,10 @@ class Session:
         self._batch_bytes = 0
         self._is_polled = False
         self._is_discarded = False
+        self._pacer: Pacer | None = None
+
+    def expect_replay(self) -> None:
+        self._pacer = self._pacer or Pacer(self.socket)
 
     def enter_context(self) -> None:
         """For a task of roomcast's own that calls the application's handlers."""
@@ -91,6 +96,8 @@ class Session:
         if backlog := self.backlog:
             backlog.set_ready(self._batch_bytes)
         self._batch_bytes = 0
+        if self._pacer:
+            self._pacer.before_batch(is_last=self.is_closed)
         self._is_polled = True
         try:
             packets: list[Any] = await call(self.socket.poll)
@@ -104,6 +111,8 @@ class Session:
             raise QueueEmpty
         for packet in packets:
             self._batch_bytes += getattr(packet, "charged", 0)
+        if self._pacer:
+            packets = self._pacer.with_pings(packets, self._batch_bytes)
         if connection := self.connection:
             self._batch = packets
             connection.tasks.add(current_task())

@@ -17,13 +17,15 @@ logging.basicConfig(format="%(name)s %(levelname)s %(message)s")
 IS_ASYNC = os.environ["MODE"] == "asgi"
 manager = roomcast.AsyncManager(keep_missed=True) if IS_ASYNC else roomcast.Manager(keep_missed=True)
 manager.inform_presence("people", prefix="hall", key="user")
-options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIALIZER", "default"), "ping_timeout": 120}
+options = {"async_mode": os.environ["MODE"], "serializer": os.environ.get("SERIALIZER", "default")}
+options["ping_timeout"] = int(os.environ.get("PING_TIMEOUT", 120))
 sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
 app = (socketio.ASGIApp if IS_ASYNC else socketio.WSGIApp)(sio)
 manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
-seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": []}
+seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": [], "connecting": []}
 watches = {}
 failing = set()
+farewells = {}
 time.sleep(float(os.environ.get("LOAD_SECONDS", 0)))
 
 
@@ -48,6 +50,9 @@ async def connect(sid, environ, auth=None):
     # With MessagePack, `undefined` arrives as an extension type.
     auth = auth if isinstance(auth, dict) else {}
     assert "roomcast" not in auth
+    seen["connecting"].append(sid)
+    if "farewell" in auth:
+        farewells[sid] = auth["farewell"]
     manager.set_data(sid, auth.get("data", {}))
     for room in auth.get("join", []):
         await done(sio.enter_room(sid, room))
@@ -69,6 +74,8 @@ async def connect(sid, environ, auth=None):
 async def disconnect(sid, reason=None):
     if sid in failing:
         raise RuntimeError("the database is down")
+    if sid in farewells:
+        await done(sio.emit("said", "farewell", to=farewells.pop(sid)))
     if "tabs" in sio.rooms(sid):
         seen["tabs"].append([await done(manager.count("tabs")), len(await done(manager.clients("tabs")))])
     if "tidy" in sio.rooms(sid):

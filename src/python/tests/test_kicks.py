@@ -1,0 +1,182 @@
+"""A client that has gone, or was disconnected, is in no room, count or presence list, and gets no further broadcast."""
+
+import http.client
+import itertools
+import json
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+import websocket
+from conftest import IS_SLOW
+from features import Cluster
+from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, until
+
+MODES = ["asgi", "threading", "gevent"]
+SERVERS = [0, 1, pytest.param(2, marks=pytest.mark.slow)]
+# More than the system buffers for a connection.
+BACKLOG = [6, 1 << 20]
+# Only servers in other languages can close the transport.
+CLOSE = """
+const emitter = new (require(process.argv[1]).Emitter)();
+emitter.flush().then(() => emitter.in(process.argv[2]).disconnectSockets(true)).then(() => emitter.close());
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    return Cluster(*MODES[: 3 if IS_SLOW else 2], PING_TIMEOUT=20, ROOMCAST_CLIENT_MEMORY_BYTES="1GiB")
+
+
+class WebSocketClient:
+    """Reads only on request."""
+
+    def __init__(self, server, auth):
+        self._socket = websocket.create_connection(
+            f"ws://127.0.0.1:{server.port}/socket.io/?EIO=4&transport=websocket", DEADLINE_SECONDS, skip_utf8_validation=True
+        )
+        at_end(self._socket.shutdown)
+        self.read()
+        self.send("40" + json.dumps(auth))
+
+    def send(self, packet):
+        self._socket.send(packet)
+
+    def read(self):
+        packet = self._socket.recv()
+        assert packet, "the WebSocket has closed"
+        return [packet]
+
+    def stall(self):
+        """Returns the port of the connection that is stuck."""
+        return self._socket.sock.getsockname()[1]
+
+
+class PollingClient:
+    def __init__(self, server, auth):
+        self._server = server
+        self._path = "/socket.io/?EIO=4&transport=polling"
+        self._response = None
+        self._path += "&sid=" + json.loads(self.read()[0][1:])["sid"]
+        self.send("40" + json.dumps(auth))
+
+    def send(self, packet):
+        urllib.request.urlopen(self._server.url + self._path, packet.encode(), DEADLINE_SECONDS).close()
+
+    def read(self):
+        response, self._response = self._response, None
+        return (response.read().decode() if response else self._server.get(self._path)).split("\x1e")
+
+    def stall(self):
+        connection = http.client.HTTPConnection("127.0.0.1", self._server.port, timeout=DEADLINE_SECONDS)
+        at_end(connection.close)
+        connection.request("GET", self._path)
+        port = connection.sock.getsockname()[1]
+        self._response = connection.getresponse()
+        return port
+
+
+TRANSPORTS = {"websocket": WebSocketClient, "polling": PollingClient}
+
+
+def read_until(client, *starts):
+    packets = []
+    while not any(packet.startswith(starts) for packet in packets):
+        packets += client.read()
+    return packets
+
+
+def sid_of(client):
+    return next(json.loads(packet[2:])["sid"] for packet in read_until(client, "40") if packet.startswith("40"))
+
+
+def assert_nowhere(cluster, server, sid, room):
+    until(lambda: server.do("show", f"sio.rooms({sid!r})") == "[]", "the end of its rooms")
+    assert room not in server.do("show", "list(manager.rooms.get('/', ()))")
+    assert [other.do("count", room) for other in cluster.servers] == [0] * len(cluster.servers)
+
+
+def kick(cluster, server, transport, way):
+    """Disconnects a client that has stopped reading. Its disconnect handler says a last word to its room."""
+    room = f"{server.id} {transport} {way} {time.monotonic()}"
+    client = TRANSPORTS[transport](server, {"join": [room], "farewell": room})
+    sid = sid_of(client)
+    server.do("flood", room, *BACKLOG)
+    client.port = client.stall()
+    if way == "closing":
+        assert Process("node", "-e", CLOSE, REPOSITORY / "src/nodejs/dist/index.js", room, env=cluster.env).wait() == 0
+    else:
+        sender = server if way == "local" else next(other for other in cluster.servers if other is not server)
+        sender.do("show", f"sio.disconnect({sid!r})")
+        sender.do("say", room, ["after"])
+        assert sender.do("count", room) == 0
+    assert_nowhere(cluster, server, sid, room)
+    server.do("say", None, ["after"])
+    return client
+
+
+@pytest.mark.parametrize("way", ["local", "remote"])
+@pytest.mark.parametrize("transport", ["websocket", pytest.param("polling", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("number", SERVERS)
+def test_a_disconnected_client_gets_no_further_broadcast(cluster, number, transport, way):
+    client = kick(cluster, cluster.servers[number], transport, way)
+    # The answer to this follows all that was queued.
+    client.send("40/plain,")
+    packets = [packet[:9] for packet in read_until(client, "40/plain") if packet.startswith("4")]
+    assert packets == ['42["large'] * BACKLOG[0] + ["41", "40/plain,"]
+
+
+def is_open(server, port):
+    """Whether a process holds the server's side of a connection."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return any(row[1].endswith(f":{server.port:04X}") and row[2].endswith(f":{port:04X}") and row[9] != "0" for row in rows)
+
+
+@pytest.mark.slow
+def test_the_websocket_of_a_disconnected_client_ends_although_it_does_not_read(cluster):
+    """The response to a poll belongs to the web server, which may never give it up."""
+    began = {}
+    for server, way in itertools.product(cluster.servers, ["local", "remote", "closing"]):
+        port = kick(cluster, server, "websocket", way).port
+        began[server, way, port] = time.monotonic()
+
+    def have_ended():
+        for server, way, port in list(began):
+            if not is_open(server, port):
+                print(server.id, way, f"{time.monotonic() - began.pop((server, way, port)):.0f} s")
+        time.sleep(0.5)
+        return not began
+
+    until(have_ended, lambda: [(server.id, way) for server, way, _ in began], timeout=150)
+
+
+@pytest.mark.parametrize("end", ["leaves", "is disconnected", "is refused", "leaves to a failing handler", "is sent to a failing handler"])
+@pytest.mark.parametrize("number", SERVERS)
+def test_late_joins_leave_no_ghost(cluster, number, end):
+    """The client's session stays open, and connects to another namespace at the end."""
+    server, watcher = cluster.servers[number], cluster.servers[number - 1]
+    room = f"{server.id} {end}"
+    watcher.do("watch", room, None)
+    auth = {"join": [room], "rejoin": room, "roomcast": {"tickets": []}, "refuse": end == "is refused"}
+    client = WebSocketClient(server, auth | ({"fail": "disconnect"} if "failing" in end else {}))
+    if end == "is refused":
+        read_until(client, "44")
+        sid = server.do("get", "connecting")[-1]
+    else:
+        sid = sid_of(client)
+        until(lambda: watcher.do("watched")[1] == 1)
+        if end.startswith("leaves"):
+            client.send("41")
+        else:
+            server.do("show", f"sio.disconnect({sid!r})")
+    assert_nowhere(cluster, server, sid, room)
+    for joiner in [watcher, server]:
+        assert joiner.do("show", f"sio.enter_room({sid!r}, {room!r})") == "None"
+        assert joiner.do("rejoin", sid, room) == {"reason": "pending"}
+        joiner.do("flush")
+    assert_nowhere(cluster, server, sid, room)
+    until(lambda: watcher.do("watched") == [{}, 0], lambda: watcher.do("watched"))
+    watcher.do("unwatch")
+    client.send("40/plain,")
+    read_until(client, "40/plain")
