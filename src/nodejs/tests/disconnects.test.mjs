@@ -17,7 +17,7 @@ describe("a disconnect command for a client that has stopped reading", () => {
 
   for (const way of KICKS) {
     test(way.name, async () => {
-      const packets = (await (await kick(servers, way)).read()).split("\x1e").map((packet) => packet.slice(0, 10));
+      const packets = (await (await kick(servers, way)).read(way.close)).split("\x1e").map((packet) => packet.slice(0, 10));
       assert.deepEqual(packets.filter((packet) => packet.startsWith("4")), [...Array(6).fill('42["before'), "41"]);
     });
   }

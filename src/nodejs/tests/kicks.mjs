@@ -38,7 +38,13 @@ const STALLED = {
     await fill();
     const [response] = await once(get(`${url}/socket.io/?EIO=4&transport=polling&sid=${encodeURIComponent(id)}`, { agent: false }), "response");
     response.on("error", () => {});
-    return { port: response.socket.localPort, read: async () => `${await text(response)}\x1e${await (await poll(url, id)).text()}` };
+    const read = async (isClosing) => {
+      const rest = `${await text(response)}\x1e${await (await poll(url, id)).text()}`;
+      // Otherwise a timer of engine.io would keep this process running for 30 s.
+      await (isClosing ? poll(url, id) : poll(url, id, "1"));
+      return rest;
+    };
+    return { port: response.socket.localPort, read };
   },
 };
 

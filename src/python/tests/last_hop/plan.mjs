@@ -20,6 +20,8 @@ export function planOf(seed, forwarders) {
   const isFlood = chance("is flood", 0.05);
   const count = Math.round(isFlood ? BUFFER_MESSAGES * 10 ** fraction("count") : 2000 ** Math.sqrt(fraction("count")));
   const missedShare = hasKeepUp ? oneOf("kind", [0, 1, 1, fraction("missed")]) : 0;
+  // In a flood, the upgrade meets a full buffer.
+  const latestUpgrade = isFlood ? count - BUFFER_MESSAGES : count;
   return {
     roundTripMs,
     hasKeepUp,
@@ -30,9 +32,9 @@ export function planOf(seed, forwarders) {
     meanBytes: isFlood ? 4 : Math.ceil(between("bytes", 0, 10 * POLL_BYTES) / count),
     binaryEvery: oneOf("binary", [0, 0, 1, 3]),
     // The WebSocket's setup ends `setupMs` after the client has this many messages. A time alone would miss the burst on a busy machine.
-    upgradeAfter: chance("is early", 0.4) ? 0 : Math.floor(count * fraction("upgrade after") ** 2),
+    upgradeAfter: chance("is early", 0.4) ? 0 : Math.floor(latestUpgrade * fraction("upgrade after") ** 2),
     setupMs: between("setup", 0, 20 + 2 * roundTripMs),
     forwarder: chance("is forwarded", 0.35) ? oneOf("forwarder", forwarders) : undefined,
-    fault: chance("fails", 0.25) ? oneOf("fault", Object.keys(FAULTS)) : undefined,
+    fault: chance("fails", isFlood ? 0.1 : 0.25) ? oneOf("fault", Object.keys(FAULTS)) : undefined,
   };
 }
