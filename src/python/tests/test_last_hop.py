@@ -57,9 +57,9 @@ def test_many_seeds(owner):
 @pytest.mark.slow
 @pytest.mark.parametrize("owner", SERVERS)
 def test_a_slow_replay_outlasts_the_ping_timeout(owner):
-    """The replay takes 15 s, and fits into the system's buffers, where a ping would wait behind it."""
+    """The replay takes 15 s. It overfills the queue of a Rust server, but fits into the system's buffers, where a ping would wait."""
     forwarder = "asyncio" if owner == "Node.js" else "Node.js"
-    plan = {"hasKeepUp": True, "count": 3000, "missed": 3000, "meanBytes": 1000, "roundTripMs": 40, "bytesPerSecond": 200_000}
+    plan = {"hasKeepUp": True, "count": 6000, "missed": 6000, "meanBytes": 500, "roundTripMs": 40, "bytesPerSecond": 200_000}
     routes = [{"transports": ["polling"]}, {"transports": ["websocket"]}, {}, {"forwarder": forwarder}]
     scenes = [{"owner": owner, "plan": plan | route} for route in routes]
     assert play(scenes, [forwarder], PING_INTERVAL_MS=1000, PING_TIMEOUT_MS=5000) == []
