@@ -85,18 +85,30 @@ fn ignore_handshakes(listener: &Socket) -> bool {
         SockFilter::new(KEEP_BYTES, 0, 0, 0),
         SockFilter::new(KEEP_BYTES, 0, 0, u32::MAX),
     ];
-    // If this process were killed now, the filter would stay on a socket that outlives it.
-    !has_supervisor(listener) && listener.attach_filter(&program).is_ok()
+    !goes_on_listening(listener) && listener.attach_filter(&program).is_ok()
 }
 
-/// Whether another user has created the socket, as systemd does, or the parent process has it too.
+/// Whether the port stays open: another user has created the socket, as systemd does, or another process shares it or its port. A filter
+/// would then delay that process's clients, and stay for ever if this one were killed.
 #[cfg(target_os = "linux")]
-fn has_supervisor(listener: &Socket) -> bool {
+fn goes_on_listening(listener: &Socket) -> bool {
+    /// A process opens or inherits its listeners early, and may have very many other files.
+    const FIRST_FILES: usize = 256;
     let Ok(status) = rustix::fs::fstat(listener) else { return true };
     let name = format!("socket:[{}]", status.st_ino);
-    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", std::os::unix::process::parent_id()));
-    let mut files = descriptors.into_iter().flatten().flatten().filter_map(|it| it.path().read_link().ok());
-    status.st_uid != rustix::process::geteuid().as_raw() || files.any(|file| file.as_os_str() == &*name)
+    let entries = |folder: std::path::PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let has_it = |process: std::fs::DirEntry| {
+        let mut files = entries(process.path().join("fd")).take(FIRST_FILES);
+        files.any(|file| file.path().read_link().is_ok_and(|target| target.as_os_str() == &*name))
+    };
+    let own = std::fs::read_link("/proc/self").unwrap_or_default();
+    let is_other = |process: &std::fs::DirEntry| {
+        let id = process.file_name();
+        id != own && id.as_encoded_bytes().iter().all(u8::is_ascii_digit)
+    };
+    status.st_uid != rustix::process::geteuid().as_raw()
+        || listener.reuse_port().unwrap_or(true)
+        || entries("/proc".into()).filter(is_other).any(has_it)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -130,6 +142,17 @@ mod tests {
         waiting.write_all(b"POST").unwrap();
         accepted.set_nonblocking(false).unwrap();
         accepted.read_exact(&mut [0; 4]).unwrap();
+    }
+
+    #[test]
+    fn a_socket_that_another_process_has_ignores_no_handshake() {
+        let listener = listen();
+        let copy = std::os::fd::OwnedFd::from(listener.try_clone().unwrap());
+        let mut successor = std::process::Command::new("sleep").arg("60").stdin(copy).spawn().unwrap();
+        let pause = AcceptQueue::new(listener.into()).pause();
+        successor.kill().unwrap();
+        successor.wait().unwrap();
+        assert_eq!(pause, Duration::ZERO);
     }
 
     #[test]
