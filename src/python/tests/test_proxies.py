@@ -135,7 +135,7 @@ def start(name):
     return server
 
 
-@pytest.mark.parametrize("name", [*QUICK, *slow("threads")])
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent")])
 def test_requests_in_the_accept_queue_get_a_response(name):
     server = start(name)
     [worker] = getattr(server, "pids", [server.pid])
@@ -152,7 +152,7 @@ def test_requests_in_the_accept_queue_get_a_response(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_alive", [False, True])
-@pytest.mark.parametrize("name", [*QUICK, "threads", "uvicorn-worker"])
+@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker"])
 def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
     [staying] = start_servers("Rust")
     statuses = collections.Counter()

@@ -1,6 +1,7 @@
 """gunicorn. A worker ends after SIGTERM, a reload or `max_requests`."""
 
 import contextlib
+import functools
 import os
 import socket
 import sys
@@ -107,6 +108,7 @@ class Gunicorn(WebServer):
 
         own.cfg.set("worker_exit", worker_exit)
         _close_port_early(own)
+        _serve_queue_in_greenlets(own)
         worker = workers.newest(is_async=False)
         if worker is None:
             return
@@ -142,6 +144,30 @@ def _close_port_early(own: Any) -> None:
 
     if set_accept_enabled:
         own.set_accept_enabled = set_accepting
+
+
+def _serve_queue_in_greenlets(own: Any) -> None:
+    """A gevent worker closes its port in time, but resets the connections in the accept queue."""
+    kind = loaded("gevent.baseserver", "BaseServer")
+    if kind is None or not hasattr(own, "server_class"):
+        return
+    close = kind.close
+
+    def close_server(server: Any) -> None:
+        if not server.closed and server.socket.fileno() in [it.fileno() for it in own.sockets]:
+            listener = server.socket
+            server.stop_accepting()
+            # A new handler begins by asking the listener for its address.
+            sys.modules["gevent"].sleep(0)
+            for connection in close_port([listener], listener.close):
+                if own.server_class is None:
+                    server.set_handle(functools.partial(own.handle, connection))
+                # Its client may have left.
+                with contextlib.suppress(OSError):
+                    server.do_handle(connection, connection.getpeername())
+        close(server)
+
+    kind.close = close_server
 
 
 class _Accepted:
