@@ -17,6 +17,8 @@ const ECHO_MS = 1000;
 const PRIMARY_MS = 1000;
 /** The longest wait for a last warning to be written, in milliseconds. */
 const LOG_MS = 500;
+/** The longest wait for the reader of standard output and standard error, in milliseconds. */
+const OUTPUT_MS = 2000;
 /** Shared by all copies of this package in the process, because only one may exit. */
 const SHUTDOWN = Symbol.for("roomcast.shutdown");
 
@@ -46,7 +48,6 @@ class Shutdown {
   private beganAt: number | undefined;
   /** What the shutdown is waiting for. */
   private step: { name: string; remedy: string } | undefined;
-  private hasWarned = false;
   /** Set when the exit is decided, or its reason has been reported. */
   private isExiting = false;
 
@@ -140,10 +141,9 @@ class Shutdown {
     // Node.js prints warnings in a later tick.
     await nextTurn();
     await waitForLogger(LOG_MS);
-    if (this.hasWarned || isUnderPm2()) {
-      // PM2 writes its log files asynchronously.
-      await Promise.race([new Promise((resolve) => process.stderr.write("", resolve)), sleep(LOG_MS)]);
-    }
+    // Pipes and PM2's log files are written asynchronously.
+    const unwritten = [process.stdout, process.stderr].filter((stream) => stream.writableLength > 0 || isUnderPm2());
+    await Promise.race([Promise.all(unwritten.map((stream) => new Promise((resolve) => stream.write("", resolve)))), sleep(OUTPUT_MS)]);
     // The signal is not raised again, because process 1 of a container would ignore it.
     process.exit(code ?? process.exitCode);
   }
@@ -167,7 +167,6 @@ class Shutdown {
   }
 
   private warn(text: string): void {
-    this.hasWarned = true;
     warn(text);
   }
 }

@@ -107,6 +107,15 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     assert.match(program.stderr, /beforeClose failed during the graceful shutdown: Error: on purpose/);
   });
 
+  test("the last output arrives, although it does not fit into its pipe", async (t) => {
+    const program = startProgram(t, `${IO}
+      closeOnSignal(io, { afterClose: () => console.log("x".repeat(1e6) + "\\nlast") });
+      cue();
+      console.log("up");`);
+    assert.equal(await stop(program), 0);
+    assert.equal(program.lines().at(-1), "last");
+  });
+
   test("a step that hangs is named at the deadline, although nothing else keeps the process running", async (t) => {
     const program = startProgram(t, `
       const timer = setInterval(() => {}, 1000);
