@@ -34,10 +34,12 @@ def play(scenes, forwarders=QUICK, **variables):
 
 
 def play_seeds(owners, seeds):
+    # All scenes share one replay log, and together would overfill it.
+    results = play([{"owner": owner, "seed": seed} for owner in owners for seed in seeds], ROOMCAST_MISSED_MEMORY_BYTES="1GiB")
     failures = [
         f"{result['owner']}, seed {result['seed']}: {result['problem']}\n  {result}\n"
         f"  ROOMCAST_SLOW=1 LAST_HOP_SEEDS={result['seed']} just test-python test_last_hop.py -k 'many_seeds and {result['owner']}'"
-        for result in play([{"owner": owner, "seed": seed} for owner in owners for seed in seeds])
+        for result in results
     ]
     if failures:
         pytest.fail("\n".join(failures), pytrace=False)

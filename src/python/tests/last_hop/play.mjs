@@ -133,13 +133,12 @@ async function act(room, plan, network, reader) {
   }
 }
 
-function problemOf(owner, plan, { numbers, corrupted, incomplete, disconnects, isTold }) {
+function problemOf(plan, { numbers, corrupted, incomplete, disconnects, isTold }) {
   const late = numbers.findIndex((number, index) => number <= numbers[index - 1]);
   if (late >= 0) return `message ${numbers[late]} came after ${numbers[late - 1]}`;
   if (corrupted.length > 0) return `message ${corrupted[0]} is corrupted`;
   if (numbers.length <= plan.count && !isTold) return `message ${numbers.findIndex((number, index) => number !== index)} is missing, without a word`;
-  const mayOverflow = owner === "Rust" && !plan.hasKeepUp && plan.count >= BUFFER_MESSAGES;
-  if (plan.fault || mayOverflow) return undefined;
+  if (plan.fault) return undefined;
   if (incomplete.length > 0) return "a needless incomplete verdict";
   return disconnects.length > 0 ? "a needless disconnect" : undefined;
 }
@@ -149,7 +148,7 @@ async function play({ owner, seed, plan, room }) {
   const reader = new Reader(await network.listen(), room, plan);
   const began = performance.now();
   const problem = await act(room, plan, network, reader).then(
-    () => problemOf(owner, plan, reader),
+    () => problemOf(plan, reader),
     (error) => error.message,
   );
   const { numbers, incomplete, disconnects, transport } = reader;
