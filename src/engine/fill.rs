@@ -1,7 +1,12 @@
 //! Estimates how full engineioxide's queue of a session is, which it does not expose. The adapter adds what it queues, and the transport
 //! reports what it takes.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::flight::Flight;
 
 /// Messages that can wait elsewhere are queued only up to this many bytes, so that a ping reaches a slow client in time. It is more than
 /// two polls take by default.
@@ -15,6 +20,9 @@ pub(crate) struct Fill {
     messages: AtomicUsize,
     /// The bytes that the transport has not taken yet. Packets that bypass the adapter make it too low.
     bytes: AtomicUsize,
+    /// Whether messages have waited for the window. From then on, a WebSocket keeps `flight`.
+    is_paced: AtomicBool,
+    pub(crate) flight: Mutex<Flight>,
 }
 
 impl Fill {
@@ -44,6 +52,12 @@ impl Fill {
     }
 
     pub(crate) fn is_within_window(&self) -> bool {
-        self.bytes() < WINDOW_BYTES
+        self.is_paced.store(true, Ordering::Relaxed);
+        let bytes = self.bytes();
+        bytes < WINDOW_BYTES && self.flight.lock().has_room(bytes, WINDOW_BYTES, Instant::now())
+    }
+
+    pub(crate) fn is_paced(&self) -> bool {
+        self.is_paced.load(Ordering::Relaxed)
     }
 }

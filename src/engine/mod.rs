@@ -19,6 +19,11 @@ pub(crate) mod fan_out;
     expect(dead_code, reason = "adapters add, and listeners take")
 )]
 pub(crate) mod fill;
+#[cfg_attr(
+    not(all(feature = "socketioxide", feature = "status")),
+    expect(dead_code, reason = "listeners fill it in, and adapters ask")
+)]
+pub(crate) mod flight;
 pub(crate) mod flush;
 pub(crate) mod forwarding;
 mod link_host;

@@ -256,7 +256,9 @@ impl Polling {
         websocket.send(Message::text("5")).await.unwrap();
         while !has_all(&packets[packets.len().saturating_sub(10)..]) {
             let message = timeout(DEADLINE, websocket.next()).await.unwrap().unwrap().unwrap();
-            packets.push(message.into_text().unwrap().to_string());
+            if let Message::Text(text) = message {
+                packets.push(text.to_string());
+            }
         }
     }
 }

@@ -26,11 +26,14 @@ pub(super) enum Position {
     Payload(u64),
 }
 
-/// Searches the bytes from a client for the pong with a token. It needs no frame boundaries, so it costs nothing before the ping.
-#[derive(Debug)]
-pub(super) struct PongSearch {
-    token: Token,
+/// Searches the bytes from a client for what looks like the pong of a token. It needs no frame boundaries, so it costs nothing before a ping.
+#[derive(Debug, Default)]
+pub(super) struct Pongs {
     last: [u8; 2 + MASK_BYTES + TOKEN_BYTES],
+}
+
+pub(super) fn ping(token: &[u8]) -> Vec<u8> {
+    [&[PING, token.len() as u8][..], token].concat()
 }
 
 impl Position {
@@ -78,25 +81,16 @@ impl Position {
     }
 }
 
-impl PongSearch {
-    pub(super) fn new(token: Token) -> Self {
-        Self { token, last: Default::default() }
-    }
-
-    /// The frame that asks for this pong.
-    pub(super) fn ping(&self) -> Vec<u8> {
-        [&[PING, TOKEN_BYTES as u8][..], &self.token].concat()
-    }
-
-    /// Whether the pong ends within these next bytes.
-    pub(super) fn finds(&mut self, bytes: &[u8]) -> bool {
-        bytes.iter().any(|&byte| {
+impl Pongs {
+    /// The tokens of the pongs that end within these next bytes.
+    pub(super) fn within(&mut self, bytes: &[u8]) -> impl Iterator<Item = Token> {
+        bytes.iter().filter_map(|&byte| {
             self.last.rotate_left(1);
             self.last[self.last.len() - 1] = byte;
             let (header, rest) = self.last.split_at(2);
             let (mask, payload) = rest.split_at(MASK_BYTES);
-            header == [PONG, MASKED | TOKEN_BYTES as u8]
-                && payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).eq(self.token)
+            (header == [PONG, MASKED | TOKEN_BYTES as u8])
+                .then(|| std::array::from_fn(|index| payload[index] ^ mask[index % MASK_BYTES]))
         })
     }
 }
@@ -153,11 +147,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_the_pong_with_the_token_is_found() {
-        let mut search = PongSearch::new(*b"12345678");
-        assert!(!search.finds(&[pong(b""), pong(b"87654321")].concat()));
-        let own = pong(&search.ping()[2..]);
-        assert!(!search.finds(&own[..5]));
-        assert!(search.finds(&[&own[5..], b"more"].concat()));
+    fn a_pong_is_found_across_reads() {
+        let (mut pongs, own) = (Pongs::default(), pong(&ping(b"12345678")[2..]));
+        assert_eq!(pongs.within(&[&pong(b""), &own[..5]].concat()).count(), 0);
+        assert_eq!(Vec::from_iter(pongs.within(&[&own[5..], b"more"].concat())), [*b"12345678"]);
     }
 }

@@ -14,6 +14,7 @@ use tokio_util::either::Either;
 
 use super::Connections;
 use super::hang_up::{Closable, HangUp};
+use super::pacing::Paced;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::Stream;
 
@@ -29,7 +30,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for I {}
 
 /// A locally accepted connection, or a stream forwarded by another server. The reader also writes, so its type is erased: the public
 /// halves only require one direction each.
-struct Shared<I>(Arc<Mutex<Closable<dyn Io>>>, PhantomData<fn() -> I>);
+struct Shared<I>(Arc<Mutex<Paced<dyn Io>>>, PhantomData<fn() -> I>);
 
 impl<I> std::fmt::Debug for Shared<I> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -44,7 +45,7 @@ pub(super) fn split<I: Io>(
     number: u64,
     connections: &Connections,
 ) -> Connection<I> {
-    let io: Arc<Mutex<Closable<dyn Io>>> = Arc::new(Mutex::new(Closable::new(io, closing)));
+    let io: Arc<Mutex<Paced<dyn Io>>> = Arc::new(Mutex::new(Paced::new(Closable::new(io, closing))));
     let reader =
         Reader { io: Shared(Arc::clone(&io), PhantomData), number, connections: connections.clone() };
     let writer = Writer {
@@ -75,10 +76,13 @@ impl<I> Drop for Reader<I> {
 
 impl<I: AsyncRead> AsyncRead for Reader<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.io.0.lock().poll_read_or(cx, buf, |waker| {
+        let (mut paced, before) = (self.io.0.lock(), buf.filled().len());
+        ready!(paced.io.poll_read_or(cx, buf, |waker| {
             let forwarder = self.connections.forwarder.upgrade();
             forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(waker))
-        })
+        }))?;
+        paced.receive(&buf.filled()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -109,7 +113,7 @@ impl<I: AsyncWrite> Writer<I> {
         &mut self,
         cx: &mut Context<'_>,
         discarded: T,
-        poll: impl FnOnce(Pin<&mut Closable<dyn Io>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(&mut Paced<dyn Io>, &mut Context<'_>, Option<&Arc<Backlog>>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.is_over {
             return Poll::Ready(Ok(discarded));
@@ -120,7 +124,7 @@ impl<I: AsyncWrite> Writer<I> {
             self.connections.open.lock().closers.remove(&self.number);
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let polled = poll(Pin::new(&mut *self.io.0.lock()), cx);
+        let polled = poll(&mut self.io.0.lock(), cx, self.backlog.as_ref());
         if let Poll::Ready(result) = polled {
             self.waiting = None;
             self.is_over = result.is_err();
@@ -163,9 +167,8 @@ impl<I: AsyncWrite> Writer<I> {
 }
 
 impl<I: AsyncWrite> AsyncWrite for Writer<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = self.call(cx, buf.len(), |io, cx| io.poll_write(cx, buf));
-        self.credit(buf, written)
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
@@ -174,16 +177,16 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let len = bufs.iter().map(|buf| buf.len()).sum();
-        let written = self.call(cx, len, |io, cx| io.poll_write_vectored(cx, bufs));
+        let written = self.call(cx, len, |paced, cx, backlog| paced.write(cx, bufs, backlog));
         self.credit(bufs.first().map_or(&[], |first| first), written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.io.0.lock().is_write_vectored()
+        self.io.0.lock().io.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = ready!(self.call(cx, (), |io, cx| io.poll_flush(cx)));
+        let flushed = ready!(self.call(cx, (), |paced, cx, _| Pin::new(&mut paced.io).poll_flush(cx)));
         if !std::mem::take(&mut self.has_blocked) {
             self.backlog.iter().for_each(|backlog| backlog.websocket_flushed());
         }
@@ -191,6 +194,6 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.call(cx, (), |io, cx| io.poll_shutdown(cx))
+        self.call(cx, (), |paced, cx, _| Pin::new(&mut paced.io).poll_shutdown(cx))
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::catch_up::{CatchUp, PERIOD};
-use super::frames::{PongSearch, Position};
+use super::frames::{Pongs, Position, Token, ping};
 use crate::node::config::Config;
 
 /// How long a client may take to read its last messages. Most deploys have a client that has vanished, and wait this long.
@@ -70,7 +70,7 @@ enum Stage {
     /// A WebSocket writes its backlog.
     CatchUp { rule: CatchUp, bytes: usize },
     /// It completes its frame. Then the ping follows, and all further messages are discarded.
-    Confirm { unsent_ping: Vec<u8>, pong: PongSearch, reader: Waker },
+    Confirm { unsent_ping: Vec<u8>, token: Token, pongs: Pongs, reader: Waker },
 }
 
 impl HangUp {
@@ -94,6 +94,10 @@ impl<I> Closable<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
+    pub(super) fn position(&self) -> Option<&Position> {
+        self.position.as_ref()
+    }
+
     /// Reads. A connection that has ended still reads while `stays_open` returns true.
     pub(super) fn poll_read_or(
         &mut self,
@@ -212,7 +216,7 @@ impl Ending {
         match &mut self.stage {
             Stage::Pause { has_data, .. } => *has_data |= !bytes.is_empty(),
             Stage::CatchUp { .. } => {}
-            Stage::Confirm { pong, .. } => return pong.finds(bytes),
+            Stage::Confirm { token, pongs, .. } => return pongs.within(bytes).any(|it| it == *token),
         }
         false
     }
@@ -257,8 +261,8 @@ impl Stage {
             clippy::disallowed_methods,
             reason = "it only differs from the ping of another server on the way"
         )]
-        let pong = PongSearch::new(rand::random());
-        Self::Confirm { unsent_ping: pong.ping(), pong, reader: reader.clone() }
+        let token: Token = rand::random();
+        Self::Confirm { unsent_ping: ping(&token), token, pongs: Pongs::default(), reader: reader.clone() }
     }
 }
 

@@ -29,6 +29,7 @@ mod frames;
 mod halves;
 pub(crate) mod hang_up;
 mod listener;
+mod pacing;
 
 use std::collections::BTreeMap;
 use std::mem::take;

@@ -296,14 +296,14 @@ impl Exchange {
             WebSocketStream::from_raw_socket(TokioIo::new(connection), role, Some(config)).await.split();
         let received_bytes = AtomicUsize::new(0);
         let receive = async {
-            // A server that hangs up sends a ping, and may leave the cluster right after the pong.
+            // A server that hangs up ends with a ping, and may leave the cluster right after the pong.
             let mut has_pinged = false;
             let is_broken = loop {
                 let frame = match source.next().await {
                     Some(Ok(frame)) => frame,
                     end => break !has_pinged && matches!(end, Some(Err(FrameError::Io(_)))),
                 };
-                has_pinged |= frame.is_ping();
+                has_pinged = frame.is_ping();
                 if (frame.is_text() || frame.is_binary()) && self.reserve(permits(frame.len())).await? {
                     received_bytes.fetch_add(frame.len(), Ordering::Relaxed);
                     self.tell(Step::Message { is_text: frame.is_text() }, &frame.into_data());
