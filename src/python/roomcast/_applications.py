@@ -17,7 +17,7 @@ import weakref
 from types import FrameType
 from typing import Any
 
-from . import _holders
+from . import _holders, _requests
 from ._errors import logger, warn_once
 from ._holders import Unnamed
 from ._lifecycle import Addresses
@@ -40,6 +40,7 @@ class Candidate:
 
     #: The package whose code has created it.
     package: str
+    origin: _requests.Origin
     parts: list["weakref.ref[object]"] = dataclasses.field(default_factory=list)
     #: Its name while it stays alone.
     alias: str = dataclasses.field(default_factory=lambda: secrets.token_hex(8))
@@ -47,10 +48,19 @@ class Candidate:
     searched_at: float = 0
     due_at: float = 0
 
-    def search(self) -> str | Unnamed:
+    def search(self, is_final: bool) -> str | Unnamed:
         began = time.monotonic()
         parts = [part for ref in self.parts if (part := ref()) is not None]
-        found = _holders.name_of(parts, self.package)
+        stacks = self.origin.stacks()
+        found: str | Unnamed
+        if is_final and not _requests.has_request(stacks):
+            # Without WSGI or ASGI, a dispatcher cannot be seen.
+            found = Unnamed.CONTAINED
+        elif not is_final and self.origin.may_store_later(stacks):
+            found = Unnamed.UNHELD
+        else:
+            roots = self.origin.dispatchers + _requests.dispatchers(stacks)
+            found = _holders.name_of(parts, self.package, roots)
         now = self.searched_at = time.monotonic()
         # The pauses double, and searches take no more than a twentieth of the time.
         self.due_at = now + max(now - self.created_at, 20 * (now - began))
@@ -71,14 +81,11 @@ class Application:
     candidate: Candidate | None = None
 
     def review(self, is_final: bool = False) -> None:
-        """Names a candidate after its holders. Its first Socket.IO request makes that final.
-
-        Until then a dispatcher may not have stored its tenant yet, but there is no client either.
-        """
+        """Names a candidate after its holders. Its first Socket.IO request makes that final."""
         candidate = self.candidate
         if candidate is None or not (is_final or time.monotonic() >= candidate.due_at):
             return
-        found = candidate.search()
+        found = candidate.search(is_final)
         # A variable that has held another application is no name for this one.
         if (
             isinstance(found, str)
@@ -191,7 +198,7 @@ def _candidate() -> Candidate | None:
     if not own or (place := (own[0].f_code.co_filename, own[0].f_lineno)) in _places:
         return None
     _places.add(place)
-    return Candidate(_package(own[0]))
+    return Candidate(_package(own[0]), _requests.Origin(own[0]))
 
 
 def _package(frame: FrameType) -> str:

@@ -10,7 +10,6 @@ import contextlib
 import enum
 import functools
 import gc
-import inspect
 import itertools
 import sys
 import sysconfig
@@ -18,8 +17,7 @@ from collections.abc import Collection, Iterable, Iterator
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any
 
-from ._web.base import MAX_OBJECTS, referents, search, stack
-from ._web.generic import is_request
+from ._web.base import MAX_OBJECTS, referents, search
 
 # The name of an attribute or variable, or `None` for the item of a container; and its value.
 Reference = tuple[str | None, object]
@@ -33,15 +31,16 @@ class Unnamed(enum.Enum):
     CONTAINED = enum.auto()
 
 
-def name_of(parts: Collection[object], creator: str) -> str | Unnamed:
+def name_of(parts: Collection[object], creator: str, roots: Iterable[object] = ()) -> str | Unnamed:
     """Names an application after all variables and attributes that lead to one of its parts.
 
     The search begins at the modules of the package `creator`, and at all that are not installed.
+    Further `roots` add no names, but can reveal a container.
     """
     modules = _own_modules(creator)
     graph = _Graph(parts, modules)
     # The modules go first, so that a name does not depend on the current request.
-    if not (graph.add(list(modules.values())) and graph.add(list(_dispatcher_state()))):
+    if not (graph.add(list(modules.values())) and graph.add(list(roots))):
         return Unnamed.CONTAINED
     names = set()
     for holder in search(parts, lambda it: parts if it is parts else graph.holders(it)):
@@ -159,14 +158,6 @@ def _own_modules(creator: str) -> dict[str, ModuleType]:
             if package != __package__ and (package == creator or not is_installed):
                 own[name] = module
     return own
-
-
-def _dispatcher_state() -> Iterator[object]:
-    """The objects and closures of the running applications, which no module need hold."""
-    for frame in filter(is_request, stack(inspect.currentframe())):
-        if frame.f_globals.get("__package__") != __package__:
-            names = {"self", *frame.f_code.co_freevars} - {"environ", "scope"}
-            yield from (value for name, value in list(frame.f_locals.items()) if name in names)
 
 
 def _items(values: Iterable[object]) -> Iterator[Reference]:

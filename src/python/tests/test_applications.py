@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 from harness import DEADLINE_SECONDS, cluster_name, free_port, js_clients, python, serve, until
-from web_servers import GUNICORN, PinnedClient, ask, complaints, find_workers, launch, slow, start
+from web_servers import GUNICORN, UVICORN, PinnedClient, ask, complaints, find_workers, launch, slow, start
 
 
 def start_factory(**env):
@@ -97,6 +97,37 @@ def test_tenants_stay_apart_although_a_variable_holds_each(lazy, layout):
     until(lambda: [client.call("members") for client in clients] == [1] * 4)
     clients[1].send('42["say","for the blog"]')
     assert clients[1].said() == "for the blog"
+
+
+@pytest.fixture(scope="module")
+def dispatchers():
+    server = serve("uvicorn", "layouts.dispatchers:create", "--factory", "--interface=asgi3", "--lifespan=off", *UVICORN, workers=2)
+    server.pids = sorted(find_workers(server, 2))
+    return server
+
+
+@pytest.mark.parametrize("layout", ["wrapped", "thread", "inner", "started"])
+def test_tenants_never_meet_although_their_dispatcher_is_in_no_module_and_another_task(dispatchers, layout):
+    dispatchers.lines.clear()
+    clients = [visit(dispatchers, pid, layout, tenant) for pid, tenant in zip(dispatchers.pids, ["shop", "blog"], strict=True)]
+    assert [client.call("members") for client in clients] == [1, 1]
+    assert "joins those that other workers hold" not in dispatchers.output
+
+
+def test_a_late_manager_stays_alone_if_its_requests_are_neither_wsgi_nor_asgi():
+    source = """
+from roomcast._applications import Application, Candidate
+from roomcast._requests import Origin
+import sys, weakref
+app = lambda: None
+origin = (lambda: Origin(sys._getframe()))()
+application = Application(["alias"], "", candidate=Candidate("__main__", origin, [weakref.ref(app)]))
+application.review()
+assert not application.is_apart
+application.review(is_final=True)
+assert application.is_apart
+"""
+    assert python("-c", source).wait() == 0
 
 
 def test_a_program_that_is_too_large_to_search_counts_as_one_with_tenants():
