@@ -237,7 +237,7 @@ export class Backlogs {
     // Older versions of engine.io would wait until the buffer is written, and `ws` until the client has read it.
     connection.writeBuffer.length = 0;
     this.callUser(() => {
-      hangUp(connection, true);
+      hangUp(connection, true, { hasLostMessages: true });
       socket?.terminate?.();
       if (isOpen(response)) {
         response.destroy?.();

@@ -48,13 +48,22 @@ export interface Session {
 }
 
 const prepared = new WeakSet<Session>();
+/** The sessions that have lost messages. */
+const broken = new WeakSet<Session>();
 /** The confirmations that each engine.io server waits for. */
 const confirmations = new WeakMap<object, Set<Promise<void>>>();
 /** The clients that have not confirmed in time, since the last line in the log. */
 let unconfirmed = 0;
 
-/** Closes a session after its queued messages, or at once with `discard`. */
-export function hangUp(session: Session, discard?: boolean): void {
+/**
+ * Closes a session after its queued messages, or at once with `discard`.
+ *
+ * @param hasLostMessages - whether messages for the client were dropped. Its WebSocket then ends without a confirmation.
+ */
+export function hangUp(session: Session, discard?: boolean, { hasLostMessages = false } = {}): void {
+  if (hasLostMessages) {
+    broken.add(session);
+  }
   prepareHangUp(session);
   session.close(discard);
 }
@@ -109,10 +118,7 @@ export function endWebSocket(webSocket: ServerWebSocket, close: () => void, tran
         webSocket.ping?.(token, false, () => void confirmed.then(() => socket.end?.()));
         return;
       }
-      try {
-        webSocket.send(NO_PACKET);
-      } catch {
-        // uWebSockets.js throws if the WebSocket has closed.
+      if (!sendNoPacket(webSocket)) {
         onClose();
       }
     });
@@ -122,6 +128,25 @@ export function endWebSocket(webSocket: ServerWebSocket, close: () => void, tran
   }
   limitClosing(webSocket);
   return confirmed;
+}
+
+/** Ends a WebSocket at once, if possible without a close frame. */
+function abortWebSocket(webSocket: ServerWebSocket, close: () => void): void {
+  if (webSocket.terminate) {
+    webSocket.terminate();
+  } else if (sendNoPacket(webSocket)) {
+    close();
+  }
+}
+
+/** Returns false if the WebSocket has closed, at which uWebSockets.js throws. */
+function sendNoPacket(webSocket: ServerWebSocket): boolean {
+  try {
+    webSocket.send(NO_PACKET);
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /** Resolves when `ask` calls its argument, or after `CONFIRM_MS`. */
@@ -177,6 +202,11 @@ function omitCloseFrame(session: Session): void {
     return;
   }
   transport.doClose = (onClosed) => {
+    if (broken.has(session)) {
+      // First, because uWebSockets.js reports the end synchronously, with another reason.
+      onClosed?.();
+      return abortWebSocket(webSocket, doClose);
+    }
     // `io.close()` would discard the messages that wait for a lagging client.
     const rest = session.writeBuffer?.splice(0) ?? [];
     const pending = confirmations.get(server) ?? new Set();

@@ -5,10 +5,11 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { describe, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { Server } from "socket.io";
 import { Server as Oldest } from "socket.io-oldest";
 import { WebSocket, WebSocketServer } from "ws";
-import { closeInSlices } from "../dist/index.js";
+import { closeInSlices, rejoin } from "../dist/index.js";
 import { startClient, startServer, until } from "./cluster.mjs";
 import { startFramework } from "./fixtures/framework-server.mjs";
 import { begin, poll, upgrade } from "./polling.mjs";
@@ -122,6 +123,43 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
     server.io.local.emit("said");
     await closeInSlices(server.io);
     assert.deepEqual((await ended).messages, ['42["said"]', "the server is closing"]);
+  });
+});
+
+describe("a WebSocket that cannot confirm anything is closed with its session", { timeout: 250_000 }, () => {
+  async function assertClosesWithSession(session, webSocket, cause) {
+    const closed = once(session, "close");
+    await cause();
+    await closed;
+    await nextTurn();
+    assert.notEqual(webSocket.readyState, WebSocket.OPEN);
+  }
+
+  test("after uWebSockets.js has dropped a message", async (t) => {
+    const server = await start(t, { roomcast: { keepMissed: true } });
+    let webSocket;
+    server.io.engine.once("connection", ({ transport }) => {
+      webSocket = transport.socket;
+      const send = (data) => (data.includes("dropped") ? 2 : (webSocket.send(data), 1));
+      transport.socket = { getBufferedAmount: () => 0, close: () => webSocket.close(), send };
+      transport.send = (packets) => packets.forEach((packet) => transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)));
+    });
+    const { socket } = await startClient(server, "/", { auth: { roomcast: "" } });
+    await rejoin(socket, "talk");
+    await assertClosesWithSession(socket.conn, webSocket, () => server.io.to("talk").emit("said", "dropped"));
+  });
+
+  test("after an eviction, if its library can only close it in order", async (t) => {
+    const server = await start(t, { roomcast: { clientMemoryBytes: 4 << 20 } });
+    const client = await connected(server);
+    const [session] = Object.values(server.io.engine.clients);
+    const webSocket = Object.assign(session.transport.socket, { ping: undefined, terminate: undefined });
+    client.pause();
+    try {
+      await assertClosesWithSession(session, webSocket, () => [...TEXTS, ...TEXTS].forEach((text) => server.io.local.emit("said", text)));
+    } finally {
+      client.terminate();
+    }
   });
 });
 

@@ -39,7 +39,7 @@ export function closeOnDrop(conn: Connection, onDrop: () => void): void {
         socket.send = () => DROPPED;
         onDrop();
         // Not during the write: the `disconnect` handlers would run inside a broadcast.
-        setImmediate(() => hangUp(conn, true));
+        setImmediate(() => hangUp(conn, true, { hasLostMessages: true }));
       }
       return status;
     };
