@@ -46,7 +46,8 @@ export function closeInOrder(io: any, node: Node): void {
     // The HTTP server does not know the WebSockets that other servers forward.
     const confirmations = adapters.then(() => awaitConfirmations(io.engine));
     const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure.timeoutMs), confirmations]).then(() => {});
-    quiet.endUntil(requests);
+    // The rest of a shutdown may take as long: once for requests, and once for the drain.
+    quiet.endUntil(requests, 2 * node.departure.timeoutMs);
     const departed = node.departure.close(adapters, requests).finally(end);
     const closed = new Promise<void>((resolve, reject) => {
       // Without an HTTP server, Socket.IO calls this right after the adapters.
@@ -123,9 +124,9 @@ function freePort(httpServer: Server & { _connections?: number }, end: Promise<v
       endIdle?.call(httpServer);
       return listener ? httpServer.once("close", listener) : httpServer;
     };
-    // `close` calls it.
+    // `close` calls it, also when another Socket.IO server closes the same HTTP server.
     httpServer.closeIdleConnections = endIdle;
+    void end.then(() => (httpServer.closeIdleConnections = closeIdleConnections));
     closePort(httpServer, () => close.call(httpServer));
-    httpServer.closeIdleConnections = closeIdleConnections;
   }
 }

@@ -3,6 +3,7 @@
 
 import type { Server, Socket } from "node:net";
 import { CONFIRM_MS } from "./hang-up";
+import { inform } from "./log";
 import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
 
 /** How long such a connection may be without progress, in milliseconds. */
@@ -12,6 +13,23 @@ export const REQUEST_MS = 250;
 
 export interface Engine {
   onWebSocket?(request: { socket?: Socket }, ...rest: unknown[]): unknown;
+}
+
+/** The private handle of a socket. */
+interface Handle {
+  bytesWritten?: number;
+  writeQueueSize?: number;
+  /** With TLS, the handle of the TCP connection. */
+  _parent?: Handle;
+}
+
+/** The state of a connection at one check. */
+interface Check {
+  sentBytes: number;
+  /** Whether data waits for the kernel. */
+  isWriting: boolean;
+  /** The time since waiting data has last moved, or since the first check. */
+  quietMs: number;
 }
 
 export class QuietConnections {
@@ -29,6 +47,8 @@ export class QuietConnections {
       open.add(socket);
       socket.on("close", forget);
     };
+    // In Next.js and Nuxt, Socket.IO is attached during the first connection.
+    connectionsOf(httpServer).forEach(add);
     // With TLS, the first socket also counts the bytes of the handshake.
     httpServer.on("connection", add).on("secureConnection", add);
     const onWebSocket = engine?.onWebSocket;
@@ -49,18 +69,31 @@ export class QuietConnections {
     setTimeout(() => setImmediate(end), REQUEST_MS).unref();
   }
 
-  /** Destroys quiet connections until `closed` settles. A client that is still reading its last messages is not quiet, and each has `CONFIRM_MS` for them. */
-  endUntil(closed: Promise<unknown>): void {
-    const unsent = (): Map<Socket, number> => new Map(Array.from(this.open, (socket) => [socket, unsentBytes(socket)]));
-    let before = unsent();
+  /**
+   * Destroys quiet connections until `closed` settles. A client that is still reading its last messages is not quiet, and each has `CONFIRM_MS` for them.
+   *
+   * @param stallMs - how long a download may be without progress. The kernel takes more only when a third of its buffer is free, which can be a megabyte.
+   */
+  endUntil(closed: Promise<unknown>, stallMs: number): void {
+    const checks = new WeakMap(Array.from(this.open, (socket) => [socket, check(socket, undefined)]));
+    // A single check without progress can be due to a stall of this process.
+    const limitMs = Math.max(stallMs, 2 * QUIET_MS);
     let elapsedMs = 0;
     const timer = setInterval(() => {
       elapsedMs += QUIET_MS;
-      for (const [socket, bytes] of before) {
-        const isOverdue = this.webSockets.has(socket) ? elapsedMs > CONFIRM_MS : this.downloads.has(socket) && isDownloading(socket);
-        if (isOverdue ? unsentBytes(socket) >= bytes : isUnused(socket)) socket.destroy();
+      for (const socket of this.open) {
+        const current = check(socket, checks.get(socket));
+        checks.set(socket, current);
+        if (current.quietMs === 0) {
+          continue;
+        }
+        if (this.webSockets.has(socket) ? elapsedMs > CONFIRM_MS : isUnused(socket)) {
+          socket.destroy();
+        } else if (current.quietMs >= limitMs && this.downloads.has(socket) && isDownloading(socket)) {
+          inform("closed an HTTP connection whose client has stopped reading its response");
+          socket.destroy();
+        }
       }
-      before = unsent();
     }, QUIET_MS).unref();
     const stop = (): void => clearInterval(timer);
     closed.then(stop, stop);
@@ -82,7 +115,22 @@ function isUnused(socket: Socket): boolean {
   return socket.bytesRead === 0 && !socket.bytesWritten && !(socket as { _httpMessage?: unknown })._httpMessage;
 }
 
-/** The public `writableLength` stays the same until a whole write has finished. */
-function unsentBytes(socket: Socket): number {
-  return socket.writableLength + ((socket as { _handle?: { writeQueueSize?: number } })._handle?.writeQueueSize ?? 0);
+function check(socket: Socket, previous: Check | undefined): Check {
+  const sentBytes = countSent(socket);
+  const isQuiet = previous && !(previous.isWriting && sentBytes > previous.sentBytes);
+  return { sentBytes, isWriting: socket.writableLength > 0, quietMs: isQuiet ? previous.quietMs + QUIET_MS : 0 };
+}
+
+/** The bytes that the kernel has taken. The public counters, and those of the TLS layer, stay the same until a whole write has finished. */
+function countSent(socket: Socket): number {
+  const handle = (socket as { _handle?: Handle | null })._handle;
+  const { bytesWritten = 0, writeQueueSize = 0 } = handle?._parent ?? handle ?? {};
+  return bytesWritten - writeQueueSize;
+}
+
+/** The HTTP/1 connections that a server has already, from the private list behind `closeIdleConnections`. */
+function connectionsOf(httpServer: Server): Socket[] {
+  const key = Object.getOwnPropertySymbols(httpServer).find(({ description }) => description === "http.server.connections");
+  const list: { all?(): { socket?: Socket | null }[] } | undefined = key && Reflect.get(httpServer, key);
+  return list?.all?.().flatMap(({ socket }) => socket ?? []) ?? [];
 }
