@@ -66,8 +66,10 @@ def keep_up(client: _ClientT, *, max_payload: int | None = None) -> _ClientT:
       client warns once if a handler takes more than 10 s. An exception is logged, and its event is
       not repeated.
     - An acknowledgement takes its turn among the events, so `call` returns after the handlers of
-      earlier events. It goes first if the running handler has requested it, or has run for 0.5 s.
-      Later events wait up to 0.1 s for a callback.
+      earlier events. It goes first if the running handler has requested it. It also does once it
+      has waited for 0.5 s, or that handler has run for as long; then so do all later ones, until
+      the backlog is empty. Later events wait up to 0.1 s for a callback, but a callback that
+      directly follows it does not.
     - Events that have arrived are handled even after the connection has ended. `emit` and `call`
       raise as usual while it is down.
     - At a backlog of 32 MiB, the client stops reading, unless it waits for an acknowledgement. At

@@ -286,6 +286,51 @@ def test_a_handler_can_wait_for_a_call_and_a_callback_for_an_event(scripted, kin
     bot.until(lambda: answers == ["call", "callback"])
 
 
+@each_kind
+def test_acknowledgements_pass_a_long_backlog_of_quick_handlers_until_it_is_empty(scripted, kind, monkeypatch):
+    bot = Bot(kind, "websocket")
+    handled, answers = [], []
+
+    @bot.on("job")
+    async def job(number):
+        if len(answers) < 2:
+            await done(bot.sio.sleep(0.02))
+        handled.append(number)
+
+    bot.connect(scripted.url)
+    answers.append(bot.call("play_and_answer", [["job", number] for number in range(500)], "first"))
+    # The second one does not wait again.
+    monkeypatch.setattr(acks, "HANDLER_SECONDS", 600)
+    second = bot.call("echo", "second")
+    assert len(handled) < 500
+    answers.append(second)
+    bot.until(lambda: len(handled) == 500 and not receiver.Receiver.of(bot.sio)._backlog.is_busy)
+    answers.clear()
+    bot.call("play_and_answer", [["job", number] for number in range(500, 505)], "third")
+    assert handled == list(range(505))
+
+
+@each_kind
+@pytest.mark.parametrize("events", [[], [["said", "earlier"]]])
+@pytest.mark.usefixtures("patient")
+def test_a_callback_does_not_wait_for_the_previous_one(scripted, kind, events):
+    bot = Bot(kind, "websocket").connect(scripted.url)
+    began, release = [], threading.Event()
+    at_end(release.set)
+
+    async def callback(number):
+        began.append(number)
+        await bot.wait_for(release.is_set)
+
+    for number in range(5):
+        sent = ([] if number else events, number)
+        do(bot.sio.emit, "play_and_answer", sent, callback=callback if bot.is_async else lambda value: run(callback(value)))
+    bot.until(lambda: len(began) == 5)
+    release.set()
+    bot.play(["said", "later"])
+    bot.until(lambda: len(bot.said()) == len(events) + 1)
+
+
 def test_a_blocked_handler_misses_no_ping():
     server = serve("uvicorn", "scripted:app", env={"PING_INTERVAL": 1, "PING_TIMEOUT": 4})
     bots = [Bot(kind, transport) for kind in KINDS for transport in ["polling", "websocket"]]

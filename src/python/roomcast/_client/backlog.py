@@ -44,6 +44,9 @@ class Backlog:
     def __init__(self, client: ClientInternals) -> None:
         self.size_bytes = 0
         self.is_busy = False
+        # The number of jobs so far, and of those that have found the backlog empty.
+        self.arrivals = 0
+        self.busy_periods = 0
         # That of the running job.
         self.turn: Turn | None = None
         self._client = client
@@ -60,6 +63,8 @@ class Backlog:
 
     def put(self, job: Job, size_bytes: int = 0) -> None:
         with self._lock:
+            self.arrivals += 1
+            self.busy_periods += not self.is_busy and not self._jobs
             self._jobs.append((job, size_bytes + JOB_BYTES))
             self.size_bytes += size_bytes + JOB_BYTES
         self._wake()
@@ -77,6 +82,7 @@ class Backlog:
         with self._lock:
             is_idle = not self.is_busy and not self._jobs
             self.is_busy |= is_idle
+            self.busy_periods += is_idle
         if not is_idle:
             self.put(job)
             return
