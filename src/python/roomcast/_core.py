@@ -425,6 +425,8 @@ class Core:
             if lifecycle.awaits_signal and _process.is_told_to_end(self):
                 step = lifecycle.on_signal()
         if step is Step.LEAVE:
+            if (seconds := _web.graceful_seconds()) is not None:
+                server.node.cancels_at = time.monotonic() + seconds
             server.node.runtime.spawn(self._end())
 
     async def _end(self) -> None:

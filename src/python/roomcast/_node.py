@@ -3,6 +3,7 @@
 import itertools
 import json
 import logging
+import math
 import os
 import socket
 import threading
@@ -56,6 +57,8 @@ class Node:
         }
         self.tickers: list[Callable[[], None]] = []
         self.is_emitter = is_emitter
+        #: When a web server that is ending cancels the handlers of open WebSockets.
+        self.cancels_at = math.inf
         self._is_closed = False
         self._numbers = itertools.count(1)
         self._lines: deque[tuple[int, str, BaseException | None]] = deque(maxlen=MAX_LOG_LINES)

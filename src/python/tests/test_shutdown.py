@@ -102,6 +102,20 @@ def test_a_disconnect_handler_that_hangs_is_reported_and_does_not_keep_the_worke
     assert "before the disconnect handlers of 2 clients have finished" in server.output
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("args", [[], ["--graceful-timeout=2"], ["--graceful-timeout=4"]])
+def test_a_vanished_client_is_closed_before_hypercorn_cancels_its_handler(args):
+    server = serve("hypercorn", "web.plain_asgi:app", *args)
+    [pid] = find_workers(server, 1)
+    client = PinnedClient(server, pid, pid, "websocket")
+    client.call("describe")
+    server.signal()
+    assert server.wait() == 0
+    assert f"disconnected {client.sid}" in server.output
+    assert "CancelledError" not in server.output
+    assert complaints(server) == []
+
+
 def test_a_client_that_abandons_its_upgrade_causes_no_traceback():
     server = start("gevent", workers=1)
     client = PinnedClient(server, server.pids[0], server.pids[0], "polling")

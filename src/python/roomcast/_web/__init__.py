@@ -93,6 +93,12 @@ def is_ending() -> bool:
     return any(server.is_ending() for server in _ALL)
 
 
+def graceful_seconds() -> float | None:
+    scene = Scene(None)
+    limits = (server.graceful_seconds(scene) for server in _ALL)
+    return next((seconds for seconds in limits if seconds is not None), None)
+
+
 def reloads_without_overlap() -> bool:
     return any(server.reloads_without_overlap() for server in _ALL)
 

@@ -163,6 +163,10 @@ class WebServer:
     def is_ending(self) -> bool:
         return False
 
+    def graceful_seconds(self, scene: Scene) -> float | None:
+        """How long after closing its sockets it cancels the handlers of open WebSockets."""
+        return None
+
     def reloads_without_overlap(self) -> bool:
         """Whether a reload tells old workers to end before new ones have started."""
         return False
