@@ -204,6 +204,7 @@ async def _end_connections(server: Any, served: list[Worker]) -> None:
     for worker in served:
         await worker.release_clients()
     # A proxy sends no further request over a connection that has had this header.
+    # uvicorn leaves it out of HTTP/2 responses, where it is forbidden.
     state.default_headers = [*state.default_headers, (b"connection", b"close")]
     await asyncio.sleep(SETUP_SECONDS)
     if state.connections or not connecting.done():
