@@ -171,7 +171,8 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
         threads = [threading.Thread(target=keep_posting, args=[proxy.port, stop]) for _ in range(8)]
         for thread in threads:
             thread.start()
-        until(lambda goal=statuses.total() + 200: statuses.total() > goal, lambda: statuses)
+        goal = statuses.total() + 200
+        until(lambda goal=goal: statuses.total() > goal, lambda: statuses)
         server.signal()
         server.wait()
         stop.set()
