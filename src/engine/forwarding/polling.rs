@@ -5,8 +5,8 @@
 //! and meanwhile a poll takes everything that is queued. engineioxide 0.17.9 needs this.
 
 use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::Arc;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ const SLOW_POLL_TIME: Duration = Duration::from_secs(20);
 /// take the whole queue until the longest one is over.
 const USUAL_START: Duration = Duration::from_millis(50);
 const LONGEST_START: Duration = Duration::from_secs(2);
+/// A poll has passed the layers after this time, even if one of them has kept a copy of its extensions.
+const LONGEST_WAY: Duration = Duration::from_secs(1);
 
 /// A session that has begun with long-polling. Its handshake request owns it.
 pub(super) struct PollingSession {
@@ -49,7 +51,7 @@ pub(super) struct PollingSession {
 
 #[derive(Default)]
 struct State {
-    /// How long a poll may be pending before it counts as waiting. Zero unless a layer inside `any_server` is asynchronous.
+    /// How long a poll may be pending after its arrival before it counts as waiting. Zero unless a layer inside `any_server` is asynchronous.
     patience: Duration,
     max_payload: usize,
     /// Set from the start of a poll until it waits.
@@ -60,6 +62,10 @@ struct State {
     /// When such a request was last passed on.
     upgraded_at: Option<Instant>,
 }
+
+/// An extension of a poll. engineioxide drops it when the request has passed all layers.
+#[derive(Clone, Default)]
+struct UnderWay(Arc<()>);
 
 /// A pending poll. When it ends or is cancelled, the client counts as behind until its next poll.
 struct PendingPoll<'a>(&'a Backlog);
@@ -122,8 +128,9 @@ impl PollingSession {
             head.headers.remove(ACCEPT_ENCODING);
             return self.take_all(head, next).await;
         }
-        let mut response = pin!(next.run(Request::from_parts(head, Body::empty())));
-        let response = match self.unless_waiting(&mut response).await {
+        let (request, under_way) = UnderWay::request(head);
+        let mut response = pin!(next.run(request));
+        let response = match self.unless_waiting(&mut response, &under_way).await {
             Some(response) => response,
             None => response.await,
         };
@@ -137,8 +144,9 @@ impl PollingSession {
     async fn take_all(&self, head: Parts, next: Next) -> Response {
         let (mut joined, mut last_head) = (Vec::new(), None);
         loop {
-            let mut response = pin!(next.clone().run(Request::from_parts(head.clone(), Body::empty())));
-            let (response, has_waited) = match self.unless_waiting(&mut response).await {
+            let (request, under_way) = UnderWay::request(head.clone());
+            let mut response = pin!(next.clone().run(request));
+            let (response, has_waited) = match self.unless_waiting(&mut response, &under_way).await {
                 Some(response) => (response, false),
                 None if joined.is_empty() => (response.await, true),
                 // The upgrade ends this poll, unless its client has gone.
@@ -172,8 +180,14 @@ impl PollingSession {
     async fn unless_waiting(
         &self,
         response: &mut (impl Future<Output = Response> + Unpin),
+        under_way: &Weak<()>,
     ) -> Option<Response> {
-        if let Some(response) = poll_once(response).await {
+        let arrival = poll_fn(|cx| match Pin::new(&mut *response).poll(cx) {
+            Poll::Ready(response) => Poll::Ready(Some(response)),
+            Poll::Pending if under_way.strong_count() == 0 => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+        });
+        if let Ok(Some(response)) = timeout(LONGEST_WAY, unconstrained(arrival)).await {
             return Some(response);
         }
         let patience = self.state.lock().patience;
@@ -225,6 +239,15 @@ impl State {
         {
             self.upgraded_at = Some(Instant::now());
         }
+    }
+}
+
+impl UnderWay {
+    fn request(mut head: Parts) -> (Request, Weak<()>) {
+        let under_way = Self::default();
+        let weak = Arc::downgrade(&under_way.0);
+        head.extensions.insert(under_way);
+        (Request::from_parts(head, Body::empty()), weak)
     }
 }
 
