@@ -20,6 +20,8 @@ pub(crate) struct Fill {
     messages: AtomicUsize,
     /// The bytes that the transport has not taken yet. Packets that bypass the adapter make it too low.
     bytes: AtomicUsize,
+    /// The sockets of the session that have further messages in an overflow.
+    pub(crate) overflows: AtomicUsize,
     /// Whether messages have waited for the window. From then on, a WebSocket keeps `flight`.
     is_paced: AtomicBool,
     pub(crate) flight: Mutex<Flight>,

@@ -177,10 +177,10 @@ impl Engine {
         if got > limit { Err(DataError { got, limit }) } else { Ok(Bytes::copy_from_slice(data)) }
     }
 
-    /// The number of clients whose disconnect handlers are running.
+    /// The number of clients whose disconnect handlers are running, and began within this time.
     #[cfg(feature = "status")]
-    pub(crate) fn disconnecting(&self) -> usize {
-        self.adapters.all().iter().map(|(_, adapter)| adapter.disconnecting()).sum()
+    pub(crate) fn disconnecting(&self, most_age: std::time::Duration) -> usize {
+        self.adapters.all().iter().map(|(_, adapter)| adapter.disconnecting(most_age)).sum()
     }
 
     /// The number of clients on this server.

@@ -82,16 +82,55 @@ async fn a_burst_waits_and_a_direct_emit_does_not_overtake_it() {
 
 #[tokio::test]
 async fn a_full_buffer_leaves_room_for_a_ping_and_a_disconnect() {
-    let server = Server::start(Config::default(), Layers::FrequentPings).await;
+    let mut server = Server::start(Config::default(), Layers::FrequentPings).await;
     let client = Polling::connect(server.addr, "").await;
     client.request("POST", "3").await;
     server.burst(BURST, 0).await;
     sleep(PING_INTERVAL * 3).await;
     server.io.to("lobby").disconnect().await.unwrap();
     server.io.emit("secret", &()).await.unwrap();
+    let socket = server.sockets.recv().await.unwrap();
+    until("it has waited long enough for the client", || !socket.connected()).await;
     let packets = client.poll().await;
     assert!(packets.contains(&"2".to_owned()), "{packets:?}");
     assert_eq!(packets.last().unwrap(), "41");
+    assert_eq!(numbers(&packets).len() as u64 + server.counter("client_drops"), BURST as u64);
+}
+
+#[tokio::test]
+async fn a_disconnect_follows_earlier_broadcasts() {
+    let server = Server::start(Config::default(), Layers::Usual).await;
+    let client = Polling::connect(server.addr, "").await;
+    server.burst(BUFFER + 1, 0).await;
+    server.io.to("lobby").disconnect().await.unwrap();
+    server.burst(1, 0).await;
+    let mut packets = Vec::new();
+    while packets.last().is_none_or(|packet| packet != "41") {
+        packets.extend(client.poll().await);
+    }
+    assert_eq!(numbers(&packets), Vec::from_iter(0..=BUFFER));
+}
+
+#[tokio::test]
+async fn a_shutdown_waits_for_the_overflow_of_a_client_that_reads() {
+    let server = Server::start(Config::default(), Layers::Usual).await;
+    let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", server.addr);
+    let (mut websocket, _) = client_async(url, TcpStream::connect(server.addr).await.unwrap()).await.unwrap();
+    websocket.send(Message::text("40")).await.unwrap();
+    while !websocket.next().await.unwrap().unwrap().into_text().unwrap().starts_with("40") {}
+    server.burst(2 * BUFFER, 4000).await;
+    let read = async {
+        // The buffers of the system take what was sent, and the overflow waits for the client's pongs.
+        sleep(Duration::from_millis(500)).await;
+        let mut packets = Vec::new();
+        while let Some(Ok(message)) = websocket.next().await {
+            packets.extend(message.is_text().then(|| message.to_string()));
+        }
+        packets
+    };
+    let connections = Connections::all_of(&server.node).remove(0);
+    let (packets, ()) = tokio::join!(read, connections.close_in_slices(&server.node));
+    assert_eq!(numbers(&packets), Vec::from_iter(0..2 * BUFFER));
 }
 
 #[tokio::test]
@@ -167,7 +206,9 @@ impl Server {
         let mut app = Router::new().layer(layer);
         if layers == Layers::Asynchronous {
             app = app.layer(from_fn(async |request: Request, next: Next| {
-                tokio::task::yield_now().await;
+                // The handshake does not tell how long later requests take.
+                let has_session = request.uri().query().is_some_and(|query| query.contains("sid="));
+                sleep(Duration::from_millis(if has_session { 30 } else { 0 })).await;
                 let response = next.run(request).await;
                 tokio::task::yield_now().await;
                 response

@@ -24,7 +24,7 @@ struct Table {
     recipients: HashMap<Sid, Arc<Recipient>>,
     /// Whether any socket has had a backlog. Until then, broadcasts need not look at their recipients.
     has_backlogs: bool,
-    /// The sockets whose DISCONNECT packet waits for a slot in their buffers.
+    /// The sockets whose DISCONNECT packet waits for their overflows, or for a slot in their buffers.
     kicked: HashSet<Sid>,
 }
 
@@ -48,6 +48,8 @@ impl SocketBacklogs {
         buffer: usize,
     ) {
         let mut table = self.0.write();
+        // It may have the id of a socket that has left meanwhile.
+        table.kicked.remove(&sid);
         table.has_backlogs |= backlog.is_some();
         table.recipients.insert(sid, Arc::new(Recipient::new(sid, backlog.cloned(), socket, buffer)));
     }
@@ -106,8 +108,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Queues a packet for one socket, for a caller that can wait.
-    pub(super) fn try_enqueue(&self, packet: Packet, sid: Sid) -> Result<(), SocketError> {
-        if self.backlogs.get(sid).is_some_and(|recipient| !recipient.has_room()) {
+    pub(super) fn try_enqueue(
+        &self,
+        packet: Packet,
+        sid: Sid,
+        has_room: fn(&Recipient) -> bool,
+    ) -> Result<(), SocketError> {
+        if self.backlogs.get(sid).is_some_and(|recipient| !has_room(&recipient)) {
             return Err(SocketError::InternalChannelFull);
         }
         let opts = BroadcastOptions::new(sid);

@@ -4,13 +4,19 @@
 //! are removed when it goes. So it gets a hidden room in its first middleware, the mark, and has gone when that is missing.
 
 use std::sync::Weak;
+use std::time::Duration;
 
 use socketioxide_core::Sid;
 use socketioxide_core::adapter::{Room, SocketEmitter};
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
 
 use super::RoomcastAdapter;
 use super::members::RoomMembers;
+use crate::base::tasks;
 
+/// How long a socket stays in its namespace for its disconnect handler.
+pub(super) const HANDLER_TIME: Duration = Duration::from_secs(60);
 /// It has the prefix of temporary rooms, so no list has it.
 pub(super) const MARK: Room = Room::Borrowed("\0aside connecting");
 
@@ -23,7 +29,32 @@ impl<E: SocketEmitter> Drop for Tombstone<E> {
     }
 }
 
+/// Removes a socket from its namespace and its rooms when its disconnect handler has ended.
+pub(super) struct Removal {
+    remove: Box<dyn FnOnce() + Send>,
+    timer: AbortHandle,
+}
+
 impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// socketioxide 0.18.9 never removes a socket if its disconnect handler panics, or if one of the extractors fails. So a timer does. The
+    /// key is the socket's address.
+    pub(super) fn expect_removal(&self, key: usize, remove: impl FnOnce() + Send + 'static) {
+        let (adapter, mut members) = (self.me(), self.members.lock());
+        let timer = tasks::spawn(async move {
+            sleep(HANDLER_TIME).await;
+            adapter.upgrade().inspect(|adapter| adapter.finish_removal(key));
+        });
+        members.removals.insert(key, Removal { remove: Box::new(remove), timer: timer.abort_handle() });
+    }
+
+    pub(super) fn finish_removal(&self, key: usize) {
+        let removal = self.members.lock().removals.remove(&key);
+        if let Some(Removal { remove, timer }) = removal {
+            timer.abort();
+            remove();
+        }
+    }
+
     pub(super) fn mark(&self, sid: Sid, members: &mut RoomMembers) {
         self.local.add_all(sid, MARK);
         members.marked.insert(sid);
@@ -31,13 +62,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Whether the newest socket with this id has disconnected or was refused.
     pub(super) fn has_gone(&self, sid: Sid, was_connected: bool) -> bool {
-        if self.is_local(sid) {
-            return false;
-        }
-        let members = self.members.lock();
-        was_connected
-            || members.known.get(&sid).is_some_and(|(_, is_past_middleware)| *is_past_middleware)
-            || (members.marked.contains(&sid) && !self.local.socket_rooms(sid).contains(&MARK))
+        let is_past_middleware = was_connected || {
+            let members = self.members.lock();
+            members.known.get(&sid).is_some_and(|(_, is_past_middleware)| *is_past_middleware)
+                || (members.marked.contains(&sid) && !self.local.socket_rooms(sid).contains(&MARK))
+        };
+        // Last, because the socket may connect at any moment.
+        is_past_middleware && !self.is_local(sid)
     }
 
     /// Removes the marks of the sockets that have left their middlewares. With `all`, also the others: socketioxide's own `SocketRef` would

@@ -20,7 +20,7 @@ use crate::engine::{Adapter, AdapterHandle};
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a DISCONNECT packet waits for a slot before the session is closed instead. And how long a client of a replaced namespace has
+/// How long a DISCONNECT packet waits for earlier broadcasts, and for a slot before the session is closed instead. And how long a client of a replaced namespace has
 /// to close its own.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -31,13 +31,20 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let runtime = self.runtime();
         let _entered = runtime.as_ref().map(Handle::enter);
         // A socket that is still in a middleware has rooms, but cannot be disconnected.
-        for sid in self.local.sockets(opts).into_iter().filter(|sid| self.is_local(*sid)) {
-            self.backlogs.get(sid).inspect(|recipient| recipient.close());
-            if !self.try_disconnect(sid) && self.backlogs.set_kicked(sid, true) {
-                self.members.lock().retain_rooms(sid, |_| false);
-                self.disconnect_later(sid);
-            }
+        self.local.sockets(opts).into_iter().filter(|sid| self.is_local(*sid)).for_each(|sid| self.kick(sid));
+    }
+
+    /// The DISCONNECT packet follows the messages that wait for the socket.
+    pub(super) fn kick(&self, sid: Sid) {
+        self.backlogs.get(sid).inspect(|recipient| recipient.close());
+        if (self.has_overflow(sid) || !self.try_disconnect(sid)) && self.backlogs.set_kicked(sid, true) {
+            self.members.lock().retain_rooms(sid, |_| false);
+            self.disconnect_later(sid);
         }
+    }
+
+    pub(super) fn has_overflow(&self, sid: Sid) -> bool {
+        self.backlogs.get(sid).is_some_and(|recipient| recipient.has_overflow())
     }
 
     /// Returns false if the buffer is full, which socketioxide 0.18.9 takes for a reason to keep the socket. It runs user code, whose panic
@@ -56,12 +63,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         tasks::spawn_on(&runtime, async move {
             loop {
                 sleep(PAUSE).await;
-                let Some(adapter) = adapter.upgrade() else { return };
-                if adapter.try_disconnect(sid) {
+                let Some(adapter) = adapter.upgrade().filter(|it| it.backlogs.is_kicked(sid)) else { return };
+                let is_late = began.elapsed() > PATIENCE;
+                if let Some(recipient) = adapter.backlogs.get(sid).filter(|_| is_late) {
+                    adapter.ctr.count_drops(&adapter.ns, recipient.discard_overflow());
+                }
+                if (is_late || !adapter.has_overflow(sid)) && adapter.try_disconnect(sid) {
                     adapter.backlogs.set_kicked(sid, false);
                     return;
                 }
-                if began.elapsed() > PATIENCE {
+                if is_late {
                     adapter.close_session(sid);
                 }
             }

@@ -9,6 +9,7 @@ use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
 
 use super::connection::Connection;
+use super::departures::Removal;
 use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
@@ -38,6 +39,8 @@ pub(super) struct RoomMembers {
     pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
     /// The sockets that have got a [mark](super::departures).
     pub(super) marked: HashSet<Sid>,
+    /// The sockets whose disconnect handlers are running, by address.
+    pub(super) removals: HashMap<usize, Removal>,
     /// The sockets whose buffers are full, with the number of messages dropped for each.
     pub(super) full: HashMap<Sid, usize>,
     /// The most recently connected sockets, with their connection times on this server's clock.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
 use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::{Sid, Value};
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::RoomcastAdapter;
 use super::connection::Connection;
@@ -22,13 +22,11 @@ use crate::engine::backlog::{Backlog, Lease};
 
 /// The slots that stay free, or an eighth of a small buffer. Threads that broadcast at the same moment can take one each.
 const RESERVE: usize = 8;
-/// A buffer with fewer messages since it was last empty is not probed. In a small one, that is a quarter.
-const UNPROBED: usize = 256;
 /// The limit for an overflow that no backlog counts any more, because its client has upgraded over an untracked connection.
 const MAX_UNCOUNTED: usize = 1 << 16;
 /// The most messages that move into a buffer at a time, because broadcasts wait meanwhile.
 const BATCH: usize = 256;
-/// The pauses between two looks at a full buffer. The longest is well below the period in which a shutdown expects writes.
+/// The pauses between two looks at a full buffer.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
@@ -45,6 +43,8 @@ pub(super) struct Recipient {
     has_overflow: AtomicBool,
     /// Set when the server has disconnected the socket.
     is_closed: AtomicBool,
+    /// When its disconnect handler was called.
+    pub(super) left_at: OnceLock<Instant>,
 }
 
 impl Recipient {
@@ -54,8 +54,8 @@ impl Recipient {
         socket: Weak<dyn Connection>,
         buffer: usize,
     ) -> Self {
-        let (overflow, has_overflow, is_closed) = Default::default();
-        Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed }
+        let (overflow, has_overflow, is_closed, left_at) = Default::default();
+        Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed, left_at }
     }
 
     pub(super) fn has_overflow(&self) -> bool {
@@ -66,14 +66,19 @@ impl Recipient {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// The socket gets no further messages.
+    /// Drops the messages in the overflow, and returns their number.
+    pub(super) fn discard_overflow(&self) -> usize {
+        std::mem::take(&mut *self.overflow.lock()).len()
+    }
+
+    /// The socket gets no messages beyond those that wait for it.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
 
-    /// Costs two loads, so broadcasts ask this before they probe.
+    /// Costs two loads, so broadcasts ask this before they probe. The margin is for packets that bypass the adapter.
     pub(super) fn may_be_full(&self) -> bool {
-        let unprobed = UNPROBED.min(self.buffer / 4);
+        let unprobed = self.buffer / 4;
         self.has_overflow() || self.backlog.as_ref().is_none_or(|backlog| backlog.fill.messages() >= unprobed)
     }
 
@@ -82,7 +87,7 @@ impl Recipient {
         !self.may_be_full() || (!self.has_overflow() && self.has_slots(1 + self.reserve()))
     }
 
-    /// Whether a broadcast goes to the buffer. Nothing would limit the overflow of an unobserved session.
+    /// Whether a live message goes to the buffer. Nothing would limit the overflow of an unobserved session.
     pub(super) fn takes_broadcast(&self) -> bool {
         (!self.has_overflow() && !self.is_observed()) || self.has_room()
     }
@@ -129,14 +134,20 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         backlog.charge(lease);
         overflow.push_back(packet.clone());
         if !recipient.has_overflow.swap(true, Ordering::AcqRel) {
-            tasks::spawn_on(&runtime, keep_refilling(self.me(), Arc::clone(recipient)));
+            let (refilling, backlog) =
+                (keep_refilling(self.me(), Arc::clone(recipient)), Arc::clone(backlog));
+            backlog.fill.overflows.fetch_add(1, Ordering::Relaxed);
+            tasks::spawn_on(&runtime, async move {
+                refilling.await;
+                backlog.fill.overflows.fetch_sub(1, Ordering::Relaxed);
+            });
         }
         true
     }
 
     fn refill(&self, recipient: &Recipient) -> Refill {
         // Outlives the lock, because dropping the last reference to a socket runs user code.
-        let socket = recipient.socket.upgrade().filter(|it| it.is_connected() && !recipient.is_closed());
+        let socket = recipient.socket.upgrade().filter(|it| it.is_connected());
         let mut overflow = recipient.overflow.lock();
         if let (Some(socket), Some(backlog)) = (&socket, &recipient.backlog)
             && !backlog.is_evicted()

@@ -91,7 +91,10 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
                 Decision::SendAndWatch => adapter.report_drop_if(self.sid, unguarded.upgraded()),
             }
         }
-        !matches!(adapter.try_enqueue(packet, self.sid), Err(SocketError::InternalChannelFull))
+        !matches!(
+            adapter.try_enqueue(packet, self.sid, Recipient::has_room),
+            Err(SocketError::InternalChannelFull)
+        )
     }
 
     fn wants_replay(&self) -> bool {

@@ -68,8 +68,12 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
     }
 
     #[cfg(feature = "status")]
-    fn disconnecting(&self) -> usize {
-        self.local.sockets(everyone()).into_iter().filter(|sid| self.is_disconnecting(*sid)).count()
+    fn disconnecting(&self, most_age: std::time::Duration) -> usize {
+        // A socket stays for a while if its handler has panicked.
+        let age = |sid: Sid| Some(self.backlogs.get(sid)?.left_at.get()?.elapsed());
+        let is_running =
+            |sid: &Sid| self.is_disconnecting(*sid) && age(*sid).is_none_or(|age| age < most_age);
+        self.local.sockets(everyone()).into_iter().filter(is_running).count()
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {

@@ -1,7 +1,7 @@
 //! The socket extractor for handlers, whose room methods notify the cluster. A socket that was replaced by a reconnect with the same id
 //! never changes its successor's state.
 
-use std::cell::Cell;
+use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use super::adapter::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
 use super::departures::Tombstone;
+use super::overflow::Recipient;
 use super::replay::room_names;
 use super::selection::is_listed;
 use super::unguarded::Unguarded;
@@ -77,7 +78,11 @@ impl<A: Adapter> SocketRef<A> {
         // Encode here, because the backlog needs the encoded size.
         let event = adapter.local.parser().encode_value(data, Some(event.as_ref()))?;
         adapter
-            .try_enqueue(Packet::event(adapter.local.path().clone(), event), self.id)
+            .try_enqueue(
+                Packet::event(adapter.local.path().clone(), event),
+                self.id,
+                Recipient::takes_broadcast,
+            )
             .map_err(SendError::Socket)
     }
 
@@ -218,13 +223,17 @@ impl<A: Adapter> SocketRef<A> {
         self.socket.on_disconnect(NotifyingHandler(callback));
     }
 
-    /// Disconnects the socket from its namespace.
+    /// Disconnects the socket from its namespace. If broadcasts wait beyond its buffer, that follows them, within 2 s.
     ///
     /// # Errors
     /// [`SocketError::InternalChannelFull`] if the client could not be notified. The socket stays connected.
     pub fn disconnect(self) -> Result<(), SocketError> {
         let adapter = self.adapter();
         if adapter.as_ref().is_some_and(|adapter| self.is_replaced(adapter)) {
+            return Ok(());
+        }
+        if let Some(adapter) = adapter.as_ref().filter(|adapter| adapter.has_overflow(self.id)) {
+            adapter.kick(self.id);
             return Ok(());
         }
         let recipient = adapter.and_then(|adapter| adapter.backlogs.get(self.id));
@@ -238,6 +247,7 @@ impl<A: Adapter> SocketRef<A> {
     /// and forever if the handler panics.
     fn record_disconnecting(&self, socket: &Arc<Socket<A>>) {
         if let Some(adapter) = self.adapter() {
+            adapter.backlogs.get(self.id).inspect(|recipient| _ = recipient.left_at.set(Instant::now()));
             let (socket, mut members): (Weak<Socket<A>>, _) =
                 (Arc::downgrade(socket), adapter.members.lock());
             members.known.insert(self.id, (socket, true));
@@ -313,7 +323,7 @@ impl<A: Adapter> SocketRef<A> {
     /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. It can do that just before it marks the socket
     /// as connected.
     fn undo_join_if_gone(&self, adapter: &super::Adapter) {
-        if adapter.has_gone(self.id, self.was_connected) && !self.is_replaced(adapter) {
+        if !self.connected() && adapter.has_gone(self.id, self.was_connected) && !self.is_replaced(adapter) {
             adapter.leave_all(self.id);
         }
     }
@@ -402,8 +412,18 @@ struct NotifyingHandler<C>(C);
 
 impl<A: Adapter, T, C: DisconnectHandler<A, T>> DisconnectHandler<A, T> for NotifyingHandler<C> {
     fn call_with_defer(&self, socket: Arc<Socket<A>>, reason: DisconnectReason, defer: fn(Arc<Socket<A>>)) {
-        SocketRef::from(Inner::from(Arc::clone(&socket))).record_disconnecting(&socket);
-        self.0.call_with_defer(socket, reason, defer);
+        let socket_ref = SocketRef::from(Inner::from(Arc::clone(&socket)));
+        socket_ref.record_disconnecting(&socket);
+        let Some(adapter) = socket_ref.adapter() else {
+            return self.0.call_with_defer(socket, reason, defer);
+        };
+        let weak = Arc::downgrade(&socket);
+        adapter
+            .expect_removal(Arc::as_ptr(&socket).addr(), move || weak.upgrade().into_iter().for_each(defer));
+        self.0.call_with_defer(socket, reason, |socket| {
+            let key = Arc::as_ptr(&socket).addr();
+            SocketRef::from(Inner::from(socket)).adapter().inspect(|adapter| adapter.finish_removal(key));
+        });
     }
 }
 
@@ -461,10 +481,10 @@ impl<A: Adapter> Connection for Socket<A> {
     }
 
     fn has_slots(&self, slots: usize) -> bool {
-        let probe = Probe { socket: self, slots, has_rest: Cell::new(true) };
+        let probe = Probe { socket: self, slots, has_rest: OnceCell::new() };
         let is_full =
             || matches!(self.emit("", &probe), Err(SendError::Socket(SocketError::InternalChannelFull)));
-        slots == 0 || (!is_full() && probe.has_rest.get())
+        slots == 0 || (!is_full() && probe.has_rest.get() != Some(&false))
     }
 }
 
@@ -473,12 +493,13 @@ impl<A: Adapter> Connection for Socket<A> {
 struct Probe<'a, A: Adapter> {
     socket: &'a Socket<A>,
     slots: usize,
-    has_rest: Cell<bool>,
+    has_rest: OnceCell<bool>,
 }
 
 impl<A: Adapter> Serialize for Probe<'_, A> {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        self.has_rest.set(self.socket.has_slots(self.slots - 1));
+        // Parsers call this twice.
+        self.has_rest.get_or_init(|| self.socket.has_slots(self.slots - 1));
         Err(S::Error::custom("never sent"))
     }
 }

@@ -51,9 +51,9 @@ pub(crate) trait Adapter: PresenceSource + Any {
     /// The number of clients.
     fn clients(&self) -> usize;
 
-    /// The number of clients whose disconnect handlers are running.
+    /// The number of clients whose disconnect handlers are running, and began within this time.
     #[cfg(feature = "status")]
-    fn disconnecting(&self) -> usize {
+    fn disconnecting(&self, _most_age: std::time::Duration) -> usize {
         0
     }
 

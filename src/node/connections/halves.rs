@@ -76,13 +76,10 @@ impl<I> Drop for Reader<I> {
 
 impl<I: AsyncRead> AsyncRead for Reader<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (mut paced, before) = (self.io.0.lock(), buf.filled().len());
-        ready!(paced.io.poll_read_or(cx, buf, |waker| {
+        self.io.0.lock().poll_read_or(cx, buf, |waker| {
             let forwarder = self.connections.forwarder.upgrade();
             forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(waker))
-        }))?;
-        paced.receive(&buf.filled()[before..]);
-        Poll::Ready(Ok(()))
+        })
     }
 }
 

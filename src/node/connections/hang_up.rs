@@ -45,6 +45,8 @@ pub(crate) struct Closable<I: ?Sized> {
     position: Option<Position>,
     /// Whether the last write or flush is pending.
     is_blocked: bool,
+    /// Whether further messages wait until the client has read the earlier ones.
+    pub(super) expects_more: bool,
     io: I,
 }
 
@@ -89,7 +91,7 @@ impl HangUp {
 
 impl<I> Closable<I> {
     pub(crate) fn new(io: I, closing: oneshot::Receiver<HangUp>) -> Self {
-        Self { state: State::Open(closing), position: None, is_blocked: false, io }
+        Self { state: State::Open(closing), position: None, is_blocked: false, expects_more: false, io }
     }
 }
 
@@ -137,8 +139,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
     /// Takes the next steps of the end, after a read.
     fn advance(&mut self, cx: &mut Context<'_>, received: &[u8]) {
         let State::Ending(ending) = &mut self.state else { return };
-        let is_over =
-            ending.receive(received) || ending.poll_timer(cx, self.position.is_some(), self.is_blocked);
+        let is_over = ending.receive(received)
+            || ending.poll_timer(cx, self.position.is_some(), self.is_blocked || self.expects_more);
         if !is_over {
             // A blocked writer has the connection's waker, and sends the ping itself. An error ends the reads too.
             if !self.is_blocked {

@@ -192,7 +192,8 @@ impl Connections {
     #[doc(alias = "batch")]
     pub async fn close_in_slices(&self, node: &Node) {
         let handlers = &node.forwarder().handlers;
-        let _grace = handlers.begin_grace();
+        let (_grace, began) = (handlers.begin_grace(), Instant::now());
+        let disconnecting = || node.engine().disconnecting(began.elapsed() + node.config().drain_timeout);
         node.forwarder().upgrades.end().await;
         let limit = hang_up_timeout(node.config());
         let hang_up = HangUp::new(limit);
@@ -214,9 +215,9 @@ impl Connections {
                 node.engine().backlogs.close_polling_sessions();
             }
             let gone = timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await;
-            if timeout_at(handlers_end, until(|| node.engine().disconnecting() == 0)).await.is_err() {
+            if timeout_at(handlers_end, until(|| disconnecting() == 0)).await.is_err() {
                 tracing::warn!(
-                    node = %node.id(), clients = node.engine().disconnecting(),
+                    node = %node.id(), clients = disconnecting(),
                     "disconnect handlers are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
                 );
             }

@@ -4,9 +4,10 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::frames::{Pongs, Position, ping};
@@ -39,8 +40,22 @@ impl<I> Paced<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Paced<I> {
-    /// Must see everything that is read.
-    pub(super) fn receive(&mut self, bytes: &[u8]) {
+    /// See [`Closable::poll_read_or`].
+    pub(super) fn poll_read_or(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+        stays_open: impl FnOnce(&Waker) -> bool,
+    ) -> Poll<io::Result<()>> {
+        self.io.expects_more =
+            self.pacer.as_ref().is_some_and(|it| it.backlog.fill.overflows.load(Ordering::Relaxed) > 0);
+        let before = buf.filled().len();
+        ready!(self.io.poll_read_or(cx, buf, stays_open))?;
+        self.receive(&buf.filled()[before..]);
+        Poll::Ready(Ok(()))
+    }
+
+    fn receive(&mut self, bytes: &[u8]) {
         let Some(Pacer { backlog, pongs, .. }) = self.pacer.as_deref_mut() else { return };
         let mut flight = backlog.fill.flight.lock();
         if flight.unconfirmed() > 0 {

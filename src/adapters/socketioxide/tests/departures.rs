@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::socketioxide::extract::Extension;
 use ::socketioxide::handler::ConnectHandler;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::super::adapter::everyone;
+use super::super::connection::Connection;
+use super::super::departures::HANDLER_TIME;
 use super::super::{Adapter, SocketRef};
 use super::server::{Client, Server};
 use crate::adapters::native::Namespace;
@@ -50,6 +53,58 @@ async fn a_task_from_a_middleware_joins_only_until_its_socket_has_gone() {
         assert!(socket.rejoin("late").await);
         assert_eq!((socket.rooms(), size(&server, "/", "late")), (vec![], 0));
     }
+}
+
+#[tokio::test]
+async fn a_join_at_the_end_of_a_middleware_is_not_taken_for_a_late_one() {
+    const CLIENTS: u64 = 40;
+    let server = Server::start().await;
+    let (keep, mut joiners) = mpsc::unbounded_channel();
+    let prepare = async move |socket: SocketRef| {
+        socket.join("lobby");
+        let joiner = tokio::task::spawn_blocking(move || {
+            while !socket.connected() {
+                socket.join("hall");
+            }
+        });
+        sleep(Duration::from_millis(1)).await;
+        keep.send(joiner)
+    };
+    server.io.ns("/", (async |_: SocketRef| ()).with(prepare)).await.unwrap();
+    for _ in 0..CLIENTS {
+        Client::connect(&server).await;
+        joiners.recv().await.unwrap().await.unwrap();
+    }
+    assert_eq!(size(&server, "/", "lobby"), CLIENTS);
+}
+
+#[tokio::test]
+async fn a_socket_whose_disconnect_handler_fails_is_removed_all_the_same() {
+    let server = Server::start().await;
+    let connect = async |socket: SocketRef| {
+        socket.on_disconnect(async |Extension(_): Extension<u8>| unreachable!("it has no such extension"));
+        socket.join("lobby");
+    };
+    server.io.ns("/", connect).await.unwrap();
+    let client = Client::connect(&server).await;
+    until("it has joined", || size(&server, "/", "lobby") == 1).await;
+    client.send("41").await;
+    until("it has left", || size(&server, "/", "lobby") == 0).await;
+    tokio::time::pause();
+    sleep(HANDLER_TIME * 2).await;
+    assert!(server.io.sockets().is_empty());
+    server.io.to("lobby").emit("said", &()).await.unwrap();
+}
+
+/// This would never end if each slot doubled the work.
+#[tokio::test]
+async fn a_probe_counts_the_free_slots() {
+    let server = Server::start().await;
+    server.io.ns("/", async || ()).await.unwrap();
+    Client::connect(&server).await.receive().await;
+    let (socket, buffer) = (&server.io.sockets()[0], server.io.config().engine_config.max_buffer_size);
+    (100..buffer).for_each(|_| socket.emit("filler", &()).unwrap());
+    assert!(socket.has_slots(90) && !socket.has_slots(101));
 }
 
 #[tokio::test]
@@ -122,6 +177,7 @@ async fn random_connects_joins_and_disconnects_leave_all_tables_empty() {
             let members = adapter.members.lock();
             members.known.is_empty()
                 && members.marked.is_empty()
+                && members.removals.is_empty()
                 && members.data.is_empty()
                 && members.sessions.is_empty()
         };
