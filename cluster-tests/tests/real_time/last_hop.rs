@@ -264,6 +264,7 @@ impl Polling {
         let mut response = String::new();
         timeout(DEADLINE, stream.read_to_string(&mut response)).await.unwrap().unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        assert!(response.len() < 512 << 10, "a ping could not pass this response on a slow link");
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 

@@ -135,7 +135,7 @@ impl PollingSession {
             None => response.await,
         };
         match self.read(response).await {
-            Ok((head, payload)) => Response::from_parts(head, Body::from(payload)),
+            Ok((head, payload)) => self.respond(head, payload),
             Err(response) => response,
         }
     }
@@ -173,7 +173,13 @@ impl PollingSession {
         }
         let mut head = last_head.expect("the loop ends only after a payload");
         head.headers.insert(CONTENT_LENGTH, HeaderValue::from(joined.len()));
-        Response::from_parts(head, Body::from(joined))
+        self.respond(head, joined.into())
+    }
+
+    /// The window opens only here. Otherwise a replay would keep adding to a joined response, which its client reads only when complete.
+    fn respond(&self, head: axum::http::response::Parts, payload: Bytes) -> Response {
+        self.backlog.fill.take(payload.len());
+        Response::from_parts(head, Body::from(payload))
     }
 
     /// The response, if engineioxide has packets for it. Otherwise its queue is empty, and an upgrade may begin.
@@ -218,7 +224,6 @@ impl PollingSession {
         // engineioxide has the whole body in memory, so this neither copies nor fails.
         let payload = to_bytes(body, usize::MAX).await.unwrap_or_default();
         self.state.lock().last_response_bytes = payload.len();
-        self.backlog.fill.take(payload.len());
         if !self.backlog.is_empty() {
             self.backlog.credit(payload_bytes(&payload));
         }

@@ -89,7 +89,7 @@ fn ignore_handshakes(listener: &Socket) -> bool {
 }
 
 /// Whether the port stays open: another user has created the socket, as systemd does, or another process shares it or its port. A filter
-/// would then delay that process's clients, and stay for ever if this one were killed.
+/// would then delay that process's clients, and would never be detached if this process were killed.
 #[cfg(target_os = "linux")]
 fn goes_on_listening(listener: &Socket) -> bool {
     /// A process opens or inherits its listeners early, and may have very many other files.
