@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use socketioxide_core::Sid;
 use socketioxide_core::adapter::{Room, SocketEmitter};
-use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::RoomcastAdapter;
-use super::members::RoomMembers;
+use super::members::{Removal, RoomMembers};
 use crate::base::tasks;
 
 /// How long a socket stays in its namespace for its disconnect handler.
@@ -27,12 +26,6 @@ impl<E: SocketEmitter> Drop for Tombstone<E> {
     fn drop(&mut self) {
         self.0.upgrade().inspect(|adapter| adapter.reconcile_soon());
     }
-}
-
-/// Removes a socket from its namespace and its rooms when its disconnect handler has ended.
-pub(super) struct Removal {
-    remove: Box<dyn FnOnce() + Send>,
-    timer: AbortHandle,
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {

@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use socketioxide_core::adapter::Room;
 use socketioxide_core::{Sid, Uid};
+use tokio::task::AbortHandle;
 
 use super::connection::Connection;
-use super::departures::Removal;
 use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
@@ -47,6 +47,12 @@ pub(super) struct RoomMembers {
     pub(super) newest: VecDeque<(u64, Sid)>,
     /// The presence events of each room.
     pub(super) pushed: HashMap<Arc<str>, Vec<PushRecipients>>,
+}
+
+/// Removes a socket from its namespace and its rooms when its disconnect handler has ended.
+pub(super) struct Removal {
+    pub(super) remove: Box<dyn FnOnce() + Send>,
+    pub(super) timer: AbortHandle,
 }
 
 /// The maximum number of sockets in `newest`.
