@@ -27,6 +27,7 @@ class Pacer:
         # When the last response was sent, if it has reached its limit.
         self._filled_at: float | None = None
         socket.ignore_further_pongs()
+        socket.leave_room_for_ping()
         # A poll may be waiting already.
         self.before_batch(is_last=False)
 

@@ -366,6 +366,9 @@ class EngineSocket:
     def limit_batches(self, packets: int) -> None:
         self._batched().most_packets = packets
 
+    def leave_room_for_ping(self) -> None:
+        self._batched().most_packets -= 1
+
     def limit_batch_bytes(self, size: float) -> None:
         self._batched().most_bytes = size
 

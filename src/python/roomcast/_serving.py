@@ -126,8 +126,7 @@ class Serving:
         if request := _current.get():
             request.session = session
             if request.user_agent.lower().startswith("python"):
-                # One more can be a ping: see `_pacing`.
-                session.socket.limit_batches(PYTHON_CLIENT_PACKETS - 1)
+                session.socket.limit_batches(PYTHON_CLIENT_PACKETS)
 
     async def serve_websocket(self, websocket: Any, proceed: Function) -> Any:
         request = _current.get()
