@@ -106,6 +106,7 @@ def dispatchers():
     return server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["wrapped", "thread", "inner", "started"])
 def test_tenants_never_meet_although_their_dispatcher_is_in_no_module_and_another_task(dispatchers, layout):
     dispatchers.lines.clear()

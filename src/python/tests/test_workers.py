@@ -59,6 +59,8 @@ def test_two_applications_never_mix_and_keep_their_secrets_private(folder):
     for server in servers:
         server.signal()
     for client, server in zip(clients, servers, strict=True):
+        assert client.receive() == "2", "a ping confirms the last messages"
+        client.send("3")
         assert client.receive() is None
         server.wait()
     assert servers[1].output.count("a session of another cluster") == 1
