@@ -59,9 +59,11 @@ def test_two_applications_never_mix_and_keep_their_secrets_private(folder):
     for server in servers:
         server.signal()
     for client, server in zip(clients, servers, strict=True):
-        assert client.receive() == "2", "a ping confirms the last messages"
-        client.send("3")
-        assert client.receive() is None
+        # Each of its two workers may ask it to confirm the last messages.
+        while (packet := client.receive()) == "2":
+            with contextlib.suppress(ConnectionError):
+                client.send("3")
+        assert packet is None
         server.wait()
     assert servers[1].output.count("a session of another cluster") == 1
     assert list(folder.glob("*.worker")) == []
