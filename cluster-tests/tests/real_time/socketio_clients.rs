@@ -18,7 +18,7 @@ use roomcast::{ClusterSecret, Node, any_server};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use socketioxide::extract::Data;
-use socketioxide::{ParserConfig, SocketIo};
+use socketioxide::{BroadcastError, ParserConfig, SocketError, SocketIo};
 use support::folder;
 use support::pages::block;
 use support::programs::rustc;
@@ -281,7 +281,11 @@ async fn a_client_that_does_not_read_is_disconnected_and_its_memory_freed() {
     // More than the kernel's socket buffers hold.
     let text = "x".repeat(1 << 20);
     for _ in 0..64 {
-        io.emit("said", &text).await.unwrap();
+        match io.emit("said", &text).await {
+            // On a busy machine, the write timeout passes during this loop. socketioxide then reports the socket that is closing.
+            Err(BroadcastError::Socket(errors)) if matches!(errors[..], [SocketError::Closed]) => break,
+            emitted => emitted.unwrap(),
+        }
     }
     until("nothing is left of the client", || io.sockets().is_empty() && !is_kept()).await;
     assert_eq!(connections.count(), 0);
