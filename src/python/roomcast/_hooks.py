@@ -40,6 +40,10 @@ class ServerHooks:
         running.node.runtime.enter(is_serving=True)
         return await running.serving.handle(environ, start_response)
 
+    def on_response(self, body: bytes, environ: Environ) -> list[bytes]:
+        serving = self._serving
+        return serving.unread.watch(body, environ) if serving else [body]
+
     async def on_websocket(self, websocket: Any, proceed: Function) -> Any:
         return await (
             self._serving.serve_websocket(websocket, proceed)

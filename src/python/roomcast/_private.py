@@ -50,6 +50,7 @@ class Hooks(Protocol):
     """Takes over parts of a server. Each `proceed` is the library's own behaviour."""
 
     async def on_request(self, environ: Environ, start_response: Any) -> Any: ...
+    def on_response(self, body: bytes, environ: Environ) -> list[bytes]: ...
     async def on_websocket(self, websocket: Any, proceed: Function) -> Any: ...
     async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None: ...
     def on_new_id(self, plain: str) -> str: ...
@@ -135,8 +136,10 @@ class Internals:
         self.remove_client: Function = functools.partial(type(manager).basic_disconnect, manager)
         self.add_callback: Callable[[str, Function], int] = manager._generate_ack_id
         self._handle_request = self.eio.handle_request
+        self._on_response: Callable[[bytes, Environ], list[bytes]] = lambda body, _: [body]
 
     def install(self, hooks: Hooks) -> None:
+        self._on_response = hooks.on_response
         self._manager.basic_enter_room = hooks.on_enter
         self._manager.basic_leave_room = hooks.on_leave
         self._manager.basic_disconnect = hooks.on_disconnect
@@ -155,7 +158,10 @@ class Internals:
         if self.is_async:
             return await self._handle_request(environ)
         if FORWARDED not in environ:
-            return await call(self._handle_request, environ, start_response)
+            response = await call(self._handle_request, environ, start_response)
+            # After a WebSocket, it is the result of the driver.
+            is_body = type(response) is list and len(response) == 1 and type(response[0]) is bytes
+            return self._on_response(response[0], environ) if is_body else response
         head: list[Any] = []
         body = self._handle_request(environ, lambda *args: head.extend(args))
         return environ[FORWARDED].respond(head[0], head[1], b"".join(body)) if head else None
@@ -170,9 +176,10 @@ class Internals:
     ) -> Any:
         if FORWARDED in environ:
             return environ[FORWARDED].respond(status, headers, body)
+        chunks = self._on_response(body, environ)
         if not self.is_async:
             start_response(status, headers)
-            return [body]
+            return chunks
         if getattr(environ.get("tornado.handler"), "ws_connection", None):
             # Tornado has already accepted the WebSocket.
             return environ["tornado.handler"].close()

@@ -34,6 +34,7 @@ class PollBody(list[bytes]):
 
     def __init__(self, chunks: list[bytes], runtime: Runtime, confirm: Callable[[], None]) -> None:
         super().__init__(chunks)
+        self._chunks = chunks
         self._runtime = runtime
         self._confirm = confirm
         self._has_reader = False
@@ -43,7 +44,7 @@ class PollBody(list[bytes]):
         # gevent's server adds up the lengths in a second pass, before it writes the first chunk.
         is_first = not self._has_reader
         self._has_reader = True
-        yield from super().__iter__()
+        yield from self._chunks
         if is_first:
             self.close()
 
@@ -56,6 +57,8 @@ class PollBody(list[bytes]):
         if self._is_closed:
             return
         self._is_closed = True
+        if close := getattr(self._chunks, "close", None):
+            close()
         if middleware := _outermost_request():
             self._runtime.spawn(self._confirm_after(_Call(middleware)))
         else:

@@ -17,6 +17,7 @@ from ._node import Node
 from ._private import FORWARDED, Environ, Function, Internals
 from ._runtime import Condition, call
 from ._sessions import Session, Sessions
+from ._unread import UnreadResponses
 
 # The length of a session id that names a Python or Node.js server.
 NAMED_ID_LENGTH = 36
@@ -43,6 +44,7 @@ class Serving:
     def __init__(self, node: Node, internals: Internals) -> None:
         self.sessions = Sessions(node, internals)
         self.forwarding = Forwarding(node, internals, self.sessions, self.handle)
+        self.unread = UnreadResponses(node, internals)
         self.is_leaving = False
         self._node = node
         self._internals = internals

@@ -154,6 +154,9 @@ class _Trial:
     async def on_request(self, environ: Environ, start_response: Any) -> Any:
         raise NotImplementedError("the trial has no web server")
 
+    def on_response(self, body: bytes, environ: Environ) -> list[bytes]:
+        raise NotImplementedError("the trial has no web server")
+
     async def on_websocket(self, websocket: Any, proceed: Function) -> Any:
         self._calls.append("websocket")
 

@@ -3,6 +3,7 @@
 import http.client
 import itertools
 import json
+import socket
 import time
 import urllib.request
 from pathlib import Path
@@ -11,12 +12,14 @@ import pytest
 import websocket
 from conftest import IS_SLOW
 from features import Cluster
-from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, until
+from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, cluster_name, until
+from web_servers import Link, complaints, start
 
 MODES = ["asgi", "threading", "gevent"]
 SERVERS = [0, 1, pytest.param(2, marks=pytest.mark.slow)]
 # More than the system buffers for a connection.
 BACKLOG = [6, 1 << 20]
+LARGE_BYTES = 8 << 20
 # Only servers in other languages can close the transport.
 CLOSE = """
 const emitter = new (require(process.argv[1]).Emitter)();
@@ -134,12 +137,11 @@ def is_open(server, port):
 
 
 @pytest.mark.slow
-def test_the_websocket_of_a_disconnected_client_ends_although_it_does_not_read(cluster):
-    """The response to a poll belongs to the web server, which may never give it up."""
+def test_the_connection_of_a_disconnected_client_ends_although_it_does_not_read(cluster):
     began = {}
-    for server, way in itertools.product(cluster.servers, ["local", "remote", "closing"]):
-        port = kick(cluster, server, "websocket", way).port
-        began[server, way, port] = time.monotonic()
+    for server, transport, way in itertools.product(cluster.servers, TRANSPORTS, ["local", "remote", "closing"]):
+        port = kick(cluster, server, transport, way).port
+        began[server, f"{transport} {way}", port] = time.monotonic()
 
     def have_ended():
         for server, way, port in list(began):
@@ -149,6 +151,64 @@ def test_the_websocket_of_a_disconnected_client_ends_although_it_does_not_read(c
         return not began
 
     until(have_ended, lambda: [(server.id, way) for server, way, _ in began], timeout=150)
+
+
+def narrow_link(server):
+    """The system buffers little for this connection."""
+    link = Link("127.0.0.1", server.port, DEADLINE_SECONDS)
+    at_end(link.close)
+    link.connect()
+    link.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 << 10)
+    return link
+
+
+def kick_during_poll(owner, via):
+    """Returns a client's connection, its port, the path of its polls, and a large response that it has not read."""
+    path = "/socket.io/?EIO=4&transport=polling"
+    path += "&sid=" + json.loads(owner.get(path)[1:])["sid"]
+    urllib.request.urlopen(owner.url + path, b"40", DEADLINE_SECONDS).close()
+    sid = json.loads(owner.get(path)[2:])["sid"]
+    owner.get(f"/app/fill/{LARGE_BYTES}")
+    link = narrow_link(via)
+    port = link.sock.getsockname()[1]
+    link.request("GET", path)
+    response = link.getresponse()
+    assert response.status == 200
+    owner.get(f"/app/kick/{sid}")
+    return link, port, path, response
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name", ["uvicorn", "fastapi-traced", "threads", "gevent", "aiohttp", "sanic", "tornado", "werkzeug", "gevent-run", "eventlet-run"]
+)
+def test_only_an_unread_poll_loses_its_connection(name):
+    env = {"PINGS": json.dumps({"ping_interval": 6, "ping_timeout": 2}), "ROOMCAST_CLIENT_MEMORY_BYTES": "1GiB"}
+    # With its default, uvicorn has begun to close the connection, and waits for the client.
+    args = ["--timeout-keep-alive", "5"] if name == "fastapi-traced" else []
+    shared = cluster_name(f"unread-{name}")
+    owner, other = servers = [start(name, *args, workers=1, env=env, cluster=shared) for _ in range(2)]
+    for server in servers:
+        server.get("/app/start/-")
+    until(lambda: all(len(json.loads(server.get("/app/state/-"))["members"]) == 2 for server in servers))
+
+    # As behind a proxy, these connections carry another slow response when the time of their polls is up.
+    downloads = []
+    for via in servers:
+        link, _, path, response = kick_during_poll(owner, via)
+        assert len(response.read()) > LARGE_BYTES
+        assert "41" in link.fetch("GET", path).text.split("\x1e")
+        link.request("GET", f"/app/download/{LARGE_BYTES}")
+        downloads.append(link.getresponse())
+
+    unread = [(via, *kick_during_poll(owner, via)) for via in servers]
+    assert all(is_open(via, port) for via, _, port, *_ in unread)
+    for via, _, port, _, response in unread:
+        until(lambda via=via, port=port: not is_open(via, port), "the end of the forwarded poll" if via is other else "its end", timeout=60)
+        with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+            response.read()
+    assert [len(download.read()) for download in downloads] == [LARGE_BYTES] * 2
+    assert complaints(owner) + complaints(other) == []
 
 
 @pytest.mark.parametrize("end", ["leaves", "is disconnected", "is refused", "leaves to a failing handler", "is sent to a failing handler"])

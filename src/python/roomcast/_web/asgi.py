@@ -1,4 +1,4 @@
-"""Finds the web server's object for a WebSocket, behind the wrappers of ASGI middleware."""
+"""Finds the web server's object for a request, behind the wrappers of ASGI middleware."""
 
 import collections
 import contextlib
@@ -12,11 +12,15 @@ MAX_WRAPPERS = 1000
 
 
 def protocol_of(websocket: Any, package: str) -> Any:
+    return owner_of(websocket.asgi_receive, websocket.asgi_send, package)
+
+
+def owner_of(receive: Any, send: Any, package: str) -> Any:
     """The object of this package whose methods `receive` and `send` end in, or `None`.
 
     The search follows only functions, so that it reaches no state of other connections.
     """
-    waiting = collections.deque([websocket.asgi_receive, websocket.asgi_send])
+    waiting = collections.deque([receive, send])
     seen: set[int] = set()
     while waiting and len(seen) < MAX_WRAPPERS:
         wrapper = waiting.popleft()

@@ -1,4 +1,4 @@
-"""The sending direction of a WebSocket's TCP connection."""
+"""The sending direction of the TCP connection of a WebSocket or a response."""
 
 import _socket
 import asyncio

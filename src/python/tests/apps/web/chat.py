@@ -12,7 +12,7 @@ from . import probes
 
 def create(async_mode):
     """Returns the server, and the function for `GET /app/<action>/<text>`."""
-    sio = socketio.AsyncServer(async_mode=async_mode, ping_interval=300, client_manager=roomcast.AsyncManager(**probes.OPTIONS))
+    sio = socketio.AsyncServer(async_mode=async_mode, client_manager=roomcast.AsyncManager(**probes.OPTIONS), **probes.PINGS)
 
     @sio.event
     async def connect(sid, environ):
@@ -44,6 +44,10 @@ def create(async_mode):
             probes.fork(lambda: asyncio.SelectorEventLoop().run_until_complete(sio.emit("said", text)))
         elif action == "fill":
             await sio.emit("said", os.urandom(int(text) // 2).hex())
+        elif action == "kick":
+            await sio.disconnect(text)
+        elif action == "download":
+            return "x" * int(text)
         elif action == "later":
             probes.report("waiting for", text)
             while not os.path.exists(os.path.join(os.environ["TMPDIR"], text)):

@@ -13,6 +13,7 @@ import thread_errors
 from roomcast import _forwarding, _node
 
 OPTIONS = json.loads(os.environ.get("MANAGER", "{}"))
+PINGS = json.loads(os.environ.get("PINGS", '{"ping_interval": 300}'))
 counts = Counter()
 if port := os.environ.get("SECOND_PORT"):
     # Like a metrics port that all applications of a machine share.

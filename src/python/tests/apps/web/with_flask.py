@@ -9,7 +9,7 @@ from . import probes
 app = Flask(__name__)
 app.secret_key = "for tests"
 manager = roomcast.Manager(**probes.OPTIONS)
-sio = SocketIO(app, async_mode=os.environ.get("ASYNC_MODE", "threading"), ping_interval=300, client_manager=manager)
+sio = SocketIO(app, async_mode=os.environ.get("ASYNC_MODE", "threading"), client_manager=manager, **probes.PINGS)
 
 
 @sio.event
@@ -44,6 +44,10 @@ def route(action, text):
         probes.fork(lambda: sio.emit("said", text))
     elif action == "fill":
         sio.emit("said", os.urandom(int(text) // 2).hex())
+    elif action == "kick":
+        sio.server.disconnect(text)
+    elif action == "download":
+        return "x" * int(text)
     elif action == "later":
         probes.report("waiting for", text)
         while not os.path.exists(os.path.join(os.environ["TMPDIR"], text)):
