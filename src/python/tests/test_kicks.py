@@ -4,6 +4,7 @@ import http.client
 import itertools
 import json
 import socket
+import ssl
 import time
 import urllib.request
 from pathlib import Path
@@ -13,13 +14,14 @@ import websocket
 from conftest import IS_SLOW
 from features import Cluster
 from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, cluster_name, until
-from web_servers import Link, complaints, start
+from web_servers import Link, complaints, launch, start
 
 MODES = ["asgi", "threading", "gevent"]
 SERVERS = [0, 1, pytest.param(2, marks=pytest.mark.slow)]
 # More than the system buffers for a connection.
 BACKLOG = [6, 1 << 20]
 LARGE_BYTES = 8 << 20
+SHORT_PINGS = {"PINGS": json.dumps({"ping_interval": 6, "ping_timeout": 2}), "ROOMCAST_CLIENT_MEMORY_BYTES": "1GiB"}
 # Only servers in other languages can close the transport.
 CLOSE = """
 const emitter = new (require(process.argv[1]).Emitter)();
@@ -183,11 +185,10 @@ def kick_during_poll(owner, via):
     "name", ["uvicorn", "fastapi-traced", "threads", "gevent", "aiohttp", "sanic", "tornado", "werkzeug", "gevent-run", "eventlet-run"]
 )
 def test_only_an_unread_poll_loses_its_connection(name):
-    env = {"PINGS": json.dumps({"ping_interval": 6, "ping_timeout": 2}), "ROOMCAST_CLIENT_MEMORY_BYTES": "1GiB"}
     # With its default, uvicorn has begun to close the connection, and waits for the client.
     args = ["--timeout-keep-alive", "5"] if name == "fastapi-traced" else []
     shared = cluster_name(f"unread-{name}")
-    owner, other = servers = [start(name, *args, workers=1, env=env, cluster=shared) for _ in range(2)]
+    owner, other = servers = [start(name, *args, workers=1, env=SHORT_PINGS, cluster=shared) for _ in range(2)]
     for server in servers:
         server.get("/app/start/-")
     until(lambda: all(len(json.loads(server.get("/app/state/-"))["members"]) == 2 for server in servers))
@@ -209,6 +210,36 @@ def test_only_an_unread_poll_loses_its_connection(name):
             response.read()
     assert [len(download.read()) for download in downloads] == [LARGE_BYTES] * 2
     assert complaints(owner) + complaints(other) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("loop", "parser"), [("asyncio", "h11"), ("uvloop", "httptools")])
+def test_an_unread_poll_loses_its_connection_with_tls(loop, parser, tmp_path):
+    key, certificate = tmp_path / "key.pem", tmp_path / "certificate.pem"
+    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
+    assert Process("openssl", *request, "-keyout", key, "-out", certificate).wait() == 0
+    args = ["--loop", loop, "--http", parser, "--ssl-keyfile", key, "--ssl-certfile", certificate]
+    server = launch("uvicorn", *args, workers=1, env=SHORT_PINGS)
+    context = ssl.create_default_context(cafile=certificate)
+    reader, stalled = narrow_link(server), narrow_link(server)
+    port = stalled.sock.getsockname()[1]
+    for link in [reader, stalled]:
+        link.sock = context.wrap_socket(link.sock, server_hostname="127.0.0.1")
+        path = "/socket.io/?EIO=4&transport=polling"
+        path += "&sid=" + json.loads(link.fetch("GET", path).text[1:])["sid"]
+        link.fetch("POST", path, b"40")
+        sid = json.loads(link.fetch("GET", path).text[2:])["sid"]
+        link.ask("fill", LARGE_BYTES)
+        link.ask("kick", sid)
+        link.request("GET", path)
+        response = link.getresponse()
+        assert response.status == 200
+        if link is reader:
+            assert len(response.read()) > LARGE_BYTES
+    assert is_open(server, port)
+    until(lambda: not is_open(server, port), "the end of the connection", timeout=60)
+    assert reader.fetch("GET", "/app/state/-").status == 200
+    assert complaints(server) == []
 
 
 @pytest.mark.parametrize("end", ["leaves", "is disconnected", "is refused", "leaves to a failing handler", "is sent to a failing handler"])
