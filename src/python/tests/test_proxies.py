@@ -23,6 +23,8 @@ LANGUAGES = [*QUICK, *slow(*(name for name in SERVERS if name not in QUICK))]
 WEB_SERVERS = [name for name in [*SETUPS, *UNPINNED, *TRACED] if name not in ("uvicorn", "uwsgi") and "preload" not in name]
 # The system's buffers hold the first backlog. Most of the second one is still in the server.
 BACKLOGS = [pytest.param(5000, id="in the proxy"), pytest.param(90_000, id="in the server", marks=pytest.mark.slow)]
+# Their first process has the port too. The number is that of the workers.
+SUPERVISED = ["hypercorn", "hypercorn*2", "uvicorn*2"]
 MESSAGES = 100
 # Longer than a forwarding server waits for its last upgrade.
 LAG_SECONDS = 1.5
@@ -130,29 +132,32 @@ def post(address):
 def start(name):
     if name in QUICK:
         return start_servers(name)[0]
-    server = start_web_server(name, workers=1)
+    name, _, workers = name.partition("*")
+    server = start_web_server(name, workers=int(workers or 1))
     server.address = f"127.0.0.1:{server.port}"
     return server
 
 
-@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent")])
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED)])
 def test_requests_in_the_accept_queue_get_a_response(name):
     server = start(name)
-    [worker] = getattr(server, "pids", [server.pid])
-    stall(worker)
+    workers = getattr(server, "pids", [server.pid])
+    for worker in workers:
+        stall(worker)
     requests = [post(server.address) for _ in range(100)]
     server.signal()
-    os.kill(worker, signal.SIGTERM)
-    os.kill(worker, signal.SIGCONT)
+    for worker in workers:
+        os.kill(worker, signal.SIGTERM)
+        os.kill(worker, signal.SIGCONT)
     for request in requests:
         with request as connection:
-            assert connection.getresponse().status == 404
+            assert connection.getresponse().status == (200 if name in SUPERVISED else 404)
     server.wait()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_alive", [False, True])
-@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker"])
+@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker", *SUPERVISED])
 def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
     [staying] = start_servers("Rust")
     statuses = collections.Counter()
@@ -162,7 +167,7 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
             with post(f"127.0.0.1:{port}") as connection:
                 statuses[connection.getresponse().status] += 1
 
-    for _ in range(8):
+    for number in range(8):
         server = start(name)
         proxy = nginx(server.address, staying.address, keeps_alive=keeps_alive)
         js_clients(f"http://{server.address}", **({"auth": AUTH} if name in QUICK else {}))
@@ -173,7 +178,11 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
             thread.start()
         goal = statuses.total() + 200
         until(lambda goal=goal: statuses.total() > goal, lambda: statuses)
-        server.signal()
+        if name in SUPERVISED and number % 2:
+            # As systemd does.
+            os.killpg(server.pid, signal.SIGTERM)
+        else:
+            server.signal()
         server.wait()
         stop.set()
         for thread in threads:

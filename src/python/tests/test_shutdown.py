@@ -6,11 +6,14 @@ import os
 import re
 import secrets
 import signal
+import socket
+import sys
+import time
 from pathlib import Path
 
 import pytest
 import websocket
-from harness import DEADLINE_SECONDS, cluster_name, js_clients, python_clients, serve, until
+from harness import APPS, DEADLINE_SECONDS, WebServer, cluster_name, free_port, js_clients, python_clients, serve, until
 from puppets import MODES
 from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
 
@@ -244,6 +247,105 @@ def test_a_worker_ends_in_order_after_max_requests(witness, name):
     server.signal()
     server.wait()
     assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.parametrize("name", slow("uvicorn", "hypercorn"))
+def test_a_supervisors_port_closes_while_a_request_still_runs(name):
+    server = start(name, workers=2)
+    ask(server, server.pids[0], "start")
+    request, link = begin_request(server, server.pids[0])
+    server.signal()
+    until(lambda: not is_listening(server) and has_ended(server.pids[1]), "the end of the port and of the idle worker")
+    # Hypercorn's parent now signals the busy worker, which has to outlast that.
+    time.sleep(2)
+    finish_request(request)
+    assert link.getresponse().status == 200
+    link.close()
+    assert server.wait() == 0
+    assert complaints(server) == []
+
+
+@pytest.mark.slow
+def test_sigterm_to_a_worker_of_hypercorn_ends_it_after_its_clients():
+    server = start("hypercorn", workers=1)
+    [client] = js_clients(server.url)
+    os.kill(server.pids[0], signal.SIGTERM)
+    server.wait()
+    assert f"disconnected {client.sid}" in server.output
+    assert complaints(server) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "workers", "cause"),
+    [
+        ("uvicorn", 2, "SIGHUP"),
+        ("uvicorn", 2, "SIGTTOU"),
+        ("uvicorn", 2, "SIGTERM to the workers"),
+        ("uvicorn", 2, "--limit-max-requests=60"),
+        ("uvicorn", 1, "--reload"),
+        ("hypercorn", 1, "SIGHUP"),
+        ("hypercorn", 2, "SIGHUP"),
+        ("hypercorn", 1, "--max-requests=60"),
+        ("hypercorn", 2, "--max-requests=60"),
+        ("hypercorn", 1, "--reload"),
+    ],
+)
+def test_a_supervisor_that_stays_keeps_its_port(kind, workers, cause, tmp_path):
+    source = tmp_path / "edited.py"
+    source.write_text("from web.plain_asgi import app\n")
+    args = [cause] if cause.startswith("--") else []
+    if kind == "uvicorn":
+        # The supervisor waits out its health check if a worker exits during it.
+        args.append(f"--reload-dir={tmp_path}" if cause == "--reload" else "--timeout-worker-healthcheck=20")
+    server = serve(kind, "edited:app", *args, workers=workers, env={"PYTHONPATH": f"{tmp_path}{os.pathsep}{APPS}", "MANAGER": "{}"})
+    old = find_workers(server, workers)
+    if cause == "SIGTERM to the workers":
+        for pid in old:
+            os.kill(pid, signal.SIGTERM)
+    elif cause.startswith("SIG"):
+        server.signal(signal.Signals[cause])
+
+    def has_changed():
+        # A refused or reset connection raises an error.
+        server.get("/app/state/-")
+        if cause == "--reload":
+            source.touch()
+        return sum(map(has_ended, old)) >= (1 if cause == "SIGTTOU" else workers)
+
+    until(has_changed, "the end of the old workers")
+    server.get("/app/state/-")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["uvicorn --fd={}", "hypercorn --bind=fd://{}"])
+def test_an_inherited_socket_listens_on_after_its_supervisor(command):
+    script = f"""
+import os, socket, subprocess, sys
+listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+command = {command!r}.format(listener.fileno()).split()
+child = subprocess.Popen([sys.executable, "-m", *command, "--workers=2", "web.plain_asgi:app"], pass_fds=[listener.fileno()])
+input()
+child.terminate()
+print("ended with", child.wait())
+input()
+"""
+    server = WebServer(sys.executable, "-c", script, port=free_port(), env={"MANAGER": "{}"}).wait_until_listening()
+    find_workers(server, 2)
+    server.write_line("end")
+    server.wait_for("ended with 0")
+    assert is_listening(server)
+
+
+def is_listening(server):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", server.port)) == 0
+
+
+def has_ended(pid):
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
+    return True
 
 
 def use_up(link):

@@ -1,24 +1,61 @@
 """Hypercorn. Its workers get no signal: they close their sockets when the parent sets an event."""
 
+import _thread
 import asyncio
 import contextlib
+import dataclasses
+import functools
+import os
+import signal
 import sys
+import time
+import weakref
 from collections.abc import Iterator
+from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from .base import Found, Scene, WebServer, descriptors_of
+from .. import _native
+from . import supervisor
+from .base import Found, Scene, WebServer, descriptors_of, is_call, loaded, sigterm_owner
 
 RUN = "hypercorn.asyncio.run"
 DEFAULT_GRACEFUL_SECONDS = 3
+# How long the parent may need to set its event, if all processes get SIGTERM at once.
+EVENT_SECONDS = 1
+
+# The contexts of the servers that have closed their ports.
+_closing: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 
 class Hypercorn(WebServer):
+    def hook(self, async_mode: str | None) -> None:
+        kind = loaded(RUN, "WorkerContext")
+        if kind is None or hasattr(kind, "_has_roomcast"):
+            return
+        init = kind.__init__
+
+        # A server creates its context after the application's startup, and before it accepts.
+        def on_init(context: Any, *args: Any, **kwargs: Any) -> None:
+            init(context, *args, **kwargs)
+            if is_call(caller := sys._getframe(1), RUN, "worker_serve"):
+                # Another version may have other names.
+                with contextlib.suppress(AttributeError, KeyError):
+                    _wrap_shutdown(context, caller)
+
+        kind._has_roomcast = True
+        kind.__init__ = on_init
+        _close_after_responses()
+
     def find(self, scene: Scene) -> Found | None:
         if frame := scene.frame(RUN, "asyncio_worker", "uvloop_worker"):
             sockets: Any = frame.f_locals.get("sockets")
             return Found(descriptors_of(lambda: sockets.secure_sockets + sockets.insecure_sockets))
         return Found() if any(_task_frames()) else None
+
+    def skips_exit_handlers(self) -> bool:
+        sigterm = sigterm_owner(__name__, "_Sigterm")
+        return bool(sigterm and not sigterm.event.is_set())
 
     def graceful_seconds(self, scene: Scene) -> float | None:
         main = scene.frame(RUN, "asyncio_worker", "uvloop_worker")
@@ -30,6 +67,112 @@ class Hypercorn(WebServer):
                 return float(limit)
             seconds = DEFAULT_GRACEFUL_SECONDS
         return seconds
+
+
+class _Sigterm:
+    """Lets SIGTERM end a worker only outside Hypercorn's shutdown, whose requests it would abort.
+
+    The parent sends it when its first worker has ended, and systemd sends it to all processes.
+    """
+
+    def __init__(self, event: Any) -> None:
+        self.event = event
+        self._is_due = False
+        self._pid = os.getpid()
+
+    def handle(self, *_: object) -> None:
+        # A forked child inherits the handler.
+        if self._is_due or self._pid != os.getpid():
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGTERM)
+        # The interrupted code may hold the lock of the event, or one of `threading`. A process
+        # that is exiting starts no thread.
+        with contextlib.suppress(RuntimeError):
+            _thread.start_new_thread(self._decide, ())
+
+    def _decide(self) -> None:
+        time.sleep(EVENT_SECONDS)
+        if not self.event.is_set():
+            self._is_due = True
+            os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _wrap_shutdown(context: Any, frame: FrameType) -> None:
+    """Once `terminated` is set, Hypercorn closes each connection that is not in a request."""
+    main = Scene(None).frame(RUN, "asyncio_worker", "uvloop_worker")
+    sockets = frame.f_locals["sockets"]
+    listeners = sockets.secure_sockets + sockets.insecure_sockets
+    is_supervised = main is not None and main.f_locals["sockets"] is sockets
+    event = main.f_locals["shutdown_event"] if main and is_supervised else None
+    config = frame.f_locals["config"]
+    is_inherited = any(bind.startswith("fd://") for bind in config.bind + config.insecure_bind)
+    verdict = None
+    if event and not is_inherited:
+        supervisor.enlist(listeners)
+        verdict = functools.partial(_is_parent_ending, event, listeners)
+    if event and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, _Sigterm(event).handle)
+    terminate = context.terminated.set
+
+    async def shut_down() -> None:
+        try:
+            with contextlib.suppress(KeyError):
+                await _close_ports(context, dict(frame.f_locals), verdict)
+        finally:
+            await terminate()
+
+    context.terminated.set = shut_down
+
+
+def _is_parent_ending(event: Any, listeners: list[Any]) -> bool | None:
+    """A reload sets the same event. The parent then joins its workers, and otherwise polls them."""
+    if not event.is_set():
+        return False
+    parent = os.getppid()
+    waits_in = Path(f"/proc/{parent}/wchan").read_text()
+    if "poll" in waits_in or not supervisor.inodes(listeners) & supervisor.sockets_of(parent):
+        return True
+    return False if waits_in == "do_wait" else None
+
+
+async def _close_ports(
+    context: Any, variables: dict[str, Any], verdict: supervisor.Verdict | None
+) -> None:
+    """Also reads the requests that are on their way. `variables` are those of `worker_serve`."""
+    loop = asyncio.get_running_loop()
+    serve = variables["_server_callback"]
+    # The secure servers come first.
+    secure = len(variables["sockets"].secure_sockets)
+    tls = variables.get("ssl_context")
+
+    def create_protocol() -> asyncio.Protocol:
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), serve)
+
+    late = [
+        loop.connect_accepted_socket(create_protocol, it, ssl=tls if number < secure else None)
+        for number, server in enumerate(variables["servers"])
+        for it in await supervisor.close_server(server, verdict)
+    ]
+    # A client may have left, or fail its TLS handshake.
+    connecting = asyncio.gather(*late, return_exceptions=True)
+    _closing.add(context)
+    await asyncio.sleep(_native.REQUEST_SECONDS)
+    connecting.cancel()
+
+
+def _close_after_responses() -> None:
+    """A proxy sends no further request over a connection that has had this header."""
+    kind = loaded("hypercorn.protocol.h11", "H11Protocol")
+    if not hasattr(kind, "stream_send"):
+        return
+    send = kind.stream_send
+
+    def stream_send(protocol: Any, event: Any) -> Any:
+        if getattr(event, "status_code", 0) >= 200 and protocol.context in _closing:
+            event = dataclasses.replace(event, headers=[*event.headers, (b"connection", b"close")])
+        return send(protocol, event)
+
+    kind.stream_send = stream_send
 
 
 def _task_frames() -> Iterator[FrameType]:

@@ -6,6 +6,7 @@ The hooks wrap the class, and a process may run several servers.
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import importlib
 import multiprocessing
 import os
@@ -13,11 +14,12 @@ import re
 import signal
 import sys
 import threading
+from pathlib import Path
 from typing import Any
 
 from .. import _last_warnings, _listeners, _native
 from .._private import Function
-from .accept_queue import close_port
+from . import supervisor
 from .asgi import protocol_of
 from .base import (
     BOOT_FAILURE,
@@ -71,6 +73,7 @@ class Uvicorn(WebServer):
             # A script may import it only after it has created the manager.
             with contextlib.suppress(ImportError):
                 importlib.import_module("uvicorn.server")
+        supervisor.enlist(_supervised_sockets())
         kind = loaded("uvicorn.server", "Server")
         if kind is None or hasattr(kind, "_has_roomcast"):
             return
@@ -168,7 +171,7 @@ class Uvicorn(WebServer):
             if served and await _play_lame_duck(server, served, shutdown):
                 return
             if served:
-                await _end_connections(server, served)
+                await _end_connections(server, sockets, served)
             await shutdown()
         finally:
             self._running.pop(server, None)
@@ -182,7 +185,26 @@ def _is_asgi(worker: Worker | None) -> bool:
     return bool(worker and worker.internals and worker.internals.eio.async_mode == "asgi")
 
 
-async def _end_connections(server: Any, served: list[Worker]) -> None:
+def _supervised_sockets() -> list[Any]:
+    """Those that the supervisor of `--workers` has bound for this worker."""
+    frame = Scene(None).frame("uvicorn.supervisors.multiprocess", "target")
+    config = frame and getattr(frame.f_locals.get("self"), "config", None)
+    return frame.f_locals.get("sockets") or [] if frame and config and config.fd is None else []
+
+
+def _is_supervisor_ending(server: Any, sockets: Any) -> bool | None:
+    """It shares a socket pair with each worker, and closes that when it ends the worker."""
+    parent = os.getppid()
+    pairs = supervisor.sockets_of(parent) - supervisor.inodes(sockets)
+    for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
+        # The files of a child that has ended are gone, or unreadable.
+        with contextlib.suppress(FileNotFoundError, PermissionError, ProcessLookupError):
+            if pairs & supervisor.sockets_of(child):
+                return None if server.should_exit else False
+    return True
+
+
+async def _end_connections(server: Any, sockets: Any, served: list[Worker]) -> None:
     """Closes the port, and sends the clients away. uvicorn would reset the requests that it has not
     read yet.
     """
@@ -194,10 +216,12 @@ async def _end_connections(server: Any, served: list[Worker]) -> None:
             config=server.config, server_state=state, app_state=server.lifespan.state
         )
 
+    is_supervised = bool(sockets) and sockets is _supervised_sockets()
+    verdict = functools.partial(_is_supervisor_ending, server, sockets) if is_supervised else None
     late = [
         loop.connect_accepted_socket(create_protocol, connection, ssl=server.config.ssl)
         for listener in getattr(server, "servers", ())
-        for connection in close_port(listener.sockets or (), listener.close)
+        for connection in await supervisor.close_server(listener, verdict)
     ]
     # A client may have left, or fail its TLS handshake.
     connecting = asyncio.gather(*late, return_exceptions=True)
