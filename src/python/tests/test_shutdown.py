@@ -338,8 +338,12 @@ input()
 
 
 def is_listening(server):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", server.port)) == 0
+    """Only a refusal counts as closed: a handshake also fails if the accept queue is full."""
+    try:
+        socket.create_connection(("127.0.0.1", server.port), DEADLINE_SECONDS).close()
+    except ConnectionRefusedError:
+        return False
+    return True
 
 
 def has_ended(pid):
