@@ -424,16 +424,19 @@ class Core:
             step = lifecycle.on_listeners(listening)
             if lifecycle.awaits_signal and _process.is_told_to_end(self):
                 step = lifecycle.on_signal()
-        if step is Step.LEAVE:
+        if step is Step.LEAVE and not server.is_closing_ports:
             if (seconds := _web.graceful_seconds()) is not None:
                 server.node.cancels_at = time.monotonic() + seconds
-            server.node.runtime.spawn(self._end())
+            server.node.runtime.spawn(self._end(server))
 
-    async def _end(self) -> None:
+    async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):
+                if self.is_async:
+                    server.is_closing_ports = True
+                    await _web.close_ports()
                 await self.stop(for_good=True)
         finally:
             _process.release_signals(self)

@@ -121,6 +121,8 @@ class Server(Running):
         self.serving = Serving(node, internals)
         # Whether it stops only to start again with other keys.
         self.is_moving = False
+        # Whether roomcast itself closes the web server's ports, which then causes no second end.
+        self.is_closing_ports = False
         self._handlers = handlers
         self._events = Dispatcher(node, handlers)
         self._ending_since: float | None = None

@@ -24,7 +24,9 @@ WEB_SERVERS = [name for name in [*SETUPS, *UNPINNED, *TRACED] if name not in ("u
 # The system's buffers hold the first backlog. Most of the second one is still in the server.
 BACKLOGS = [pytest.param(5000, id="in the proxy"), pytest.param(90_000, id="in the server", marks=pytest.mark.slow)]
 # Their first process has the port too. The number is that of the workers.
-SUPERVISED = ["hypercorn", "hypercorn*2", "uvicorn*2"]
+SUPERVISED = ["hypercorn", "hypercorn*2", "uvicorn*2", "sanic", "sanic*2"]
+# These have one process. After the "+" is an unusual way to end: see the application.
+SINGLE = ["aiohttp", "aiohttp+unhandled", "tornado", "tornado+handler", "daphne"]
 MESSAGES = 100
 # Longer than a forwarding server waits for its last upgrade.
 LAG_SECONDS = 1.5
@@ -133,31 +135,36 @@ def start(name):
     if name in QUICK:
         return start_servers(name)[0]
     name, _, workers = name.partition("*")
-    server = start_web_server(name, workers=int(workers or 1))
+    name, _, ending = name.partition("+")
+    server = start_web_server(name, workers=int(workers or 1), env={"ENDING": ending})
     server.address = f"127.0.0.1:{server.port}"
     return server
 
 
-@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED)])
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED, *SINGLE)])
 def test_requests_in_the_accept_queue_get_a_response(name):
     server = start(name)
+    if name in ("aiohttp+unhandled", "tornado"):
+        # roomcast holds SIGTERM back from the first use on.
+        server.get("/app/say/hello")
     workers = getattr(server, "pids", [server.pid])
     for worker in workers:
         stall(worker)
-    requests = [post(server.address) for _ in range(100)]
+    # Daphne's queue holds no more.
+    requests = [post(server.address) for _ in range(50 if name == "daphne" else 100)]
     server.signal()
     for worker in workers:
         os.kill(worker, signal.SIGTERM)
         os.kill(worker, signal.SIGCONT)
     for request in requests:
         with request as connection:
-            assert connection.getresponse().status == (200 if name in SUPERVISED else 404)
+            assert connection.getresponse().status == (200 if name.startswith(("hypercorn", "uvicorn", "daphne")) else 404)
     server.wait()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_alive", [False, True])
-@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker", *SUPERVISED])
+@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker", *SUPERVISED, *SINGLE])
 def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
     [staying] = start_servers("Rust")
     statuses = collections.Counter()
@@ -178,8 +185,8 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
             thread.start()
         goal = statuses.total() + 200
         until(lambda goal=goal: statuses.total() > goal, lambda: statuses)
-        if name in SUPERVISED and number % 2:
-            # As systemd does.
+        if name in SUPERVISED and "sanic" not in name and number % 2:
+            # As systemd does. Sanic's manager can crash at that.
             os.killpg(server.pid, signal.SIGTERM)
         else:
             server.signal()

@@ -249,7 +249,7 @@ def test_a_worker_ends_in_order_after_max_requests(witness, name):
     assert complaints(server) + complaints(witness) == []
 
 
-@pytest.mark.parametrize("name", slow("uvicorn", "hypercorn"))
+@pytest.mark.parametrize("name", slow("uvicorn", "hypercorn", "sanic"))
 def test_a_supervisors_port_closes_while_a_request_still_runs(name):
     server = start(name, workers=2)
     ask(server, server.pids[0], "start")
@@ -314,6 +314,16 @@ def test_a_supervisor_that_stays_keeps_its_port(kind, workers, cause, tmp_path):
         return sum(map(has_ended, old)) >= (1 if cause == "SIGTTOU" else workers)
 
     until(has_changed, "the end of the old workers")
+    server.get("/app/state/-")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("workers", "action"), [(1, "restart"), (2, "restart"), (1, "overlap"), (2, "scale")])
+def test_sanics_manager_keeps_its_port_when_it_replaces_workers(workers, action):
+    server = start("sanic", workers=workers)
+    server.get(f"/manager/{action}")
+    # A refused or reset connection raises an error.
+    until(lambda: server.get("/app/state/-") and sum(map(has_ended, server.pids)) >= (1 if action == "scale" else workers))
     server.get("/app/state/-")
 
 

@@ -89,6 +89,13 @@ def skips_exit_handlers() -> bool:
     return any(server.skips_exit_handlers() for server in _ALL)
 
 
+async def close_ports() -> None:
+    for server in _ALL:
+        # Another version may have other names.
+        with contextlib.suppress(AttributeError):
+            await server.close_ports()
+
+
 def is_ending() -> bool:
     return any(server.is_ending() for server in _ALL)
 

@@ -3,6 +3,7 @@
 A proxy has already sent requests over them.
 """
 
+import asyncio
 import contextlib
 import os
 import socket
@@ -22,3 +23,13 @@ def close_port(listeners: Iterable[Any], close: Callable[[], object]) -> list[so
             copies.append(os.dup(listener.fileno()))
     close()
     return [socket.socket(fileno=it) for copy in copies for it in _native.close_listener(copy)]
+
+
+async def adopt(connections: list[socket.socket], create_protocol: Any, tls: Any) -> None:
+    """Serves these connections as a server of asyncio would."""
+    loop = asyncio.get_running_loop()
+    late = [loop.connect_accepted_socket(create_protocol, it, ssl=tls) for it in connections]
+    # A client may have left, or fail or delay its TLS handshake.
+    connecting = asyncio.gather(*late, return_exceptions=True)
+    with contextlib.suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(connecting, _native.REQUEST_SECONDS)

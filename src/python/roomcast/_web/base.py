@@ -160,6 +160,9 @@ class WebServer:
     def skips_exit_handlers(self) -> bool:
         return False
 
+    async def close_ports(self) -> None:
+        """A signal is about to end the process, without the web server's own shutdown."""
+
     def is_ending(self) -> bool:
         return False
 

@@ -1,8 +1,67 @@
-"""Daphne, which has one process for each socket."""
+"""Daphne, which has one process for each socket. In its shutdown, it cancels all requests."""
 
-from .base import Found, Scene, WebServer
+import asyncio
+import contextlib
+import functools
+from typing import Any
+
+from .. import _native
+from .accept_queue import close_port
+from .base import Found, Scene, WebServer, loaded
 
 
 class Daphne(WebServer):
+    def hook(self, async_mode: str | None) -> None:
+        kind = loaded("daphne.server", "Server")
+        names = ("listen_success", "kill_all_applications")
+        if hasattr(kind, "_has_roomcast") or not all(hasattr(kind, name) for name in names):
+            return
+        listen_success, kill_all = kind.listen_success, kind.kill_all_applications
+        ports: list[Any] = []
+
+        def on_listening(server: Any, port: Any) -> Any:
+            ports.append(port)
+            return listen_success(server, port)
+
+        # The reactor runs on until the result fires.
+        def on_shutdown(server: Any) -> Any:
+            ending = asyncio.ensure_future(_end_connections(ports))
+            deferred = loaded("twisted.internet.defer", "Deferred").fromFuture(ending)
+            return deferred.addBoth(lambda _: kill_all(server))
+
+        kind._has_roomcast = True
+        kind.listen_success, kind.kill_all_applications = on_listening, on_shutdown
+
     def find(self, scene: Scene) -> Found | None:
         return Found() if scene.frame("daphne.server", "run") else None
+
+
+async def _end_connections(ports: list[Any]) -> None:
+    """Closes the ports, and reads the requests that are on their way."""
+    _close_after_responses()
+    # Another version may have other names.
+    for port in (it for it in ports if hasattr(it, "_shouldShutdown") and it.connected):
+        for connection in close_port([port], functools.partial(_close_now, port)):
+            # Twisted takes a copy. The client may have left.
+            with connection, contextlib.suppress(OSError):
+                port.reactor.adoptStreamConnection(
+                    connection.fileno(), connection.family, port.factory
+                )
+    await asyncio.sleep(_native.REQUEST_SECONDS)
+
+
+def _close_now(port: Any) -> None:
+    """`stopListening` would close it later, and discard the accept queue of all its copies."""
+    port._shouldShutdown = False
+    port.stopReading()
+    port.connectionLost(None)
+
+
+def _close_after_responses() -> None:
+    """A proxy sends no further request over a connection that has had this header."""
+
+    def is_persistent(_: Any, request: Any, __: bytes) -> bool:
+        request.responseHeaders.setRawHeaders(b"Connection", [b"close"])
+        return False
+
+    loaded("twisted.web.http", "HTTPChannel").checkPersistence = is_persistent

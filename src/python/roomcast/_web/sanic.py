@@ -1,10 +1,21 @@
 """Sanic. Its workers get SIGINT, and then close all WebSockets at once."""
 
+import asyncio
+import contextlib
+import functools
+import os
+import signal
 from typing import Any
 
+from .. import _native
 from .._private import Environ
+from . import supervisor
+from .accept_queue import adopt
 from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded, workers
 from .outlet import Outlet
+
+# The states of a worker that its manager has told to end, or that has ended.
+ENDED = ("TERMINATED", "JOINED", "COMPLETED", "FAILED")
 
 
 class Sanic(WebServer):
@@ -15,10 +26,24 @@ class Sanic(WebServer):
         server_event = kind._server_event
 
         async def on_event(app: Any, *args: Any, **kwargs: Any) -> None:
-            if args[:2] == ("shutdown", "before"):
-                for worker in workers.served(is_async=True):
-                    await worker.release_clients()
+            frame = Scene(None).frame("sanic.server.runners", "_serve_http_1")
+            # The events of further servers name their loop.
+            main = dict(frame.f_locals) if frame and not kwargs else {}
+            is_supervised = bool(main.get("sock")) and hasattr(app, "multiplexer")
+            is_ending = args[:2] == ("shutdown", "before")
+            if is_supervised and args[:2] == ("init", "after"):
+                supervisor.enlist(getattr(main.get("http_server"), "sockets", ()))
+            if is_supervised and is_ending:
+                # After a signal to all processes, the manager's own would abort a request.
+                signal.signal(signal.SIGINT, lambda *_: None)
+            for worker in workers.served(is_async=True) if is_ending else ():
+                await worker.release_clients()
             await server_event(app, *args, **kwargs)
+            if is_ending:
+                verdict = functools.partial(_is_manager_ending, app) if is_supervised else None
+                # Another version may have other names.
+                with contextlib.suppress(AttributeError, KeyError):
+                    await _end_connections(main, verdict)
 
         kind._has_roomcast = True
         kind._server_event = on_event
@@ -39,3 +64,45 @@ class Sanic(WebServer):
     def abort(self, websocket: Any) -> Abort | None:
         abort: Abort = websocket.environ["sanic.request"].transport.abort
         return abort
+
+
+def _is_manager_ending(app: Any) -> bool | None:
+    """It marks a worker before it ends or restarts it."""
+    try:
+        servers = [it for it in app.multiplexer.workers.values() if it.get("server")]
+    except (EOFError, ConnectionError):
+        # A signal to all processes has ended the one that keeps the states.
+        return True
+    if all(it["state"] in ENDED for it in servers):
+        return True
+    is_unmarked = any(it["pid"] == os.getpid() and it["state"] == "ACKED" for it in servers)
+    return None if is_unmarked else False
+
+
+async def _end_connections(variables: dict[str, Any], verdict: supervisor.Verdict | None) -> None:
+    """Closes the port, and reads the requests that are on their way.
+
+    `variables` are those of `_serve_http_1`.
+    """
+    create_protocol, tls, connections = (variables[it] for it in ("server", "ssl", "connections"))
+    await adopt(
+        await supervisor.close_server(variables["http_server"], verdict), create_protocol, tls
+    )
+    for connection in connections:
+        _close_after_response(connection)
+    if connections:
+        await asyncio.sleep(_native.REQUEST_SECONDS)
+
+
+def _close_after_response(connection: Any) -> None:
+    """A proxy sends no further request over a connection that has had `Connection: close`."""
+    handle = connection.request_handler
+
+    def on_request(request: Any) -> Any:
+        request.stream.keep_alive = False
+        return handle(request)
+
+    connection.request_handler = on_request
+    # It is true while it handles a request.
+    if connection.http:
+        connection.http.keep_alive = False

@@ -1,3 +1,4 @@
+import asyncio
 import os
 
 from aiohttp import web
@@ -14,8 +15,18 @@ app = web.Application()
 app.router.add_get("/app/{action}/{text}", handle)
 sio.attach(app)
 
-if __name__ == "__main__":
+
+async def serve_without_signal_handlers():
+    runner = web.AppRunner(app)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", int(os.environ["PORT"])).start()
+    await asyncio.Event().wait()
+
+
+if __name__ == "__main__" and os.environ.get("ENDING") == "unhandled":
+    asyncio.run(serve_without_signal_handlers())
+elif __name__ == "__main__":
     for _ in range(int(os.environ["WORKERS"]) - 1):
         if os.fork() == 0:
             break
-    web.run_app(app, host="127.0.0.1", port=int(os.environ["PORT"]), reuse_port=True)
+    web.run_app(app, host="127.0.0.1", port=int(os.environ["PORT"]), reuse_port=os.environ["WORKERS"] != "1")

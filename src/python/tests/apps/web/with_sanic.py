@@ -15,6 +15,15 @@ async def handle(_, action, text):
     return response.text(await route(action, text))
 
 
+@app.get("/manager/<action>")
+async def manage(_, action):
+    if action == "scale":
+        app.m.scale(1)
+    else:
+        app.m.restart(all_workers=True, zero_downtime=action == "overlap")
+    return response.json(None)
+
+
 if __name__ == "__main__":
     from sanic.worker.manager import WorkerManager
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 
 import socketio
 from tornado import process, web
@@ -19,8 +20,13 @@ class Handler(web.RequestHandler):
 async def main():
     app = web.Application([("/socket.io/", socketio.get_tornado_handler(sio)), ("/app/(.*)/(.*)", Handler)])
     app.listen(0, "127.0.0.1")
-    app.listen(int(os.environ["PORT"]), "127.0.0.1", reuse_port=True)
-    await asyncio.Event().wait()
+    server = app.listen(int(os.environ["PORT"]), "127.0.0.1", reuse_port=os.environ["WORKERS"] != "1")
+    ending = asyncio.Event()
+    if os.environ.get("ENDING") == "handler":
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ending.set)
+    await ending.wait()
+    server.stop()
+    await server.close_all_connections()
 
 
 if int(os.environ["WORKERS"]) > 1:
