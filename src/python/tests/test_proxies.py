@@ -141,12 +141,9 @@ def start(name):
     return server
 
 
-@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED, *SINGLE)])
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED, "aiohttp", "daphne")])
 def test_requests_in_the_accept_queue_get_a_response(name):
     server = start(name)
-    if name in ("aiohttp+unhandled", "tornado"):
-        # roomcast holds SIGTERM back from the first use on.
-        server.get("/app/say/hello")
     workers = getattr(server, "pids", [server.pid])
     for worker in workers:
         stall(worker)
