@@ -63,6 +63,9 @@ def start(name, *args, workers, **options):
     """Also waits until all workers respond."""
     server = launch(name, *args, workers=workers, **options)
     server.pids = sorted(find_workers(server, workers))
+    if name == "sanic":
+        # After an earlier signal, it would wait for them forever.
+        server.wait_for("the manager has seen its workers")
     return server
 
 

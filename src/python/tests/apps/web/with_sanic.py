@@ -29,4 +29,11 @@ if __name__ == "__main__":
 
     # Tenths of a second for the start of the workers.
     WorkerManager.THRESHOLD = 1200
+    wait_for_ack = WorkerManager.wait_for_ack
+
+    def report_ack(manager):
+        wait_for_ack(manager)
+        print("the manager has seen its workers")
+
+    WorkerManager.wait_for_ack = report_ack
     app.run("127.0.0.1", int(os.environ["PORT"]), workers=int(os.environ["WORKERS"]), motd=False)
