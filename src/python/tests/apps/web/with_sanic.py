@@ -1,4 +1,5 @@
 import os
+import signal
 
 from sanic import Sanic, response
 
@@ -35,5 +36,16 @@ if __name__ == "__main__":
         wait_for_ack(manager)
         print("the manager has seen its workers")
 
+    sync_states = WorkerManager._sync_states
+
+    def sync_without_signal(manager):
+        """The manager crashes if its signal handler interrupts this, because both use one connection."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        try:
+            sync_states(manager)
+        finally:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
     WorkerManager.wait_for_ack = report_ack
+    WorkerManager._sync_states = sync_without_signal
     app.run("127.0.0.1", int(os.environ["PORT"]), workers=int(os.environ["WORKERS"]), motd=False)
