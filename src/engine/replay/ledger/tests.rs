@@ -1,0 +1,226 @@
+use super::*;
+
+const A: InstanceId = InstanceId([1; 6]);
+const B: InstanceId = InstanceId([2; 6]);
+const C: InstanceId = InstanceId([3; 6]);
+
+fn ledger() -> Ledger {
+    let mut ledger = Ledger::default();
+    for id in [A, B, C] {
+        ledger.set_linked(id, true, Stamp(1));
+        ledger.describe(id, Some(true), None);
+    }
+    ledger
+}
+
+/// Returns the horizon of lost messages.
+fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
+    ledger.report(id, end, Stamp(now));
+    assert!(ledger.is_alive(id), "its link is still up");
+    ledger.set_linked(id, false, Stamp(now));
+    assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
+    ledger.horizon.lost_until.0
+}
+
+fn handover(began: u64) -> End {
+    End::HandedOver { successor: C, began: Stamp(began) }
+}
+
+#[test]
+fn handovers_and_a_single_crash_lose_nothing() {
+    let mut ledger = ledger();
+    assert_eq!(end(&mut ledger, A, End::Crashed, 10), 0);
+    assert_eq!([end(&mut ledger, B, handover(19), 20), end(&mut ledger, C, handover(19), 21)], [0; 2]);
+}
+
+#[test]
+fn a_crash_loses_messages_older_than_the_previous_end() {
+    let mut ledger = ledger();
+    end(&mut ledger, A, handover(9), 10);
+    assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
+}
+
+/// A ledger in which A, B and C are on these hosts, and had no replica elsewhere until these stamps.
+fn placed(hosts: [(u8, u64); 3]) -> Ledger {
+    let mut ledger = ledger();
+    for (id, (host, until)) in [A, B, C].into_iter().zip(hosts) {
+        ledger.place(id, Some(Host { ip: [10, 0, 0, host].into(), until: Stamp(until) }));
+    }
+    ledger
+}
+
+fn crash_all(mut ledger: Ledger) -> [u64; 3] {
+    [(A, 10), (B, 20), (C, 30)].map(|(id, now)| end(&mut ledger, id, End::Crashed, now))
+}
+
+#[test]
+fn crashes_on_one_host_count_as_one_end() {
+    assert_eq!(crash_all(placed([(1, 0), (1, 0), (1, 0)])), [0, 0, 0]);
+    assert_eq!(crash_all(placed([(1, 0), (1, 0), (2, 0)])), [0, 0, 20]);
+    assert_eq!(crash_all(placed([(2, 0), (1, 0), (1, 0)])), [0, 10, 10]);
+    assert_eq!(crash_all(placed([(1, 0), (2, 0), (1, 0)])), [0, 10, 20]);
+}
+
+#[test]
+fn messages_that_never_left_a_host_are_lost_with_its_second_server() {
+    assert_eq!(crash_all(placed([(1, 5), (1, 0), (1, 0)])), [0, 5, 5]);
+    assert_eq!(crash_all(placed([(1, 0), (1, 15), (1, 0)])), [0, 10, 15]);
+}
+
+#[test]
+fn a_restarted_worker_learns_the_host_from_the_others() {
+    for has_ended in [false, true] {
+        let mut old = placed([(1, 0), (1, 0), (2, 0)]);
+        old.set_linked(A, false, Stamp(10));
+        old.set_linked(B, false, Stamp(10));
+        if has_ended {
+            old.report(A, End::Crashed, Stamp(11));
+        }
+        let mut new = Ledger::default();
+        old.records(0).for_each(|record| new.merge(record, Stamp(12)));
+        new.process_ended(A, Stamp(13));
+        new.process_ended(B, Stamp(13));
+        new.expire(Stamp(13 + FAREWELL_US));
+        assert_eq!((new.alive().count(), new.horizon.lost_until.0), (1, 0));
+    }
+}
+
+#[test]
+fn a_handover_within_a_host_counts_as_an_end() {
+    let mut ledger = placed([(1, 0); 3]);
+    end(&mut ledger, A, handover(9), 10);
+    assert_eq!(end(&mut ledger, C, End::Crashed, 20), 10);
+}
+
+#[test]
+fn a_host_is_known_only_while_this_server_is_its_replica() {
+    let mut relinked = placed([(1, 0); 3]);
+    relinked.set_linked(B, false, Stamp(2));
+    relinked.set_linked(B, true, Stamp(3));
+    assert_eq!(crash_all(relinked), [0, 10, 20]);
+    let mut draining = placed([(1, 0); 3]);
+    draining.forget_hosts();
+    assert_eq!(crash_all(draining), [0, 10, 20]);
+}
+
+#[test]
+fn single_copies_are_lost_only_with_their_server() {
+    for (crashed, lost_until) in [(A, 5), (B, 0)] {
+        let mut ledger = ledger();
+        ledger.merge_horizon(A, Horizon { single_copy_until: Stamp(5), ..Horizon::default() });
+        assert_eq!((ledger.safe_position().0, end(&mut ledger, crashed, End::Crashed, 10)), (5, lost_until));
+    }
+}
+
+#[test]
+fn a_handover_does_not_cover_a_server_that_crashed_meanwhile() {
+    let mut ledger = ledger();
+    end(&mut ledger, A, End::Crashed, 10);
+    assert_eq!(end(&mut ledger, B, handover(9), 11), 10);
+}
+
+#[test]
+fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
+    let mut ledger = ledger();
+    for id in [A, B] {
+        ledger.set_linked(id, false, Stamp(10));
+        ledger.process_ended(id, Stamp(10));
+    }
+    ledger.expire(Stamp(20));
+    assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
+    ledger.merge(
+        Record {
+            id: A,
+            ended: Some((handover(9), Stamp(10))),
+            gone: Stamp(12),
+            has_replay: None,
+            epoch: None,
+            host: None,
+        },
+        Stamp(30),
+    );
+    ledger.set_linked(A, true, Stamp(40));
+    assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until.0, ledger.crashes), (false, 0, 1));
+    ledger.expire(Stamp(10 + FAREWELL_US));
+    assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until.0), (false, 12));
+}
+
+#[test]
+fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
+    let (mut old, mut new) = (ledger(), Ledger::default());
+    old.records(0).for_each(|record| new.merge(record, Stamp(5)));
+    old.set_linked(A, false, Stamp(10));
+    old.process_ended(A, Stamp(11));
+    old.expire(Stamp(11 + FAREWELL_US));
+    old.records(0).for_each(|record| new.merge(record, Stamp(2 * FAREWELL_US)));
+    // Its successor links.
+    new.process_ended(A, Stamp(2 * FAREWELL_US));
+    assert!(new.records(0).any(|record| record.id == A && record.gone.0 == 11));
+    for mut ledger in [old, new] {
+        ledger.set_linked(B, true, Stamp(2 * FAREWELL_US));
+        assert_eq!((ledger.safe_position().0, end(&mut ledger, B, End::Crashed, 3 * FAREWELL_US)), (11, 11));
+    }
+}
+
+#[test]
+fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_returns() {
+    let mut ledger = ledger();
+    ledger.set_linked(A, false, Stamp(5));
+    ledger.lose(A, Stamp(10));
+    assert!(ledger.horizon.lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
+    ledger.set_linked(A, true, Stamp(20));
+    assert!(ledger.horizon.lost_until.0 == 20 && ledger.is_alive(A));
+}
+
+#[test]
+fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
+    let (mut ledger, id) = (ledger(), InstanceId([4; 6]));
+    ledger.set_linked(id, true, Stamp(1));
+    ledger.describe(id, Some(false), None);
+    assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
+    assert_eq!(end(&mut ledger, A, End::Crashed, 20), 0, "it had no copies");
+}
+
+#[test]
+fn a_new_server_whose_clock_lags_still_waits_for_a_missed_farewell() {
+    let mut ledger = ledger();
+    ledger.set_linked(A, false, Stamp(10));
+    ledger.process_ended(A, Stamp(10));
+    ledger.clock_jumped(Stamp(5 * FAREWELL_US));
+    ledger.expire(Stamp(5 * FAREWELL_US));
+    assert!(ledger.is_alive(A));
+    ledger.expire(Stamp(6 * FAREWELL_US));
+    assert!(!ledger.is_alive(A));
+}
+
+#[test]
+fn a_new_server_inherits_the_last_end() {
+    let (mut old, mut new) = (ledger(), Ledger::default());
+    end(&mut old, A, handover(9), 10);
+    old.records(0).for_each(|record| new.merge(record, Stamp(15)));
+    assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until.0 == 0);
+    assert_eq!(old.records(old.version).count(), 0);
+    new.report(B, End::Crashed, Stamp(20));
+    assert_eq!(new.horizon.lost_until.0, 10);
+}
+
+#[test]
+fn the_oldest_ends_are_forgotten_at_the_limit() {
+    let mut ledger = ledger();
+    let id = |number: u64| InstanceId([9, 9, 9, 9, (number >> 8) as u8, number as u8]);
+    for number in 0..MAX_INSTANCES as u64 {
+        ledger.merge(
+            Record {
+                id: id(number),
+                ended: Some((End::Crashed, Stamp(number))),
+                gone: Stamp(number),
+                has_replay: None,
+                epoch: None,
+                host: None,
+            },
+            Stamp(0),
+        );
+    }
+    assert!(ledger.instances.len() == MAX_INSTANCES && ledger.is_alive(A));
+    assert!(!ledger.vouches_for(id(2)) && ledger.vouches_for(id(3)));
+}
