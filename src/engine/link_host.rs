@@ -149,6 +149,15 @@ impl LinkHost for Engine {
         }
     }
 
+    #[cfg_attr(
+        not(feature = "events"),
+        expect(unused_variables, reason = "only replay can restore the order")
+    )]
+    fn unordered(&self, peer: &Peer) {
+        #[cfg(feature = "events")]
+        self.replay.on_unordered(peer);
+    }
+
     fn jumped(&self) {
         #[cfg(feature = "events")]
         self.replay.on_clock_jump();

@@ -11,6 +11,7 @@ mod adapter;
 )]
 pub(crate) mod backlog;
 pub(crate) mod clients;
+mod crashes;
 pub(crate) mod directory;
 #[cfg(feature = "events")]
 pub(crate) mod fan_out;
@@ -60,7 +61,7 @@ use self::rpc::Rpc;
 pub(crate) use self::rpc::responses::ResponseStream;
 pub use self::rpc::responses::{Missing, MissingReason, TooManyRequests};
 pub(crate) use self::rpc::{CLOSE, OutgoingRequest, Reply, Request, Targets, everyone, servers};
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, PeerSlot};
 use crate::peers::config::LinkConfig;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::BroadcastHeader;
@@ -107,6 +108,7 @@ impl Engine {
             adapters.of(request.header.to.ns).iter().for_each(|adapter| adapter.request(request, reply));
         });
         tap::register(&rpc);
+        crashes::register(&rpc);
         let directory = Arc::<Directory>::default();
         #[cfg(feature = "events")]
         let replay = replay::Replay::new(&rpc, link.clone(), Arc::clone(&directory));
@@ -199,7 +201,20 @@ impl Engine {
     pub(crate) fn peer_ended(&self, peer: &Peer) {
         peer.mark_ended();
         #[cfg(feature = "events")]
-        self.replay.peer_ended(peer);
+        self.replay.peer_ended(peer, None);
+    }
+
+    /// A probe has found the port of a peer closed. Call it regularly until the peer has a link again, because that may not prove its end yet.
+    pub(crate) fn port_closed(&self, peer: &Arc<Peer>) {
+        if self.router.config.is_emitter || peer.slot == PeerSlot::EMITTER {
+            return self.peer_ended(peer);
+        }
+        let closed_for = crashes::confirm(&self.rpc, peer);
+        if closed_for.is_some() {
+            peer.mark_ended();
+            #[cfg(feature = "events")]
+            self.replay.peer_ended(peer, closed_for);
+        }
     }
 
     /// Closes the queue of a peer that is permanently gone, and stops waiting for its responses. The queued frames count as lost, unless

@@ -3,7 +3,9 @@
 //! Like an emitter's flush, it waits for the acknowledgements in the outboxes. Heartbeats bring those only twice a second, so it asks with
 //! an empty request, whose end proves the receipt of all frames before it. Every released server ends a request that it does not know.
 //!
-//! Invariant: each peer has at most one such request in flight. Calls that arrive meanwhile share the next one.
+//! Invariant: each peer has at most one such request in flight. Calls that arrive meanwhile share the next one. [`decision`] has the rules.
+
+mod decision;
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -15,8 +17,9 @@ use smallvec::smallvec;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::decision::{Decision, Failure, Log, Server, Snapshot, State};
 #[cfg(feature = "events")]
-use super::replay::Replay;
+use super::replay::{Remedy, Replay};
 use super::router::Router;
 use super::rpc::responses::{Missing, MissingReason};
 use super::rpc::{OutgoingRequest, Rpc, Targets, everyone, servers};
@@ -144,17 +147,14 @@ impl Flushes {
         loop {
             let mut progress = std::pin::pin!(router.flush_progress.notified());
             progress.as_mut().enable();
-            // Before the check for losses, because a gap is reported before the acknowledgement that passes it.
-            let is_too_early = self.is_too_early(goal);
-            let awaited = if is_too_early { Some(Vec::new()) } else { self.awaited(goal) };
-            self.check_losses(goal)?;
-            let Some(awaited) = awaited else { return Ok(()) };
-            if is_overdue {
-                return Err(if is_too_early {
-                    self.own_error(MissingReason::Starting)
-                } else {
-                    timed_out(&awaited)
-                });
+            let (peers, snapshot) = self.snapshot(goal, is_overdue);
+            match decision::decide(&snapshot) {
+                Decision::Done => return Ok(()),
+                Decision::Failed(failure) => return Err(self.fail(failure, goal, &peers)),
+                Decision::Wait { ask, remedy } => {
+                    ask.into_iter().for_each(|server| self.ask(&peers[server]));
+                    remedy.into_iter().for_each(|remedy| self.begin_remedy(remedy, &peers, &snapshot));
+                }
             }
             tokio::select! {
                 biased;
@@ -165,81 +165,98 @@ impl Flushes {
         }
     }
 
-    /// A restarted server whose seeds are down is alone until the others dial it. It must not conclude that no replica exists.
-    #[cfg(feature = "events")]
-    fn is_too_early(&self, goal: &Goal) -> bool {
-        let is_starting = self.departure.get().is_none() && self.is_starting.get().is_some_and(|it| it());
-        is_starting && goal.batch.is_some_and(|batch| self.replay.has_unconfirmed(batch))
-    }
-
-    #[cfg(not(feature = "events"))]
-    fn is_too_early(&self, _: &Goal) -> bool {
-        false
-    }
-
-    fn own_error(&self, reason: MissingReason) -> FlushError {
-        FlushError { missing: vec![Missing { node: self.router().id.clone(), reason }] }
-    }
-
-    /// The peers that a flush waits for. `None` if it is complete. Asks those that are not being asked yet.
-    fn awaited(self: &Arc<Self>, goal: &Goal) -> Option<Vec<Arc<Peer>>> {
-        let mut awaited = Vec::new();
-        for (peer, seq) in &goal.queues {
-            if peer.acked() >= *seq || !peer.may_have_clients() {
-                continue;
-            }
-            if peer.is_responsive() {
-                self.ask(peer);
-            } else if self.can_catch_up(peer) {
-                continue;
-            }
-            awaited.push(Arc::clone(peer));
-        }
-        #[cfg(feature = "events")]
-        if let Some(replicas) = goal.batch.and_then(|batch| self.replay.awaited_replicas(batch)) {
-            for peer in replicas.iter().filter(|peer| peer.is_responsive()) {
-                self.ask(peer);
-            }
-            awaited.extend(replicas);
-            return Some(awaited);
-        }
-        (!awaited.is_empty()).then_some(awaited)
-    }
-
-    /// Whether a suspect peer's clients get the messages from another log, or are told, if this server fails before the peer is back.
-    /// A peer that was never linked may have no log, and does not know this server.
-    #[cfg(feature = "events")]
-    fn can_catch_up(&self, peer: &Peer) -> bool {
-        let is_replica = |other: &Arc<Peer>| other.is_replica() && other.is_responsive();
-        self.replay.is_enabled() && peer.has_log() && self.router().peers().iter().any(is_replica)
-    }
-
-    #[cfg(not(feature = "events"))]
-    fn can_catch_up(&self, _: &Peer) -> bool {
-        false
-    }
-
-    fn check_losses(&self, goal: &Goal) -> Result<(), FlushError> {
+    /// Also returns the peers in the order of the snapshot.
+    fn snapshot(&self, goal: &Goal, is_overdue: bool) -> (Vec<Arc<Peer>>, Snapshot) {
         let router = self.router();
-        let has_left = match self.departure.get() {
+        let is_starting = self.departure.get().is_none() && self.is_starting.get().is_some_and(|it| it());
+        let peers = router.peers();
+        let mut servers: Vec<_> = peers.iter().map(|peer| self.describe(peer)).collect();
+        let index = |peer: &Arc<Peer>| {
+            peers
+                .binary_search_by_key(&peer.slot.0, |it| it.slot.0)
+                .ok()
+                .filter(|it| Arc::ptr_eq(&peers[*it], peer))
+        };
+        for (peer, seq) in &goal.queues {
+            index(peer).into_iter().for_each(|it| servers[it].is_behind = peer.acked() < *seq);
+        }
+        let mut snapshot = Snapshot { servers, is_starting, is_overdue, ..Snapshot::default() };
+        #[cfg(feature = "events")]
+        if let Some(batch) = goal.batch {
+            let (required, replicas) = self.replay.unconfirmed(batch);
+            replicas.iter().flatten().filter_map(index).for_each(|it| snapshot.servers[it].is_replica = true);
+            snapshot =
+                Snapshot { has_replay: true, required, has_unconfirmed: !replicas.is_empty(), ..snapshot };
+        }
+        snapshot.has_left = match self.departure.get() {
             None => *self.is_displaced.borrow(),
             Some(Departure::Drained { messages }) => goal.messages > *messages,
             Some(Departure::Stopped) => true,
         };
-        if has_left {
-            return Err(self.own_error(MissingReason::Left));
+        // After the acknowledgements, because a gap is reported before the acknowledgement that passes it.
+        snapshot.has_lost = !router.unflushed.lock().after(goal.reported_losses).is_empty();
+        (peers, snapshot)
+    }
+
+    fn describe(&self, peer: &Peer) -> Server {
+        let state = match (peer.may_have_clients(), peer.is_responsive()) {
+            (false, _) => State::Ended,
+            (true, false) => State::Suspect,
+            (true, true) => State::Responsive,
+        };
+        let log = match (peer.has_log(), peer.keeps_log()) {
+            (false, _) => Log::None,
+            (true, false) => Log::HandedOver,
+            (true, true) => Log::Kept,
+        };
+        Server {
+            incarnation: peer.incarnation.0,
+            state,
+            log,
+            distance: self.router().distance(peer),
+            #[cfg(feature = "events")]
+            can_substitute: self.replay.can_substitute(peer),
+            ..Server::default()
         }
-        let mut losses = router.unflushed.lock();
-        let servers = losses.after(goal.reported_losses);
-        if servers.is_empty() {
-            return Ok(());
-        }
-        // A server that has left cannot repair anything, so all its later flushes fail too.
-        if self.departure.get().is_none() {
-            losses.mark_reported();
-        }
-        let missing = servers.into_iter().map(|node| Missing { node, reason: MissingReason::Lost });
-        Err(FlushError { missing: missing.collect() })
+    }
+
+    #[cfg(feature = "events")]
+    fn begin_remedy(&self, remedy: decision::Remedy, peers: &[Arc<Peer>], snapshot: &Snapshot) {
+        let peer = |index: usize| Arc::clone(&peers[index]);
+        let remedy = match remedy {
+            decision::Remedy::Substitute(server) => Remedy::Substitute(peer(server)),
+            decision::Remedy::Notice(servers) => Remedy::Notice(servers.into_iter().map(peer).collect()),
+        };
+        self.replay.begin_remedy(remedy, snapshot.required);
+    }
+
+    #[cfg(not(feature = "events"))]
+    fn begin_remedy(&self, _: decision::Remedy, _: &[Arc<Peer>], _: &Snapshot) {}
+
+    fn fail(&self, failure: Failure, goal: &Goal, peers: &[Arc<Peer>]) -> FlushError {
+        let own = |reason| vec![Missing { node: self.router().id.clone(), reason }];
+        let timed_out = |peer: &Arc<Peer>| {
+            let reason =
+                if peer.state().is_linked() { MissingReason::TimedOut } else { MissingReason::Unreachable };
+            Missing { node: peer.id.clone(), reason }
+        };
+        let missing = match failure {
+            Failure::Left => own(MissingReason::Left),
+            Failure::Starting => own(MissingReason::Starting),
+            Failure::Lost => {
+                let mut losses = self.router().unflushed.lock();
+                let lost = losses.after(goal.reported_losses);
+                // A server that has left cannot repair anything, so all its later flushes fail too.
+                if self.departure.get().is_none() {
+                    losses.mark_reported();
+                }
+                lost.into_iter().map(|node| Missing { node, reason: MissingReason::Lost }).collect()
+            }
+            Failure::TimedOut(servers) => {
+                servers.into_iter().map(|server| timed_out(&peers[server])).collect()
+            }
+        };
+        FlushError { missing }
     }
 
     /// The frames for a suspect peer may expire later. That fails no further flush.
@@ -286,30 +303,5 @@ impl Flushes {
 
     fn router(&self) -> &Router {
         &self.rpc.router
-    }
-}
-
-fn timed_out(awaited: &[Arc<Peer>]) -> FlushError {
-    let mut missing: Vec<Missing> = Vec::new();
-    for peer in awaited {
-        if missing.iter().all(|it| it.node != peer.id) {
-            let is_linked = peer.state().is_linked();
-            let reason = if is_linked { MissingReason::TimedOut } else { MissingReason::Unreachable };
-            missing.push(Missing { node: peer.id.clone(), reason });
-        }
-    }
-    FlushError { missing }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::quic::wire::recorded::Recording;
-
-    #[test]
-    fn the_request_matches_the_released_bytes() {
-        let mut recording = Recording::of("flush");
-        recording.check_bytes("namespace", servers().path());
-        recording.check_bytes("event", REQUEST);
     }
 }

@@ -110,6 +110,8 @@ pub(super) struct Progress {
     pub(super) waiting: Arc<HashSet<InstanceId>>,
     pub(super) losses: RoomMap<Vec<Loss>>,
     pub(super) is_complete: bool,
+    /// Whether it has completed without a server that is running.
+    pub(super) omits_server: bool,
     /// Whether a server has not responded for longer than crash detection takes.
     pub(super) is_overdue: bool,
 }

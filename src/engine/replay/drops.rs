@@ -6,7 +6,7 @@ use super::State;
 use super::clock::Stamp;
 use super::session::{Room, SessionState};
 use super::timers::Timer;
-use super::verdict::Incomplete;
+use super::verdict::{Incomplete, Loss};
 #[cfg(feature = "bridge")]
 use super::{exchange::Kind, room_keys};
 use crate::base::hash::HashSet;
@@ -81,10 +81,7 @@ impl Replay {
         reason: Incomplete,
         is_dropped: impl Fn(&SessionState) -> bool,
     ) {
-        let members = state.sessions.members_of(rooms).filter(|(_, session)| is_dropped(session));
-        let mut ids: Vec<_> = members.map(|(id, _)| id).collect();
-        ids.sort_unstable();
-        ids.dedup();
+        let ids = state.sessions.members_where(rooms, is_dropped);
         if ids.is_empty() {
             return;
         }
@@ -102,11 +99,27 @@ impl Replay {
         }
     }
 
+    /// The same for a message from the past. It needs no rate limit, because a client that has been told since its stamp is not told again.
+    pub(super) fn report_before(
+        &self,
+        state: &mut State,
+        rooms: &[u64],
+        loss: Loss,
+        is_dropped: impl Fn(&SessionState) -> bool,
+    ) {
+        let is_affected = |key: RoomKey, room: &Room| {
+            rooms.contains(&key.0) && room.proof.told.max(room.range.since) < loss.stamp
+        };
+        for id in state.sessions.members_where(rooms, is_dropped) {
+            self.with_session(state, id, |session, cx| session.report_loss(loss.reason, is_affected, cx));
+        }
+    }
+
     /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them.
     pub(super) fn report_misdated_joins(&self, state: &mut State, now: Stamp) {
         let is_recent = |_, room: &Room| {
             !room.is_resumed
-                && !room.has_holes
+                && !room.proof.has_holes()
                 && now.us_since(room.joined.max(room.range.since)) < JUMP_NOTICED_US
         };
         for id in state.sessions.ids() {

@@ -11,7 +11,7 @@ use smallvec::smallvec;
 use super::backfill::Query;
 use super::clock::Stamp;
 use super::emitters::Summary;
-use super::ledger::{End, Host, Record};
+use super::ledger::{End, Host, Record, Sighting};
 use super::log::Message;
 use super::offset::Offset;
 use super::replicas::MessageRange;
@@ -70,6 +70,15 @@ pub(super) enum Kind {
     FetchRange(MessageRange),
     /// Reports that the sender could not send a broadcast to these rooms. It has no response.
     Unsent(Vec<u64>),
+    /// As [`FetchWithEmitters`](Self::FetchWithEmitters), and also requests a [`Part::Sighting`] for each of the `absent` servers. It needs
+    /// [`Extension::Witness`](crate::quic::wire::extensions::Extension::Witness).
+    FetchWithSightings {
+        version: u64,
+        emitters_version: u64,
+        alive: Vec<InstanceId>,
+        queries: Option<Vec<Query>>,
+        absent: Vec<InstanceId>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -92,6 +101,7 @@ pub(super) enum Part {
     SingleHostUntil(Stamp),
     /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
     Host(Host),
+    Sighting(Sighting),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -98,7 +98,7 @@ impl Gate<'_> {
     #[cfg(feature = "bridge")]
     pub(crate) fn held(&self) -> Option<Vec<&str>> {
         let message = &self.entry.message;
-        let selected = self.state.sessions.members_for(message).map(|(_, session)| session);
+        let selected = self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
         let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
     }
@@ -205,6 +205,14 @@ impl Replay {
         let mut message = message(&ns, offset, Stamp(offset.number), header, plain.clone());
         if offset.stamp().is_some() {
             state.observe(message.stamp, now_us);
+            let is_owed = state.ledger.note_running(offset.origin, message.stamp);
+            if is_owed && message.stamp <= state.rounds.settled() && !state.log.contains(&message) {
+                // This server had gone on without the origin, so a cursor or a position that has passed the message proves nothing.
+                self.report_before(&mut state, &message.rooms, message.loss(Incomplete::Lost), |session| {
+                    session.is_addressed(&message)
+                        && session.admit(&message, late_us.is_some()) == Admission::Held
+                });
+            }
         } else {
             message.arrival = state.clock.next(now_us);
             let age_us = late_us.map_or(0, |late_us| now_us.saturating_sub(late_us));

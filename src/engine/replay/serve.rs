@@ -43,10 +43,14 @@ impl Replay {
             Kind::Fetch { version, alive, queries } => self.response(&state, now, version, &alive, queries),
             Kind::FetchWithEmitters { version, emitters_version, alive, queries } => {
                 let mut parts = self.response(&state, now, version, &alive, queries);
-                let summaries = state.emitters.summaries(emitters_version).map(Part::Emitter);
-                parts.extend(
-                    summaries.chain([Part::EmittersVersion(state.emitters.version)]).map(Outgoing::Part),
-                );
+                parts.extend(emitters(&state, emitters_version));
+                parts
+            }
+            Kind::FetchWithSightings { version, emitters_version, alive, queries, absent } => {
+                let mut parts = self.response(&state, now, version, &alive, queries);
+                parts.extend(emitters(&state, emitters_version));
+                let sightings = state.ledger.sightings(&absent, version, now);
+                parts.extend(sightings.into_iter().map(|sighting| Outgoing::Part(Part::Sighting(sighting))));
                 parts
             }
             Kind::Journals(after) => self.journals(&state, after),
@@ -99,6 +103,7 @@ impl Replay {
         let id = instance_of(from);
         let now = state.clock.now(now_us);
         state.ledger.set_linked(id, is_linked(from), now);
+        state.ledger.note_running(id, request.stamp);
         state.ledger.describe(id, Some(request.has_replay), None);
         state.ledger.merge_horizon(id, request.horizon);
         let is_first = !std::mem::replace(&mut state.contacts.entry(id).or_default().has_requested, true);
@@ -205,6 +210,12 @@ impl State {
         }
         self.ledger.farewell(id, end, now);
     }
+}
+
+/// The emitters that have changed after a version.
+fn emitters(state: &State, after: u64) -> impl Iterator<Item = Outgoing> {
+    let summaries = state.emitters.summaries(after).map(Part::Emitter);
+    summaries.chain([Part::EmittersVersion(state.emitters.version)]).map(Outgoing::Part)
 }
 
 /// Adds the losses and messages that match the queries, or else all. The `alive` servers respond with their own.

@@ -102,7 +102,7 @@ impl Server {
         );
         let mut session =
             SessionState::new(&self.ns, "id", request, Box::new(Arc::clone(&self.buffer)), &self.cx());
-        assert_eq!(session.rejoin(&None, Stamp::ZERO, &self.cx()), Ok(true));
+        assert_eq!(session.rejoin(&None, Stamp::ZERO, false, &self.cx()), Ok(true));
         session.joined(&None);
         session.connect(&self.cx());
         session
@@ -115,7 +115,7 @@ impl Server {
             is_complete: waiting.is_empty(),
             ..Progress::default()
         };
-        session.rooms.get_mut(&self.ns.everyone()).unwrap().progress = Some(Arc::new(progress));
+        session.rooms.get_mut(&self.ns.everyone()).unwrap().proof.progress = Some(Arc::new(progress));
         session.step(&self.cx())
     }
 
@@ -255,7 +255,7 @@ fn a_ticket_of_an_earlier_cluster_is_lost_and_gives_no_replay() {
     let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
     assert!(session.claims.is_empty());
     let verdicts =
-        ["old", "malformed"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, &server.cx()));
+        ["old", "malformed"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, false, &server.cx()));
     assert_eq!(verdicts, [Err(Incomplete::Lost), Err(Incomplete::Invalid)]);
 }
 
@@ -264,7 +264,7 @@ fn a_ticket_for_another_room_is_invalid_and_a_first_join_is_complete() {
     let server = Server::new();
     let mut session = server.reconnect(json!({}));
     let verdicts =
-        ["forged", "new"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, &server.cx()));
+        ["forged", "new"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, false, &server.cx()));
     assert_eq!(verdicts, [Err(Incomplete::Invalid), Ok(false)]);
     assert_eq!([(); 2].map(|()| session.leave(&Some("new".into()))), [true, false]);
 }

@@ -1,6 +1,8 @@
 //! The membership of an emitter, which has no gossip: it follows the member lists of the servers to which it is linked.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Context;
@@ -96,6 +98,14 @@ impl Membership {
         // Older servers omit a server that is merely stalled or cut off, so their lists do not show that one has gone.
         let exhaustive = lists.iter().filter(|(by, _)| by.knows(Extension::Retention)).count();
         let now_ms = self.now_ms();
+        #[cfg(feature = "events")]
+        let has_replay = self.deps.engine.replay.is_enabled();
+        #[cfg(not(feature = "events"))]
+        let has_replay = false;
+        let hosts: Vec<_> = listings.values().filter(|it| it.is_live).map(|it| it.record.addr.ip()).collect();
+        let is_second_copy = |it: &Listing<'_>| {
+            !it.is_live && it.lists >= exhaustive && !has_second_copy(&hosts, it.record.addr.ip())
+        };
         for entry in self.peers.servers.values_mut() {
             let peer = &entry.peer;
             let listing = listings.get(&(peer.id.as_str(), peer.incarnation.0));
@@ -103,13 +113,17 @@ impl Membership {
                 entry.listing_expires_ms =
                     earliest(entry.listing_expires_ms, listing.expires_ms).filter(|_| !listing.is_live);
             }
+            let is_needed = listing.is_some_and(is_second_copy);
+            peer.is_second_copy.store(is_needed, Ordering::Relaxed);
+            let is_needed = is_needed && has_replay;
             match listing {
                 Some(Listing { is_live: true, .. }) => peer.set_listed(true),
                 // ICMP errors are rate-limited, so this emitter may be the only witness of the crash.
-                _ if entry.has_crashed(peer.incarnation) => peer.set_listed(false),
+                _ if entry.has_crashed(peer.incarnation) && !is_needed => peer.set_listed(false),
                 // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
                 _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}
                 away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),
+                _ if is_needed => peer.set_listed(true),
                 _ => {}
             }
         }
@@ -119,10 +133,12 @@ impl Membership {
             if listing.is_live {
                 live.push(server);
             } else if !self.peers.has_met(&server.id) {
-                // It gets a queue in case it returns, but nothing waits for it.
+                // It gets a queue in case it returns, but a flush waits for it only for the sake of a second copy.
                 self.peers.expect(&server.instance(), ctx);
-                if let Some(entry) = self.peers.servers.get(&server.id) {
-                    entry.peer.set_listed(false);
+                if let Some(entry) = self.peers.servers.get_mut(&server.id) {
+                    entry.listing_expires_ms = listing.expires_ms;
+                    entry.peer.is_second_copy.store(is_second_copy(listing), Ordering::Relaxed);
+                    entry.peer.set_listed(is_second_copy(listing) && has_replay);
                     entry.peer.without_link(LinkState::Dead);
                 }
             }
@@ -133,6 +149,26 @@ impl Membership {
     }
 }
 
+/// Whether the live servers on these hosts hold two copies that are as far apart as a silent server relies on. It counts the crashes on one
+/// other host as a single end.
+fn has_second_copy(live: &[IpAddr], silent: IpAddr) -> bool {
+    let [first, others @ ..] = live else { return false };
+    others.iter().any(|other| other != first || *other == silent)
+}
+
 fn earliest(a_ms: Option<u64>, b_ms: Option<u64>) -> Option<u64> {
     a_ms.into_iter().chain(b_ms).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_servers_of_a_host_are_two_copies_only_for_a_silent_one_there() {
+        let [one, two, three] = [1, 2, 3].map(|host| IpAddr::from([10, 0, 0, host]));
+        let lives: [&[IpAddr]; 4] = [&[], &[one], &[one, one], &[one, one, two]];
+        assert_eq!(lives.map(|live| has_second_copy(live, one)), [false, false, true, true]);
+        assert_eq!(lives.map(|live| has_second_copy(live, three)), [false, false, false, true]);
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix::Addr;
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 use crate::base::ids::Incarnation;
 use crate::base::tasks;
@@ -34,6 +35,8 @@ pub(super) struct Entry {
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
     unanswered: Unanswered,
+    /// The last [`probe_port`].
+    probe: Option<JoinHandle<()>>,
     /// Whether [`probe_port`] has closed the link.
     has_crashed: Arc<AtomicBool>,
     /// Whether a firewall rejects port probes although the server is running.
@@ -73,6 +76,7 @@ impl Entry {
             listing_expires_ms: None,
             has_connected: false,
             unanswered: Unanswered::default(),
+            probe: None,
             has_crashed: Arc::default(),
             is_firewalled: false,
         }
@@ -99,29 +103,40 @@ impl Entry {
         }
     }
 
-    /// Starts [`probe_port`] if the server does not respond. Call on every tick.
+    /// Starts [`probe_port`] if the server does not respond, or another one has found its port closed. Call on every tick.
     pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
+        let is_requested =
+            self.peer.take_probe_request() && self.probe.as_ref().is_none_or(JoinHandle::is_finished);
+        let Some(link) = self.peer.link() else { return };
         // An idle link is only checked when a heartbeat is overdue: with many servers, reading QUIC statistics takes noticeable time.
-        let Some(link) = self.peer.link().filter(|_| self.peer.is_quiet(now_ms, 0)) else {
+        let is_due = if self.peer.is_quiet(now_ms, 0) {
+            let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_HEARTBEAT_MS;
+            self.unanswered.tick(link.packets(), lacks_heartbeat)
+        } else {
             self.unanswered.ticks = 0;
-            return;
+            false
         };
-        let lacks_heartbeat = now_ms.saturating_sub(self.peer.heard_ms()) >= IDLE_HEARTBEAT_MS;
-        let is_due = self.unanswered.tick(link.packets(), lacks_heartbeat);
+        if !(is_due || is_requested) || self.is_firewalled {
+            return;
+        }
         let addr = self.peer.advertise;
         // Behind a router, a different address may be closed to everything but the link.
-        let is_direct = (link.remote().ip().to_canonical(), link.remote().port()) == (addr.ip(), addr.port());
-        if is_due && is_direct && !self.is_firewalled {
-            let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
-            let platform = Arc::clone(platform);
-            tasks::spawn_on(runtime, async move {
-                // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
-                link.pause(true);
-                probe_port(&*platform, addr, &link, &has_crashed).await;
-                link.pause(false);
-                peer.wake.notify_one();
-            });
+        if (link.remote().ip().to_canonical(), link.remote().port()) != (addr.ip(), addr.port()) {
+            return;
         }
+        let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
+        let platform = Arc::clone(platform);
+        self.probe = Some(tasks::spawn_on(runtime, async move {
+            if !is_due {
+                // The link may be healthy, so its messages must not wait.
+                return probe_port(&*platform, addr, &link, &has_crashed).await;
+            }
+            // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
+            link.pause(true);
+            probe_port(&*platform, addr, &link, &has_crashed).await;
+            link.pause(false);
+            peer.wake.notify_one();
+        }));
     }
 }
 

@@ -309,7 +309,7 @@ impl Membership {
         let mut members: Vec<_> = live.into_iter().map(|entry| (known(entry), entry.has_connected)).collect();
         members.push((record(&identity.id, identity.incarnation, identity.advertise), true));
         // A server that is merely partitioned or stalled looks dead too.
-        let away = dead.into_iter().filter(|entry| !entry.has_crashed(entry.peer.incarnation));
+        let away = dead.into_iter().filter(|entry| !entry.peer.has_ended());
         let until_ms = |entry: &Entry| {
             entry.listed_until_ms.unwrap_or(entry.needed_ms.saturating_add(self.resume_window_ms()))
         };

@@ -10,7 +10,7 @@ use crate::base::ids::NodeId;
 use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
-use crate::gossip::table::{GossipEntry, Input};
+use crate::gossip::table::{End, GossipEntry, Input};
 use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
@@ -190,7 +190,7 @@ impl Membership {
     /// Drops messages that have been queued too long for a peer without a link, and retires peers that are no longer members.
     fn expire(&mut self, now_ms: u64) {
         let window_ms = self.resume_window_ms();
-        let mut gone = Vec::new();
+        let (mut gone, mut has_new_end) = (Vec::new(), false);
         for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
             let peer = &entry.peer;
             if !entry.is_linked() {
@@ -198,9 +198,13 @@ impl Membership {
                 if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
                     peer.ended(back_ms);
                 }
-                if entry.has_crashed(peer.incarnation) || self.servers.has_instance_ended(&entry.instance()) {
-                    self.deps.engine.peer_ended(peer);
+                let had_ended = peer.has_ended();
+                match self.servers.end_of(&entry.instance()) {
+                    Some(End::Goodbye) => self.deps.engine.peer_ended(peer),
+                    None if !entry.has_crashed(peer.incarnation) => {}
+                    Some(End::Crash) | None => self.deps.engine.port_closed(peer),
                 }
+                has_new_end |= peer.has_ended() != had_ended;
                 // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported
                 // immediately.
                 let is_displaced = *self.deps.engine.is_displaced.borrow();
@@ -217,6 +221,9 @@ impl Membership {
             } else if now_ms.saturating_sub(entry.needed_ms) >= window_ms {
                 gone.push((peer.id.clone(), peer.incarnation));
             }
+        }
+        if has_new_end {
+            self.set_directory();
         }
         for (id, incarnation) in gone {
             self.peers.retire(&id, incarnation, CloseCode::Stale);

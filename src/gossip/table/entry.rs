@@ -37,7 +37,7 @@ pub(super) enum Detector {
 
 /// How a server terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum End {
+pub(crate) enum End {
     /// Its process terminated without a goodbye.
     Crash,
     Goodbye,

@@ -16,7 +16,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 pub(crate) use self::conflict::LocalNode;
-use self::entry::{Detector, End, LinkSignal, MemberEntry};
+pub(crate) use self::entry::End;
+use self::entry::{Detector, LinkSignal, MemberEntry};
 pub(crate) use self::unlinked::{Absence, Unlinked};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
@@ -295,9 +296,9 @@ impl MemberTable {
         self.servers.get(id).is_some_and(|server| server.end.is_some())
     }
 
-    /// The same for one incarnation.
-    pub(crate) fn has_instance_ended(&self, instance: &Instance) -> bool {
-        self.addr(&instance.id, instance.incarnation).is_some() && self.has_ended(&instance.id)
+    /// How an incarnation has terminated, as far as its link and its port show.
+    pub(crate) fn end_of(&self, instance: &Instance) -> Option<End> {
+        self.servers.get(&instance.id).filter(|server| server.incarnation == instance.incarnation)?.end
     }
 
     /// The members that have just left with a goodbye, newest first. Goodbyes known only from gossip are not passed on.

@@ -22,9 +22,11 @@ use crate::node::config::Config;
 /// How long a client may take to read its last messages. Most deploys have a client that has vanished, and wait this long.
 const MAX_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an HTTP connection stays open for a request that a proxy has already sent, or is about to send.
+#[cfg_attr(not(feature = "bridge"), expect(unreachable_pub, reason = "the bridge exports it"))]
 pub const REQUEST_TIME: Duration = Duration::from_millis(250);
 
 /// How long a server with these settings waits for a client to confirm its last messages.
+#[cfg_attr(not(feature = "bridge"), expect(unreachable_pub, reason = "the bridge exports it"))]
 pub fn hang_up_timeout(config: &Config) -> Duration {
     config.drain_timeout.min(MAX_TIMEOUT)
 }

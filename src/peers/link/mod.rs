@@ -61,6 +61,8 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn synced(&self, peer: &Peer);
     /// Called when frames to a peer (`outgoing`) or from it are lost.
     fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool);
+    /// Called before messages of a peer are delivered although it may still send earlier ones, to rooms that it has not heard of.
+    fn unordered(&self, peer: &Peer);
     /// Called when the clock of this server or of a peer has jumped.
     fn jumped(&self);
     /// The CPU load of this server. `None` before the server has started.

@@ -364,6 +364,7 @@ impl Reader {
     /// Stops waiting for the barrier acknowledgement, after a timeout or because the reorder buffer is full.
     fn abandon_barrier(&mut self) {
         count(&self.peer.counters.unordered, 1);
+        self.host.unordered(&self.peer);
         self.held.release_all();
     }
 

@@ -54,8 +54,14 @@ pub(crate) struct Peer {
     is_handing_over: AtomicBool,
     /// See [`is_listed`](Self::is_listed).
     is_listed: AtomicBool,
+    /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
+    pub(crate) is_second_copy: AtomicBool,
     /// Whether its process is known to have ended.
     has_ended: AtomicBool,
+    /// Set from a probe that has found its port closed until its next link.
+    pub(crate) closed_port: Mutex<Option<ClosedPort>>,
+    /// Whether another server has found its port closed, so that this one has to probe it too.
+    wants_probe: AtomicBool,
     /// The last frame that a successful flush of this server has covered.
     pub(crate) flushed_until: AtomicU64,
     /// Whether a flush has a request in flight.
@@ -106,6 +112,16 @@ impl RetiredState {
     }
 }
 
+/// The search for a witness of a crash.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ClosedPort {
+    pub(crate) since_ms: u64,
+    /// The number of questions so far, and whether some are in flight.
+    pub(crate) asked: usize,
+    pub(crate) is_asking: bool,
+    pub(crate) is_witnessed: bool,
+}
+
 /// The result of [`Peer::take`], apart from the frames.
 pub(crate) struct Taken {
     /// Set if a gap follows the taken frames: the first sequence number after the gap, and the gap.
@@ -138,7 +154,10 @@ impl Peer {
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
+            is_second_copy: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
+            closed_port: Mutex::default(),
+            wants_probe: AtomicBool::new(false),
             flushed_until: AtomicU64::new(0),
             is_asked_to_flush: AtomicBool::new(false),
             before_start_us: AtomicU64::new(0),
@@ -367,6 +386,14 @@ impl Peer {
         self.has_ended.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn request_probe(&self) {
+        self.wants_probe.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_probe_request(&self) -> bool {
+        self.wants_probe.swap(false, Ordering::Relaxed)
+    }
+
     /// False for a peer that has ended or gone, and for a dead one that was never reached.
     pub(crate) fn may_have_clients(&self) -> bool {
         let is_known = self.extensions().is_some() || !self.is_dead();
@@ -513,6 +540,7 @@ impl Peer {
         let _ = self.extensions.set(extensions.clone());
         self.is_forwarding_ended.store(false, Ordering::Relaxed);
         self.has_ended.store(false, Ordering::Relaxed);
+        *self.closed_port.lock() = None;
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.

@@ -41,6 +41,8 @@ pub(crate) enum Extension {
     HostReplicas = 14,
     /// The server copies a range of another server's replay log on request, and tells its clients of messages that another server has dropped.
     Substitute = 15,
+    /// The server says whether it has a link to a third one: when that one's port seems closed, and in each backfill.
+    Witness = 16,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -90,6 +92,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         (Extension::Retention, b""),
         (Extension::HostReplicas, b""),
         (Extension::Substitute, b""),
+        (Extension::Witness, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

@@ -7,12 +7,16 @@
 //! The second copy is on another [`Host`] if there is one. Then crashes on one host count as a single end, as when a pod with several
 //! workers is killed.
 //!
-//! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster.
+//! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`sightings`] decides when
+//! a silent server counts as ended.
+
+mod sightings;
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::sightings::Sighting;
 use super::clock::Stamp;
 use super::verdict::Horizon;
 use crate::base::hash::{HashMap, HashSet};
@@ -39,13 +43,16 @@ pub(super) enum End {
     HandedOver { successor: InstanceId, began: Stamp },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Status {
+    #[default]
     Alive,
     /// With the stamp at which the end was detected.
     Ended(End, Stamp),
-    /// It had not responded by this stamp. Each server decides this for itself.
+    /// It had not responded by this stamp, and no server had a link to it.
     Lost(Stamp),
+    /// It has not responded either, but another server had a link to it at this stamp. This server gives no positions meanwhile.
+    Severed(Stamp),
 }
 
 /// The servers that share an IP address, and the stamp after which their messages have a copy elsewhere.
@@ -58,11 +65,11 @@ pub(super) struct Host {
     pub(super) until: Stamp,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Instance {
     status: Status,
-    /// A reported end. It takes effect when the link has closed, because frames may still arrive until then.
-    reported: Option<End>,
+    /// A reported end, and when it was detected. It takes effect when the link has closed, because frames may still arrive until then.
+    reported: Option<(End, Stamp)>,
     /// The stamp from which it counts as crashed, unless another end is reported.
     crashed_from: Option<Stamp>,
     /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
@@ -72,6 +79,17 @@ struct Instance {
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     is_linked: bool,
+    first_link: Option<Stamp>,
+    /// Whether it has said goodbye here, or a newer process has its id. Other evidence of a crash can be a firewall's.
+    has_certainly_ended: bool,
+    /// Whether its port has proven to be closed since its last link.
+    has_closed_port: bool,
+    /// The latest stamp at which it is known to have run.
+    ran_until: Stamp,
+    /// While it has no link here: the servers that have one, by their latest responses.
+    witnesses: Vec<InstanceId>,
+    /// Whether rounds have completed without it while it ran, and it has not responded since.
+    is_owing: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: Stamp,
     host: Option<Host>,
@@ -81,6 +99,13 @@ struct Instance {
     epoch: Option<i64>,
     /// The version of the ledger at the last change.
     version: u64,
+}
+
+impl Instance {
+    /// Whether it has not counted as ended yet.
+    fn may_run(&self) -> bool {
+        matches!(self.status, Status::Alive | Status::Severed(_))
+    }
 }
 
 /// An instance on the wire.
@@ -102,6 +127,9 @@ pub(super) struct Record {
 pub(super) struct Ledger {
     instances: HashMap<InstanceId, Instance>,
     pub(super) horizon: Horizon,
+    /// The horizon of connected clients: up to this stamp, messages may have bypassed this server that no log can supply. Servers do not
+    /// share it. One silent host does not move it, because its flushed messages have a copy elsewhere.
+    pub(super) missed_until: Stamp,
     /// Counts the changes.
     pub(super) version: u64,
     /// Counts the ends after which messages of the instance may be missing on some servers.
@@ -110,6 +138,10 @@ pub(super) struct Ledger {
     pub(super) unseen_ends: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
     last_end: Stamp,
+    /// The same for an end without a handover.
+    last_crash: Stamp,
+    /// See [`set_rumoured`](Self::set_rumoured).
+    rumoured: Vec<InstanceId>,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
     last_single_copy: Stamp,
     /// The host of the last end, if that was a crash. Its stamp also covers the ends elsewhere.
@@ -129,30 +161,58 @@ impl Ledger {
             instance.gone = now;
             // While the link was down, its messages may have stayed on its host.
             instance.host.take_if(|_| is_linked);
+            if is_linked {
+                self.link(id, now);
+            }
             self.touch(id);
         }
         let instance = self.instance(id);
         if is_linked {
             instance.crashed_from = None;
-        }
-        // After a handover, a late handshake can still succeed, but carries no messages.
-        if is_linked && !matches!(instance.status, Status::Alive | Status::Ended(End::HandedOver { .. }, _)) {
-            // Positions were given out without its messages.
-            (instance.status, instance.reported) = (Status::Alive, None);
-            self.horizon.lost_until = now;
-            tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
-            self.touch(id);
+            match instance.status {
+                // After a handover, a late handshake can still succeed, but carries no messages.
+                Status::Alive | Status::Ended(End::HandedOver { .. }, _) => {}
+                Status::Ended(End::Crashed, _) | Status::Lost(_) => self.revive(id, now),
+                Status::Severed(_) => (instance.status, self.missed_until) = (Status::Alive, now),
+            }
         }
         self.settle(id, now);
     }
 
+    fn link(&mut self, id: InstanceId, now: Stamp) {
+        let instance = self.instance(id);
+        (instance.has_closed_port, instance.has_certainly_ended) = (false, false);
+        instance.ran_until = instance.ran_until.max(now);
+        instance.witnesses = Vec::new();
+        instance.reported.take_if(|(end, _)| *end == End::Crashed);
+        let was_passed =
+            instance.is_owing || matches!(instance.status, Status::Lost(_) | Status::Ended(End::Crashed, _));
+        if instance.first_link.is_none() {
+            instance.first_link = Some(now);
+            // It may not have known this server, and then its link reports no gap.
+            self.missed_until = if was_passed { now } else { self.missed_until };
+        }
+    }
+
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
     pub(super) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
+        self.instances.entry(id).and_modify(|instance| instance.has_certainly_ended = true);
+        self.await_farewell(id, now);
+    }
+
+    /// The same for a port that was found closed at a stamp. That counts once, because a firewall can imitate it.
+    pub(super) fn port_closed(&mut self, id: InstanceId, at: Stamp) {
+        if self.instances.get_mut(&id).is_some_and(|it| !std::mem::replace(&mut it.has_closed_port, true)) {
+            self.await_farewell(id, at);
+        }
+    }
+
+    fn await_farewell(&mut self, id: InstanceId, gone: Stamp) {
         if let Some(instance) =
-            self.instances.get_mut(&id).filter(|it| it.status == Status::Alive && it.crashed_from.is_none())
+            self.instances.get_mut(&id).filter(|it| it.may_run() && it.crashed_from.is_none())
         {
-            instance.crashed_from = Some(now.plus_us(FAREWELL_US));
-            instance.gone = now;
+            instance.crashed_from = Some(gone.plus_us(FAREWELL_US));
+            instance.gone = gone;
         }
     }
 
@@ -168,14 +228,14 @@ impl Ledger {
         if let Some(instance) = self.instances.get_mut(&id) {
             (instance.has_sent_farewell, instance.gone) = (true, now);
         }
-        self.report(id, end, now);
+        self.report(id, (end, now), now);
     }
 
     /// Marks instances as crashed if their farewell is overdue.
     pub(super) fn expire(&mut self, now: Stamp) {
-        let is_due = |id: &InstanceId| self.instances[id].crashed_from.is_some_and(|from| from <= now);
-        for id in self.alive().filter(is_due).collect::<Vec<_>>() {
-            self.report(id, End::Crashed, now);
+        let is_due = |it: &Instance| it.may_run() && it.crashed_from.is_some_and(|from| from <= now);
+        for id in self.instances.iter().filter(|(_, it)| is_due(it)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.report(id, (End::Crashed, now), now);
         }
     }
 
@@ -185,34 +245,12 @@ impl Ledger {
     }
 
     /// Notes the end of an instance. A handover replaces a crash.
-    fn report(&mut self, id: InstanceId, end: End, now: Stamp) {
+    fn report(&mut self, id: InstanceId, end: (End, Stamp), now: Stamp) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
-        if instance.reported.is_none_or(|before| before == End::Crashed) {
+        if instance.reported.is_none_or(|(before, _)| before == End::Crashed) {
             instance.reported = Some(end);
         }
         self.settle(id, now);
-    }
-
-    /// Declares an unresponsive instance lost.
-    pub(super) fn lose(&mut self, id: InstanceId, now: Stamp) {
-        if self.is_alive(id) {
-            self.instance(id).status = Status::Lost(now);
-            self.horizon.lost_until = now;
-            self.horizon.last_end = now;
-            self.note_end(now, None);
-            self.crashes += 1;
-            tracing::debug!(?id, ?now, "an instance is declared lost");
-            self.touch(id);
-        }
-    }
-
-    /// Whether the servers that were just declared lost may hold both copies of a message. Then this server may be the one that is cut off.
-    pub(super) fn has_lost_two_hosts(&self, now: Stamp) -> bool {
-        let is_recent =
-            |it: &&Instance| matches!(it.status, Status::Lost(at) if now.us_since(at) < OUTAGE_US);
-        let mut hosts = self.instances.values().filter(is_recent).map(|it| it.host.map(|host| host.ip));
-        let Some(first) = hosts.next() else { return false };
-        hosts.any(|host| host.is_none() || host != first)
     }
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
@@ -280,18 +318,19 @@ impl Ledger {
         if !instance.is_linked {
             instance.host = instance.host.or(host);
         }
-        if ended.is_some() && instance.status == Status::Alive {
+        if ended.is_some() && instance.may_run() {
             instance.gone = instance.gone.max(gone);
         }
         self.describe(id, has_replay, epoch);
         match ended {
             Some((end, stamp)) if is_new => {
-                self.instance(id).status = Status::Ended(end, stamp);
+                let instance = self.instance(id);
+                (instance.status, instance.gone) = (Status::Ended(end, stamp), gone);
                 if has_replay != Some(false) {
-                    self.note_end(gone, host.filter(|_| end == End::Crashed));
+                    self.note_end(gone, host.filter(|_| end == End::Crashed), end == End::Crashed);
                 }
             }
-            Some((end, _)) => self.report(id, end, now),
+            Some(end) => self.report(id, end, now),
             None => {}
         }
     }
@@ -301,7 +340,7 @@ impl Ledger {
         self.instances.iter().filter(move |(_, instance)| instance.version > after).filter_map(
             |(id, instance)| {
                 let ended = match instance.status {
-                    Status::Alive => None,
+                    Status::Alive | Status::Severed(_) => None,
                     Status::Ended(end, stamp) => Some((end, stamp)),
                     Status::Lost(_) => return None,
                 };
@@ -332,9 +371,37 @@ impl Ledger {
     pub(super) fn recently_ended(&self, now: Stamp) -> HashSet<InstanceId> {
         let is_recent = |instance: &Instance| match instance.status {
             Status::Alive => false,
+            Status::Severed(_) => true,
             Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.plus_us(RECENT_US) > now,
         };
         self.instances.iter().filter(|(_, instance)| is_recent(instance)).map(|(id, _)| *id).collect()
+    }
+
+    /// The origins that may not have heard of a join at this stamp, because they had no link yet or have gone since, and the stamp up to
+    /// which that holds for any of them.
+    pub(super) fn unaware_of(&self, join: Stamp) -> (HashSet<InstanceId>, Stamp) {
+        let until = |instance: &Instance| match instance.status {
+            Status::Alive => instance.first_link.unwrap_or(Stamp(u64::MAX)),
+            Status::Ended(..) => instance.gone,
+            Status::Lost(at) => at,
+            // The client is told.
+            Status::Severed(_) => Stamp::ZERO,
+        };
+        let unaware =
+            self.instances.iter().filter(|(_, it)| until(it) >= join && it.has_replay != Some(false));
+        let latest = unaware.clone().map(|(_, it)| until(it)).max().unwrap_or_default();
+        (unaware.flat_map(|(id, _)| [*id, id.event_origin()]).collect(), latest)
+    }
+
+    /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
+    pub(super) fn relayed_after(&self, stamp: Stamp) -> HashSet<InstanceId> {
+        let is_relayed = |instance: &Instance| match instance.status {
+            Status::Alive | Status::Severed(_) => instance.is_owing,
+            Status::Ended(..) => !instance.has_sent_farewell && instance.gone > stamp,
+            Status::Lost(at) => at > stamp,
+        };
+        let relayed = self.instances.iter().filter(|(_, instance)| is_relayed(instance));
+        relayed.flat_map(|(id, _)| [*id, id.event_origin()]).collect()
     }
 
     pub(super) fn is_alive(&self, id: InstanceId) -> bool {
@@ -354,7 +421,7 @@ impl Ledger {
         self.instances.values().any(|instance| instance.is_linked && instance.has_replay == Some(true))
     }
 
-    pub(super) fn is_lost(&self, id: InstanceId) -> bool {
+    fn is_lost(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| matches!(instance.status, Status::Lost(_)))
     }
 
@@ -376,11 +443,16 @@ impl Ledger {
     /// Applies a reported end.
     fn settle(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
-        let (Status::Alive, false, Some(end)) = (instance.status, instance.is_linked, instance.reported)
-        else {
+        // A crash was a mistake if the instance has run since.
+        instance.reported.take_if(|(end, at)| *end == End::Crashed && instance.ran_until > *at);
+        let Some((end, _)) = instance.reported.filter(|_| instance.may_run() && !instance.is_linked) else {
             return;
         };
-        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, .. } = *instance;
+        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, is_owing, .. } =
+            *instance;
+        if end == End::Crashed && self.may_be_firewalled(id) {
+            return;
+        }
         let host = host.filter(|_| end == End::Crashed);
         let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
         match has_replay {
@@ -392,11 +464,14 @@ impl Ledger {
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
         }
+        if is_owing && !has_sent_farewell {
+            self.missed_until = now;
+        }
         tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
         self.crashes += u64::from(!has_sent_farewell);
         if has_replay != Some(false) {
-            self.note_end(gone, host);
+            self.note_end(gone, host, end == End::Crashed);
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
@@ -414,16 +489,36 @@ impl Ledger {
         Some(Host { ip, until: until.max(elsewhere) })
     }
 
-    /// `host` is set only for a crash.
-    fn note_end(&mut self, gone: Stamp, host: Option<Host>) {
+    /// `host` is set only for an end without a handover.
+    fn note_end(&mut self, gone: Stamp, host: Option<Host>, is_crash: bool) {
+        // A successor leaves out the messages of a crashed server if it has not noticed that crash yet.
+        let missed_until = if is_crash { self.previous_end(host) } else { self.last_crash };
+        self.missed_until = self.missed_until.max(missed_until);
         self.crashed_host = self.with_ends_elsewhere(host);
         self.last_end = self.last_end.max(gone);
+        if is_crash {
+            self.last_crash = self.last_crash.max(gone);
+        }
+    }
+
+    /// Whether an instance has gone silent together with a crashed one on another host. The two may be one side of a rejecting firewall, even
+    /// if two servers have each found just one of their ports closed.
+    fn may_be_firewalled(&self, id: InstanceId) -> bool {
+        let Some(Instance { host: Some(host), ran_until, has_certainly_ended: false, .. }) =
+            self.instances.get(&id)
+        else {
+            return false;
+        };
+        self.instances.values().any(|other| {
+            let is_elsewhere = other.host.is_some_and(|it| it.ip != host.ip);
+            is_elsewhere && matches!(other.status, Status::Ended(End::Crashed, _)) && other.gone > *ran_until
+        })
     }
 
     fn has_crash_since(&self, began: Stamp) -> bool {
         self.instances.values().any(|instance| match instance.status {
             Status::Ended(End::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
-            Status::Alive | Status::Ended(End::HandedOver { .. }, _) => false,
+            Status::Alive | Status::Severed(_) | Status::Ended(End::HandedOver { .. }, _) => false,
         })
     }
 
@@ -433,7 +528,7 @@ impl Ledger {
             return true;
         }
         let ended = |(id, instance): (&InstanceId, &Instance)| match instance.status {
-            Status::Alive => None,
+            Status::Alive | Status::Severed(_) => None,
             Status::Ended(_, stamp) | Status::Lost(stamp) => Some((stamp, *id)),
         };
         let oldest = self.instances.iter().filter_map(ended).min();
@@ -446,21 +541,7 @@ impl Ledger {
             self.version += 1;
         }
         let version = self.version;
-        let new = || Instance {
-            status: Status::Alive,
-            reported: None,
-            crashed_from: None,
-            gone: Stamp::ZERO,
-            has_sent_farewell: false,
-            has_diverged: false,
-            is_linked: false,
-            single_copy_until: Stamp::ZERO,
-            host: None,
-            has_replay: None,
-            epoch: None,
-            version,
-        };
-        self.instances.entry(id).or_insert_with(new)
+        self.instances.entry(id).or_insert_with(|| Instance { version, ..Instance::default() })
     }
 
     fn touch(&mut self, id: InstanceId) {

@@ -15,7 +15,8 @@ fn ledger() -> Ledger {
 
 /// Returns the horizon of lost messages.
 fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
-    ledger.report(id, end, Stamp(now));
+    ledger.note_running(id, Stamp(now - 1));
+    ledger.report(id, (end, Stamp(now)), Stamp(now));
     assert!(ledger.is_alive(id), "its link is still up");
     ledger.set_linked(id, false, Stamp(now));
     assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
@@ -74,7 +75,7 @@ fn a_restarted_worker_learns_the_host_from_the_others() {
         old.set_linked(A, false, Stamp(10));
         old.set_linked(B, false, Stamp(10));
         if has_ended {
-            old.report(A, End::Crashed, Stamp(11));
+            old.report(A, (End::Crashed, Stamp(11)), Stamp(11));
         }
         let mut new = Ledger::default();
         old.records(0).for_each(|record| new.merge(record, Stamp(12)));
@@ -166,7 +167,7 @@ fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
 fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_returns() {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
-    ledger.lose(A, Stamp(10));
+    ledger.give_up(A, Stamp(10));
     assert!(ledger.horizon.lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
     ledger.set_linked(A, true, Stamp(20));
     assert!(ledger.horizon.lost_until.0 == 20 && ledger.is_alive(A));
@@ -200,7 +201,7 @@ fn a_new_server_inherits_the_last_end() {
     old.records(0).for_each(|record| new.merge(record, Stamp(15)));
     assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until.0 == 0);
     assert_eq!(old.records(old.version).count(), 0);
-    new.report(B, End::Crashed, Stamp(20));
+    new.report(B, (End::Crashed, Stamp(20)), Stamp(20));
     assert_eq!(new.horizon.lost_until.0, 10);
 }
 
@@ -223,4 +224,159 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
     }
     assert!(ledger.instances.len() == MAX_INSTANCES && ledger.is_alive(A));
     assert!(!ledger.vouches_for(id(2)) && ledger.vouches_for(id(3)));
+}
+
+fn sighting(id: InstanceId, is_linked: bool, ran_until: u64) -> Sighting {
+    Sighting { id, is_linked, ran_until: Stamp(ran_until), lost: None }
+}
+
+/// The horizons of returning clients and of connected ones.
+fn horizons(ledger: &Ledger) -> [u64; 2] {
+    [ledger.horizon.lost_until.0, ledger.missed_until.0]
+}
+
+/// A ledger that has given up on A at 10, while B had a link to it.
+fn severed() -> Ledger {
+    let mut ledger = ledger();
+    ledger.set_linked(A, false, Stamp(5));
+    assert_eq!(ledger.absent(Stamp(5)), [A]);
+    ledger.sight(B, sighting(A, true, 6), Stamp(6));
+    ledger.give_up(A, Stamp(10));
+    assert_eq!(
+        (Vec::from_iter(ledger.severed()), ledger.lost().count(), horizons(&ledger)),
+        (vec![A], 0, [0, 10])
+    );
+    ledger
+}
+
+#[test]
+fn a_broken_link_costs_only_the_clients_of_its_servers_at_its_start_and_its_end() {
+    let mut relinked = severed();
+    relinked.check_severed(50, Stamp(100));
+    relinked.set_linked(A, true, Stamp(110));
+    let mut crashed = severed();
+    crashed.report(A, (End::Crashed, Stamp(110)), Stamp(110));
+    for ledger in [relinked, crashed] {
+        assert_eq!((ledger.severed().count(), horizons(&ledger)), (0, [0, 110]));
+    }
+}
+
+#[test]
+fn a_severed_server_is_lost_when_nobody_has_had_a_link_for_the_resume_window() {
+    let (mut unlinked, mut without_witness) = (severed(), severed());
+    unlinked.sight(B, sighting(A, false, 8), Stamp(11));
+    without_witness.set_linked(B, false, Stamp(11));
+    for mut ledger in [unlinked, without_witness] {
+        ledger.check_severed(50, Stamp(59));
+        assert_eq!(ledger.severed().count(), 1);
+        ledger.check_severed(50, Stamp(60));
+        assert_eq!((Vec::from_iter(ledger.lost()), horizons(&ledger)), (vec![A], [60, 60]));
+    }
+}
+
+#[test]
+fn gossip_stands_in_for_the_sightings_of_older_servers() {
+    let mut ledger = ledger();
+    ledger.set_linked(A, false, Stamp(5));
+    ledger.give_up(A, Stamp(10));
+    ledger.set_rumoured(vec![A], Stamp(11));
+    assert!(ledger.is_alive(A));
+    ledger.give_up(A, Stamp(20));
+    assert_eq!((ledger.severed().count(), horizons(&ledger)), (1, [11, 20]));
+}
+
+#[test]
+fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_reported() {
+    let ends: [fn(&mut Ledger); 2] =
+        [|it| it.give_up(A, Stamp(10)), |it| it.report(A, (End::Crashed, Stamp(10)), Stamp(10))];
+    for (end, responds) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+        let mut ledger = ledger();
+        ledger.set_linked(A, false, Stamp(5));
+        end(&mut ledger);
+        ledger.sight(B, sighting(A, false, 10), Stamp(15));
+        assert!(!ledger.is_alive(A) && ledger.missed_until.0 == 0 && ledger.absent(Stamp(15)) == [A]);
+        ledger.sight(B, sighting(A, false, 11), Stamp(20));
+        assert!(
+            ledger.is_alive(A)
+                && horizons(&ledger) == [20, 0]
+                && ledger.relayed_after(Stamp(30)).contains(&A)
+        );
+        if responds {
+            ledger.responded(A);
+        }
+        assert_eq!(ledger.note_running(A.event_origin(), Stamp(12)), !responds);
+        ledger.report(A, (End::Crashed, Stamp(30)), Stamp(30));
+        assert_eq!(ledger.missed_until.0 == 30, !responds);
+    }
+}
+
+#[test]
+fn a_crash_that_was_reported_in_error_is_forgotten() {
+    let mut ledger = ledger();
+    ledger.report(A, (End::Crashed, Stamp(10)), Stamp(10));
+    ledger.note_running(A, Stamp(11));
+    ledger.set_linked(A, false, Stamp(20));
+    assert!(ledger.is_alive(A));
+}
+
+#[test]
+fn connected_clients_are_told_of_a_second_end_unless_both_were_handovers() {
+    for (first, second, missed_until) in [
+        (handover(9), handover(19), 0),
+        (handover(9), End::Crashed, 10),
+        (End::Crashed, handover(19), 10),
+        (End::Crashed, End::Crashed, 10),
+    ] {
+        let mut ledger = ledger();
+        end(&mut ledger, A, first, 10);
+        assert_eq!(ledger.missed_until.0, 0);
+        end(&mut ledger, B, second, 20);
+        assert_eq!(ledger.missed_until.0, missed_until, "{first:?} {second:?}");
+    }
+}
+
+#[test]
+fn one_silent_host_costs_connected_clients_nothing() {
+    for (hosts, missed_until) in [([(1, 0), (1, 0), (2, 0)], 0), ([(1, 0), (2, 0), (3, 0)], 20)] {
+        let mut ledger = placed(hosts);
+        for (id, now) in [(A, 10), (B, 20)] {
+            ledger.set_linked(id, false, Stamp(5));
+            ledger.give_up(id, Stamp(now));
+        }
+        assert_eq!(horizons(&ledger), [20, missed_until]);
+    }
+}
+
+#[test]
+fn of_two_hosts_that_close_their_ports_together_one_counts_as_silent_until_its_restart() {
+    let mut ledger = placed([(1, 0), (2, 0), (3, 0)]);
+    for id in [A, B] {
+        ledger.set_linked(id, false, Stamp(10));
+        ledger.port_closed(id, Stamp(10));
+    }
+    ledger.expire(Stamp(10 + FAREWELL_US));
+    let [silent] = ledger.alive().filter(|id| *id != C).collect::<Vec<_>>()[..] else {
+        panic!("one of the two")
+    };
+    ledger.process_ended(silent, Stamp(20 + FAREWELL_US));
+    ledger.expire(Stamp(20 + FAREWELL_US));
+    assert!(!ledger.is_alive(silent));
+}
+
+#[test]
+fn a_new_server_inherits_a_loss_with_its_stamp_and_tells_its_clients_if_that_server_returns() {
+    for has_heard_of_it in [false, true] {
+        let (mut old, mut new) = (ledger(), Ledger::default());
+        old.set_linked(A, false, Stamp(5));
+        old.records(0).filter(|_| has_heard_of_it).for_each(|record| new.merge(record, Stamp(6)));
+        assert_eq!(new.unaware_of(Stamp(100)).0.contains(&A), has_heard_of_it);
+        old.give_up(A, Stamp(10));
+        old.sightings(&[], 0, Stamp(12)).into_iter().for_each(|it| new.sight(B, it, Stamp(12)));
+        assert!(
+            Vec::from_iter(new.lost()) == [A] && new.horizon.lost_until.0 <= 10 && new.missed_until.0 == 0
+        );
+        assert_eq!([10, 11].map(|join| new.unaware_of(Stamp(join)).0.contains(&A)), [true, false]);
+        new.set_linked(A, true, Stamp(20));
+        assert_eq!(horizons(&new), [20, 20]);
+    }
 }

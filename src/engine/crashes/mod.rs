@@ -1,0 +1,116 @@
+//! Confirms a crash after a port probe has found a server's port closed: asks the witnesses that [`evidence`] needs, and serves as one.
+//!
+//! Invariant: each suspect has at most one question in flight.
+
+mod evidence;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::smallvec;
+use tokio::time::timeout;
+
+use self::evidence::{Finding, Server, State};
+use super::rpc::{OutgoingRequest, Reply, Rpc, Targets, everyone, servers};
+use crate::base::ids::InstanceId;
+use crate::base::tasks;
+use crate::peers::peer::{ClosedPort, Peer};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body};
+
+/// The name of the server event. Its payload is the suspect, and its response is whether the witness has no link to it.
+const REQUEST: &str = "\x01witness";
+/// How long a witness that has a link waits for its own probe.
+const PROBE_TIME: Duration = Duration::from_millis(600);
+const REQUEST_TIME: Duration = Duration::from_secs(1);
+/// The most witnesses that are asked at a time. Further questions go to the next ones.
+const MAX_WITNESSES: usize = 3;
+
+pub(super) fn register(rpc: &Arc<Rpc>) {
+    rpc.handlers.on_internal(REQUEST, rpc, |rpc, _, _, payload, reply| serve(&rpc, payload, reply));
+}
+
+/// The time since a server's port was found closed, if that proves its crash. Call it regularly until the server has a link again.
+pub(super) fn confirm(rpc: &Arc<Rpc>, suspect: &Arc<Peer>) -> Option<Duration> {
+    let router = &rpc.router;
+    let now_ms = router.clock.now_ms();
+    let port =
+        *suspect.closed_port.lock().get_or_insert(ClosedPort { since_ms: now_ms, ..ClosedPort::default() });
+    let closed_for = Duration::from_millis(now_ms.saturating_sub(port.since_ms));
+    if suspect.has_ended() {
+        return Some(closed_for);
+    }
+    let mut others = router.peers();
+    others.retain(|other| !Arc::ptr_eq(other, suspect));
+    let servers: Vec<_> = others.iter().map(|other| describe(other)).collect();
+    match evidence::judge(router.config.host, &describe(suspect), &servers, port.is_witnessed) {
+        Finding::Crashed => Some(closed_for),
+        Finding::Open { ask } if ask.is_empty() || port.is_asking => None,
+        Finding::Open { ask } => {
+            let next = ask.iter().cycle().skip(port.asked % ask.len()).take(MAX_WITNESSES.min(ask.len()));
+            question(rpc, suspect, port, &next.map(|index| &others[*index]).collect::<Vec<_>>());
+            None
+        }
+    }
+}
+
+fn describe(peer: &Peer) -> Server {
+    let state = match (peer.may_have_clients(), peer.is_responsive()) {
+        (false, _) => State::Ended,
+        (true, false) => State::Silent,
+        (true, true) if peer.knows(Extension::Witness) => State::Witness,
+        (true, true) => State::TooOld,
+    };
+    let closed_ms = peer.closed_port.lock().map(|port| port.since_ms);
+    Server { host: peer.advertise.ip(), state, heard_ms: peer.heard_ms(), closed_ms }
+}
+
+fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, port: ClosedPort, witnesses: &[&Arc<Peer>]) {
+    let Ok(payload) = encode_body(&InstanceId::new(&suspect.id, suspect.incarnation)) else { return };
+    let ns = servers();
+    let ask = |witness: &&Arc<Peer>| {
+        let to = everyone(ns.path(), PayloadKind::Native);
+        let targets = Targets::Instance(witness);
+        let request =
+            OutgoingRequest { op: Op::ServerEvent, names: smallvec![REQUEST], to, targets, here: false };
+        rpc.request(request, Some(REQUEST_TIME), &payload).ok()
+    };
+    let requests: Vec<_> = witnesses.iter().filter_map(ask).collect();
+    let suspect = Arc::clone(suspect);
+    // A new link ends the suspicion, and an answer from before it must not count for the next one.
+    let update = move |change: ClosedPort| {
+        suspect
+            .closed_port
+            .lock()
+            .iter_mut()
+            .filter(|it| it.since_ms == port.since_ms)
+            .for_each(|it| *it = change);
+    };
+    let port = ClosedPort { asked: port.asked + witnesses.len(), ..port };
+    update(ClosedPort { is_asking: true, ..port });
+    tasks::spawn(async move {
+        for mut request in requests {
+            if request
+                .next(|body| decode_body::<bool>(body))
+                .await
+                .is_some_and(|(_, has_no_link)| has_no_link)
+            {
+                return update(ClosedPort { is_witnessed: true, ..port });
+            }
+        }
+        update(port);
+    });
+}
+
+fn serve(rpc: &Rpc, payload: &[u8], reply: &Reply) {
+    let Ok(id) = decode_body::<InstanceId>(payload) else { return reply.end_as(EndStatus::Failed) };
+    let is_suspect =
+        |peer: &Arc<Peer>| InstanceId::new(&peer.id, peer.incarnation) == id && peer.link().is_some();
+    let Some(suspect) = rpc.router.peers().into_iter().find(is_suspect) else {
+        return reply.respond_with(&true);
+    };
+    suspect.request_probe();
+    let responder = reply.clone();
+    reply
+        .spawn(async move { responder.respond_with(&timeout(PROBE_TIME, suspect.unlinked()).await.is_ok()) });
+}

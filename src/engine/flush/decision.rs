@@ -1,0 +1,273 @@
+//! Decides whether a flush is done, has to wait or has failed, from a snapshot of the other servers (pure).
+//!
+//! A flush is done when each server that may have clients has its messages or can get them from a log, and each kept message has a confirmed
+//! replica. A replica is as distant as any server with a log, even a silent one: that server counts the crashes on this host as a single end.
+
+use crate::engine::router::Replica;
+
+/// This server and the others, at one moment of one flush.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Snapshot {
+    pub(super) servers: Vec<Server>,
+    pub(super) has_replay: bool,
+    /// How distant a replica has to be.
+    pub(super) required: Replica,
+    /// Whether some of the kept messages have no confirmed replica.
+    pub(super) has_unconfirmed: bool,
+    /// Whether this server is new, and has yet to find the servers that may be running.
+    pub(super) is_starting: bool,
+    /// Whether it has left the cluster before it could send the messages.
+    pub(super) has_left: bool,
+    /// Whether it has dropped a message since the previous flush.
+    pub(super) has_lost: bool,
+    pub(super) is_overdue: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Server {
+    pub(super) incarnation: u64,
+    pub(super) state: State,
+    pub(super) log: Log,
+    pub(super) distance: Replica,
+    /// Whether it has not acknowledged some of the messages that were queued for it.
+    pub(super) is_behind: bool,
+    /// Whether it is the replica of some unconfirmed messages.
+    pub(super) is_replica: bool,
+    /// Whether it can copy messages from this server's log.
+    pub(super) can_substitute: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum State {
+    #[default]
+    Responsive,
+    /// It is silent or has no link, and may have clients.
+    Suspect,
+    Ended,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Log {
+    /// It has none, or has not reported one yet.
+    None,
+    #[default]
+    Kept,
+    HandedOver,
+}
+
+/// Servers are given by their index in the snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Decision {
+    Done,
+    /// Ask these servers for their acknowledgements. The remedy is for the messages that their replica will not confirm.
+    Wait {
+        ask: Vec<usize>,
+        remedy: Option<Remedy>,
+    },
+    Failed(Failure),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// This server copies the messages.
+    Substitute(usize),
+    /// These servers, which are all others, learn that the messages have a single copy.
+    Notice(Vec<usize>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Failure {
+    Left,
+    Lost,
+    Starting,
+    /// These servers have not responded in time.
+    TimedOut(Vec<usize>),
+}
+
+pub(super) fn decide(snapshot: &Snapshot) -> Decision {
+    let Snapshot { servers, has_unconfirmed, is_overdue, .. } = snapshot;
+    if snapshot.has_left {
+        return Decision::Failed(Failure::Left);
+    }
+    if snapshot.has_lost {
+        return Decision::Failed(Failure::Lost);
+    }
+    // A restarted server whose seeds are down is alone until the others dial it. It must not conclude that no replica exists.
+    if snapshot.is_starting && *has_unconfirmed {
+        return if *is_overdue {
+            Decision::Failed(Failure::Starting)
+        } else {
+            Decision::Wait { ask: Vec::new(), remedy: None }
+        };
+    }
+    let mut awaited = snapshot.select(|server| server.is_behind && snapshot.has_to_acknowledge(server));
+    if awaited.is_empty() && !has_unconfirmed {
+        return Decision::Done;
+    }
+    let remedy = has_unconfirmed.then(|| snapshot.remedy()).flatten();
+    if *has_unconfirmed {
+        let replicas = snapshot
+            .select(|it| it.is_replica && it.state == State::Responsive && it.distance >= snapshot.required);
+        awaited.extend(match &remedy {
+            None => snapshot.select(|server| server.state == State::Suspect),
+            Some(_) if !replicas.is_empty() => Vec::new(),
+            Some(Remedy::Substitute(server)) => vec![*server],
+            Some(Remedy::Notice(all)) => all.clone(),
+        });
+        awaited.extend(replicas);
+        awaited.sort_unstable();
+        awaited.dedup();
+    }
+    if *is_overdue {
+        return Decision::Failed(Failure::TimedOut(awaited));
+    }
+    awaited.retain(|server| servers[*server].state == State::Responsive);
+    Decision::Wait { ask: awaited, remedy }
+}
+
+impl Snapshot {
+    /// A suspect server need not, if its clients get the messages from another log, or are told, should this server fail before it is back.
+    /// One that was never linked may have no log, and does not know this server.
+    fn has_to_acknowledge(&self, server: &Server) -> bool {
+        match server.state {
+            State::Responsive => true,
+            State::Suspect => {
+                !(self.has_replay && server.log != Log::None && self.servers.iter().any(Server::takes_copies))
+            }
+            State::Ended => false,
+        }
+    }
+
+    /// `None` if every remedy needs a suspect server.
+    fn remedy(&self) -> Option<Remedy> {
+        let can_copy = |server: &Server| {
+            server.takes_copies() && server.can_substitute && server.distance >= self.required
+        };
+        // The newest server is the last to go in a rolling update.
+        if let Some(server) = self.select(can_copy).into_iter().max_by_key(|it| self.servers[*it].incarnation)
+        {
+            return Some(Remedy::Substitute(server));
+        }
+        let has_suspect = self.servers.iter().any(|server| server.state == State::Suspect);
+        (!has_suspect).then(|| Remedy::Notice(self.select(|server| server.state == State::Responsive)))
+    }
+
+    fn select(&self, is_wanted: impl Fn(&Server) -> bool) -> Vec<usize> {
+        (0..self.servers.len()).filter(|index| is_wanted(&self.servers[*index])).collect()
+    }
+}
+
+impl Server {
+    fn takes_copies(&self) -> bool {
+        self.state == State::Responsive && self.log == Log::Kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A responsive server on another host that has everything.
+    const UP: Server = Server {
+        incarnation: 1,
+        state: State::Responsive,
+        log: Log::Kept,
+        distance: Replica::OtherHost,
+        is_behind: false,
+        is_replica: false,
+        can_substitute: true,
+    };
+    const BEHIND: Server = Server { is_behind: true, ..UP };
+    const SUSPECT: Server = Server { state: State::Suspect, ..BEHIND };
+    const ENDED: Server = Server { state: State::Ended, ..BEHIND };
+    const SIBLING: Server = Server { distance: Replica::SameHost, ..UP };
+    const OLD: Server = Server { can_substitute: false, ..UP };
+
+    fn replica(server: Server) -> Server {
+        Server { is_replica: true, ..server }
+    }
+
+    fn confirmed(servers: &[Server]) -> Snapshot {
+        Snapshot {
+            servers: servers.to_vec(),
+            has_replay: true,
+            required: Replica::OtherHost,
+            ..Snapshot::default()
+        }
+    }
+
+    fn unconfirmed(servers: &[Server]) -> Snapshot {
+        Snapshot { has_unconfirmed: true, ..confirmed(servers) }
+    }
+
+    #[test]
+    fn a_flush_is_done_when_no_server_has_to_acknowledge() {
+        for snapshot in [
+            confirmed(&[]),
+            confirmed(&[UP, ENDED]),
+            confirmed(&[SUSPECT, SIBLING]),
+            confirmed(&[Server { log: Log::HandedOver, ..SUSPECT }, UP]),
+            Snapshot { has_replay: false, ..confirmed(&[Server { is_behind: false, ..SUSPECT }]) },
+            Snapshot { is_starting: true, is_overdue: true, ..confirmed(&[]) },
+        ] {
+            assert_eq!(decide(&snapshot), Decision::Done, "{snapshot:?}");
+        }
+    }
+
+    #[test]
+    fn a_flush_asks_the_responsive_servers_and_names_all_that_it_needs_at_its_timeout() {
+        let substitute = |server| Some(Remedy::Substitute(server));
+        let notice = |servers: &[usize]| Some(Remedy::Notice(servers.to_vec()));
+        let (none, handed_over): (&[usize], _) = (&[], Server { log: Log::HandedOver, ..UP });
+        for (case, snapshot, ask, remedy, missing) in [
+            ("behind", confirmed(&[UP, BEHIND, SUSPECT]), &[1][..], None, &[1][..]),
+            ("no replay", Snapshot { has_replay: false, ..confirmed(&[SUSPECT, UP]) }, none, None, &[0]),
+            ("never linked", confirmed(&[Server { log: Log::None, ..SUSPECT }, UP]), none, None, &[0]),
+            ("no other log", confirmed(&[SUSPECT, handed_over]), none, None, &[0]),
+            ("its replica", unconfirmed(&[replica(UP), UP, BEHIND]), &[0, 2], substitute(2), &[0, 2]),
+            ("the newest", unconfirmed(&[Server { incarnation: 2, ..UP }, UP]), &[0], substitute(0), &[0]),
+            ("only its replica", unconfirmed(&[replica(UP), UP]), &[0], substitute(1), &[0]),
+            ("asked once", unconfirmed(&[replica(BEHIND)]), &[0], substitute(0), &[0]),
+            ("a suspect replica", unconfirmed(&[UP, UP, replica(SUSPECT), OLD]), &[1], substitute(1), &[1]),
+            ("a replica too near", unconfirmed(&[UP, replica(SIBLING)]), &[0], substitute(0), &[0]),
+            ("the only other host", unconfirmed(&[SIBLING, replica(SUSPECT)]), none, None, &[1]),
+            (
+                "one host",
+                Snapshot { required: Replica::SameHost, ..unconfirmed(&[SIBLING]) },
+                &[0],
+                substitute(0),
+                &[0],
+            ),
+            (
+                "no substitute",
+                unconfirmed(&[OLD, replica(ENDED), handed_over]),
+                &[0, 2],
+                notice(&[0, 2]),
+                &[0, 2],
+            ),
+            ("no notice either", unconfirmed(&[replica(OLD), SUSPECT]), &[0], None, &[0, 1]),
+            ("alone", unconfirmed(&[]), none, notice(&[]), none),
+        ] {
+            assert_eq!(decide(&snapshot), Decision::Wait { ask: ask.to_vec(), remedy }, "{case}");
+            let failure = Failure::TimedOut(missing.to_vec());
+            assert_eq!(
+                decide(&Snapshot { is_overdue: true, ..snapshot }),
+                Decision::Failed(failure),
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_state_of_this_server_comes_first() {
+        let starting = Snapshot { is_starting: true, ..unconfirmed(&[BEHIND]) };
+        assert_eq!(decide(&starting), Decision::Wait { ask: Vec::new(), remedy: None });
+        for (snapshot, failure) in [
+            (Snapshot { is_overdue: true, ..starting }, Failure::Starting),
+            (Snapshot { has_lost: true, ..confirmed(&[]) }, Failure::Lost),
+            (Snapshot { has_left: true, has_lost: true, ..confirmed(&[]) }, Failure::Left),
+        ] {
+            assert_eq!(decide(&snapshot), Decision::Failed(failure));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! What other servers know of an instance without a link here, and whether this server may go on without it (pure).
+//!
+//! A silent server that runs can flush with any server that it reaches. So its silence counts as an end only while no server has a link to it,
+//! and only until one has heard it again. Each response to a round brings that evidence, so no position is given without it.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::clock::Stamp;
+use super::{End, Instance, Ledger, OUTAGE_US, RECENT_US, Status};
+use crate::base::ids::InstanceId;
+
+/// What one server knows of an instance.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::engine::replay) struct Sighting {
+    pub(in crate::engine::replay) id: InstanceId,
+    pub(in crate::engine::replay) is_linked: bool,
+    /// The instance was running at this stamp.
+    pub(in crate::engine::replay) ran_until: Stamp,
+    /// When the server declared it lost.
+    pub(in crate::engine::replay) lost: Option<Stamp>,
+}
+
+impl Ledger {
+    /// The instances without a link that may be running, for which a round asks the others.
+    pub(in crate::engine::replay) fn absent(&self, now: Stamp) -> Vec<InstanceId> {
+        let may_run = |instance: &Instance| match instance.status {
+            Status::Alive | Status::Severed(_) => true,
+            Status::Lost(at) | Status::Ended(End::Crashed, at) => now.us_since(at) < RECENT_US,
+            Status::Ended(End::HandedOver { .. }, _) => false,
+        };
+        self.instances.iter().filter(|(_, it)| !it.is_linked && may_run(it)).map(|(id, _)| *id).collect()
+    }
+
+    /// The sightings of the `absent` instances, and of those that have linked or were lost after a version of this ledger.
+    pub(in crate::engine::replay) fn sightings(
+        &self,
+        absent: &[InstanceId],
+        after: u64,
+        now: Stamp,
+    ) -> Vec<Sighting> {
+        let is_news = |instance: &Instance| match instance.status {
+            Status::Lost(at) => now.us_since(at) < RECENT_US,
+            _ => instance.is_linked,
+        };
+        let asked = absent.iter().filter_map(|id| self.instances.get_key_value(id));
+        let changed = (after < self.version).then_some(&self.instances).into_iter().flatten();
+        let sighting = |(id, instance): (&InstanceId, &Instance)| Sighting {
+            id: *id,
+            is_linked: instance.is_linked,
+            ran_until: instance.ran_until,
+            lost: if let Status::Lost(at) = instance.status { Some(at) } else { None },
+        };
+        asked.chain(changed.filter(|(_, it)| it.version > after && is_news(it))).map(sighting).collect()
+    }
+
+    /// Merges a sighting of the server `from`. Call it before the records of the same response.
+    pub(in crate::engine::replay) fn sight(&mut self, from: InstanceId, sighting: Sighting, now: Stamp) {
+        let Sighting { id, is_linked, ran_until, lost } = sighting;
+        let Some(instance) = self.instances.get_mut(&id) else {
+            if let Some(at) = lost.filter(|_| self.make_room()) {
+                self.instance(id).status = Status::Lost(at);
+                self.note_end(at, None, true);
+            }
+            return;
+        };
+        instance.ran_until = instance.ran_until.max(ran_until);
+        instance.witnesses.retain(|witness| *witness != from);
+        if instance.is_linked {
+            return;
+        }
+        instance.witnesses.extend(is_linked.then_some(from));
+        let (status, ran_until, is_stranger) =
+            (instance.status, instance.ran_until, instance.first_link.is_none());
+        match (status, lost) {
+            (Status::Lost(_), _) if is_linked => self.revive(id, now),
+            (Status::Lost(at) | Status::Ended(End::Crashed, at), _) if ran_until > at => {
+                self.revive(id, now);
+            }
+            // This server has only heard of the instance, and does not begin the wait anew.
+            (Status::Alive, Some(at)) if is_stranger && ran_until <= at && !self.has_witness(id) => {
+                self.lose(id, at)
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes which instances gossip hears although they have no link here. It stands in for the sightings of older servers.
+    pub(in crate::engine::replay) fn set_rumoured(&mut self, ids: Vec<InstanceId>, now: Stamp) {
+        for id in ids.iter().copied().filter(|id| self.is_lost(*id)).collect::<Vec<_>>() {
+            self.revive(id, now);
+        }
+        self.rumoured = ids;
+    }
+
+    /// Notes that an origin was running at a stamp. Returns whether positions may have passed messages that it still has to send.
+    pub(in crate::engine::replay) fn note_running(&mut self, origin: InstanceId, stamp: Stamp) -> bool {
+        let mut note = |id| {
+            let instance = self.instances.get_mut(&id)?;
+            instance.ran_until = instance.ran_until.max(stamp);
+            Some(instance.is_owing || instance.status != Status::Alive)
+        };
+        note(origin).or_else(|| note(origin.event_origin())).unwrap_or(false)
+    }
+
+    /// An instance has responded, so its link has brought all its earlier messages, or reported their gap.
+    pub(in crate::engine::replay) fn responded(&mut self, id: InstanceId) {
+        if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.status == Status::Alive) {
+            instance.is_owing = false;
+        }
+    }
+
+    /// Stops waiting for an instance that has not responded within the resume window.
+    pub(in crate::engine::replay) fn give_up(&mut self, id: InstanceId, now: Stamp) {
+        if !self.is_alive(id) {
+            return;
+        }
+        if self.has_witness(id) {
+            let instance = self.instance(id);
+            (instance.status, instance.is_owing) = (Status::Severed(now), true);
+            self.missed_until = now;
+            tracing::debug!(?id, ?now, "only other servers have a link to an instance");
+        } else {
+            self.lose(id, now);
+        }
+    }
+
+    /// Declares the severed instances lost to which no server has had a link for `window_us`.
+    pub(in crate::engine::replay) fn check_severed(&mut self, window_us: u64, now: Stamp) {
+        for id in self.severed().collect::<Vec<_>>() {
+            if self.has_witness(id) {
+                self.instance(id).status = Status::Severed(now);
+            } else if matches!(self.instance(id).status, Status::Severed(at) if now.us_since(at) >= window_us)
+            {
+                self.lose(id, now);
+            }
+        }
+    }
+
+    /// The instances that run, and that rounds no longer wait for.
+    pub(in crate::engine::replay) fn severed(&self) -> impl Iterator<Item = InstanceId> {
+        self.instances.iter().filter(|(_, it)| matches!(it.status, Status::Severed(_))).map(|(id, _)| *id)
+    }
+
+    /// An instance that had counted as ended is running, so positions were given without its messages. Rounds wait for it again.
+    pub(super) fn revive(&mut self, id: InstanceId, now: Stamp) {
+        let instance = self.instance(id);
+        (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
+        self.horizon.lost_until = now;
+        tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
+        self.touch(id);
+        self.settle(id, now);
+    }
+
+    fn has_witness(&self, id: InstanceId) -> bool {
+        self.rumoured.contains(&id) || self.instances[&id].witnesses.iter().any(|it| self.is_linked(*it))
+    }
+
+    fn lose(&mut self, id: InstanceId, at: Stamp) {
+        let instance = self.instance(id);
+        instance.status = Status::Lost(at);
+        let Instance { host, is_owing, .. } = *instance;
+        self.horizon.lost_until = self.horizon.lost_until.max(at);
+        self.horizon.last_end = self.horizon.last_end.max(at);
+        self.note_end(at, host, true);
+        if is_owing || self.has_lost_two_hosts(at) {
+            self.missed_until = self.missed_until.max(at);
+        }
+        self.crashes += 1;
+        tracing::debug!(?id, ?at, "an instance is declared lost");
+        self.touch(id);
+    }
+
+    /// Whether the servers that were just declared lost may hold both copies of a message. Then this server may be the one that is cut off.
+    fn has_lost_two_hosts(&self, now: Stamp) -> bool {
+        let is_recent = |it: &&Instance| {
+            it.first_link.is_some() && matches!(it.status, Status::Lost(at) if now.us_since(at) < OUTAGE_US)
+        };
+        let mut hosts = self.instances.values().filter(is_recent).map(|it| it.host.map(|host| host.ip));
+        let Some(first) = hosts.next() else { return false };
+        hosts.any(|host| host.is_none() || host != first)
+    }
+}
