@@ -185,6 +185,14 @@ partition *SCENARIO:
 sim SEEDS="20" FIRST="1" NAME="":
     cargo run -q --release -p roomcast-testing --bin scenario -- --all {{SEEDS}} {{FIRST}} {{NAME}}
 
+# Plays every pair of a fault and an event during it, and judges what clients with replay get.
+grid:
+    cargo test --release -p roomcast-testing --test simulated -- --ignored no_pair_of_faults
+
+# Plays random faults that overlap, with SEEDS seeds from FIRST on, and judges every replay verdict.
+oracle SEEDS="100" FIRST="1":
+    ROOMCAST_SEEDS="$1" ROOMCAST_SEED="$2" cargo test --release -p roomcast-testing --test simulated every_verdict_is_right_when_faults_overlap
+
 # Runs the CI gate.
 ci:
     .ci/run

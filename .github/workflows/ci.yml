@@ -55,6 +55,22 @@ jobs:
           SCRIPT: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && '.ci/run' || '.ci/full' }}
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "$SCRIPT"
 
+  oracle:
+    name: new seeds of the oracle
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - name: Play 1,000 seeds that no earlier run has played
+        run: |
+          # shellcheck disable=SC1091
+          source .ci/steps.sh
+          recipe oracle 1000 "$((GITHUB_RUN_NUMBER * 1000))"
+
   packages:
     name: packages on ${{ matrix.runner }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

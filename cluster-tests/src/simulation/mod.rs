@@ -257,6 +257,11 @@ impl Simulation {
         self.packets.firewall(server);
     }
 
+    /// Makes the firewall of the server `to` reject the packets of `from`, or accept them again. Meanwhile, its port seems closed to `from`.
+    pub fn reject(&mut self, from: usize, to: usize, is_rejecting: bool) {
+        self.packets.reject(from, to, is_rejecting);
+    }
+
     /// Runs a future on a server while the whole cluster advances. Returns `None` if the future has not finished after `within`.
     pub fn on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &mut self,

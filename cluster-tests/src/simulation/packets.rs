@@ -64,6 +64,8 @@ struct Inner {
     closed: BTreeSet<SocketAddr>,
     /// The servers whose machines send no ICMP errors.
     firewalled: BTreeSet<usize>,
+    /// The paths on which the receiver's firewall rejects all packets.
+    rejected: BTreeSet<(usize, usize)>,
     traffic: Traffic,
     /// Counts packets and bound sockets.
     number: u64,
@@ -124,6 +126,11 @@ impl Packets {
 
     pub(super) fn firewall(&self, server: usize) {
         self.0.lock().firewalled.insert(server);
+    }
+
+    pub(super) fn reject(&self, from: usize, to: usize, is_rejecting: bool) {
+        let rejected = &mut self.0.lock().rejected;
+        _ = if is_rejecting { rejected.insert((from, to)) } else { rejected.remove(&(from, to)) };
     }
 
     /// Makes a server's machine refuse packets to an address at which no process ever listens.
@@ -261,6 +268,10 @@ impl Inner {
         let rule = self.rules.entry((source, target)).or_default();
         let bytes_per_second = self.bytes_per_second.get(&(source, target)).copied().unwrap_or_default();
         let copies: Vec<_> = rule.copies(&mut path.random).filter(|_| data.len() <= MTU).collect();
+        if !copies.is_empty() && self.rejected.contains(&(source, target)) {
+            self.traffic.lost += 1;
+            return self.refuse(to, now + LATENCY.start, &packet);
+        }
         self.traffic.lost += u64::from(copies.is_empty());
         let inbox = self.inboxes.entry(to).or_default();
         for copy in copies {

@@ -3,13 +3,14 @@
 //! `ROOMCAST_SEED=7` plays that seed instead of the test's seeds, in the test's own process. `ROOMCAST_SEEDS=100` plays a hundred seeds
 //! from there on. With a single seed, `RUST_LOG` enables the servers' logs.
 
-use std::env;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::ops::AddAssign;
 use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::{env, iter, thread};
 
+use parking_lot::Mutex;
 use roomcast_testing::simulation::{entropy, trace};
 use tracing_subscriber::EnvFilter;
 
@@ -17,6 +18,8 @@ roomcast_testing::seeded_getrandom!();
 
 const SEED: &str = "ROOMCAST_SEED";
 const SEEDS: &str = "ROOMCAST_SEEDS";
+/// From this many seeds on, they are played on all processors.
+const SWEEP: usize = 20;
 /// Precedes the JSON with which a child process reports its counts.
 const COUNTS: &str = "counts of the seed: ";
 
@@ -52,10 +55,18 @@ where
 /// Plays each seed in a child process, checks that all succeed, and returns the standard output of each.
 fn run_children(seeds: Vec<u64>) -> Vec<String> {
     assert!(!seeds.is_empty(), "the test has no seed to play");
+    let threads =
+        if seeds.len() < SWEEP { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
+    let commands = Mutex::new(Vec::from_iter(seeds.iter().map(|seed| (*seed, this_test(*seed)))).into_iter());
+    let next = || commands.lock().next();
+    let play = || iter::from_fn(next).map(|(seed, mut it)| (seed, it.output().unwrap())).collect::<Vec<_>>();
+    let results: BTreeMap<_, _> = thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(play)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
     let mut outputs = Vec::new();
     let mut failed = Vec::new();
-    for seed in seeds {
-        let output = this_test(seed).output().unwrap();
+    for (seed, output) in results {
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(printed.contains("running 1 test"), "the process has not found the test");
         outputs.push(printed);
@@ -100,7 +111,7 @@ pub(crate) fn assert_passes(command: &mut Command, repeat: &str) -> Vec<u8> {
 /// The command that repeats the running test with one seed.
 fn repeat(seed: u64) -> String {
     format!(
-        "{SEED}={seed} cargo test -p roomcast-testing --test simulated -- --exact {} --nocapture",
+        "{SEED}={seed} cargo test -p roomcast-testing --test simulated -- --include-ignored --exact {} --nocapture",
         test_name()
     )
 }
@@ -129,7 +140,7 @@ fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> 
 fn this_test(seed: u64) -> Command {
     let mut command = Command::new(env::current_exe().unwrap());
     // With a single thread, the test runner prints the name of the test in front of the first line of the trace.
-    command.args(["--exact", &test_name(), "--nocapture", "--test-threads=2"]);
+    command.args(["--include-ignored", "--exact", &test_name(), "--nocapture", "--test-threads=2"]);
     command.env(SEED, seed.to_string()).env_remove(SEEDS);
     command
 }

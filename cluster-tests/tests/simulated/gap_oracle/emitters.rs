@@ -162,6 +162,27 @@ fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
     errors_after_a_hidden_crash(true, 1);
 }
 
+#[test]
+fn a_new_emitter_waits_for_a_silent_server_if_only_one_other_has_its_message() {
+    directed(async |world| {
+        world.drain(2);
+        world.drained().await;
+        world.run(6 * SECOND).await;
+        world.rate = 0;
+        let silence = world.stall(1).await;
+        world.run(7 * SECOND).await;
+        let emitter = world.connect_emitter().await;
+        let id = world.publish(emitter, None, None);
+        world.close_emitter(emitter);
+        world.run(2 * SECOND).await;
+        assert_eq!(world.emitters(), [emitter], "its flush has ended with a single copy");
+        world.resume(silence).await;
+        world.run(3 * SECOND).await;
+        assert!(world.emitters().is_empty() && world.emitter_errors.is_empty());
+        assert!(world.clients.iter().all(|client| client.witness.got.contains_key(&id)));
+    });
+}
+
 /// The other servers stop listing the silent one before the message expires. The seed decides whether the emitter evicts it first.
 #[test]
 fn an_emitter_reports_a_loss_for_a_message_late_in_a_partition() {

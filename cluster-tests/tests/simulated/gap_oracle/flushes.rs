@@ -83,7 +83,7 @@ async fn crash_after_flush(world: &mut World<'_>, has_hosts: bool) {
 }
 
 /// Flushes, and returns the result with the time that it took.
-async fn flush(world: &mut World<'_>, server: usize) -> (Result<(), FlushError>, Duration) {
+pub(super) async fn flush(world: &mut World<'_>, server: usize) -> (Result<(), FlushError>, Duration) {
     let began = world.now();
     let before = world.flushes.len();
     world.flush(server);
@@ -109,7 +109,7 @@ async fn say_to_empty_rooms(world: &mut World<'_>, fault: impl AsyncFnOnce(&mut 
     rooms.iter().map(|room| world.say(0, Some(room), Source::Adapter)).collect()
 }
 
-fn has_all(world: &World<'_>, ids: &[usize]) -> bool {
+pub(super) fn has_all(world: &World<'_>, ids: &[usize]) -> bool {
     ids.iter().all(|id| world.clients[0].witness.got.contains_key(id))
 }
 

@@ -58,8 +58,12 @@ pub(super) struct History {
     pub(super) crashes: BTreeMap<usize, Duration>,
     /// The periods in which a server drained.
     pub(super) drains: Vec<Range<Duration>>,
-    /// The periods in which a server was stalled or partitioned.
+    /// The index in `drains` of each process that has drained.
+    pub(super) drained: BTreeMap<usize, usize>,
+    /// The periods in which a server was stalled or partitioned, or a link was broken.
     pub(super) silences: Vec<Range<Duration>>,
+    /// The indexes of those in which a server was cut off from all others.
+    pub(super) partitions: Vec<usize>,
     /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
     pub(super) clock_jumps: Vec<Duration>,
@@ -325,6 +329,7 @@ impl Verdict {
             (Excuse::NotYetDue, said.due >= self.asked),
             // A connected page is only guaranteed the messages that are kept for replay.
             (Excuse::UnkeptWhileConnected, said.source == Source::Unkept && said.at <= self.left),
+            (Excuse::SidesApart, history.are_apart(said, self.at)),
         ]);
         excuse.or_else(|| history.excuse_unsent(said))
     }
@@ -338,14 +343,32 @@ impl History {
 
     /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case, unless it was flushed.
     fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
-        let crash = self.crashes.get(&said.process).filter(|_| said.flushed.is_none())?;
-        let is_cut_off =
-            self.silences.iter().any(|silence| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED));
+        let is_cut_off = |silence: &Range<Duration>| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED);
+        let outlasts = |end: &Duration| {
+            self.silences.iter().any(|it| is_cut_off(it) && overlaps(&(*end..*end), it, SECOND))
+        };
+        let drained =
+            self.drained.get(&said.process).map(|drain| &self.drains[*drain].end).filter(|end| outlasts(end));
+        let crash = self.crashes.get(&said.process).or(drained).filter(|_| said.flushed.is_none())?;
+        let is_cut_off = self.silences.iter().any(is_cut_off);
         tally::first([
             (Excuse::CrashBeforeSend, *crash < said.at + 100 * MS),
             (Excuse::CrashAfterSilence, is_cut_off),
             (Excuse::CrashAfterUnkept, said.source == Source::Unkept),
         ])
+    }
+
+    /// Whether the message is from a partition that had outlasted the resume window at this time, or at the end of the message's server.
+    fn are_apart(&self, said: &Said, at: Duration) -> bool {
+        let drained = self.drained.get(&said.process).map(|drain| &self.drains[*drain].end);
+        let end = self.crashes.get(&said.process).or(drained);
+        self.partitions.iter().map(|index| &self.silences[*index]).any(|partition| {
+            let apart = partition.start + GIVEN_UP..partition.end.saturating_add(NOTICED);
+            let is_over_by = |time: &Duration| partition.end >= apart.start && apart.contains(time);
+            let was_safe =
+                said.at + NOTICED < partition.start || said.flushed.is_some_and(|at| at < partition.start);
+            !was_safe && (is_over_by(&at) || end.is_some_and(is_over_by))
+        })
     }
 
     /// Why a message that was in flight in this period may reach a client that joined after it was emitted.
@@ -405,22 +428,30 @@ impl History {
             let before = gap.start..crash + NOTICED;
             self.drains.iter().chain(&self.alone).any(|time| overlaps(&before, time, Duration::ZERO))
         };
-        // The peers cannot confirm a crash during a partition, and give up on the server as on a silent one.
-        let is_unconfirmed = |crash: &Duration| {
-            self.silences.iter().any(|silence| overlaps(silence, &(*crash..*crash), NOTICED))
+        // The peers cannot confirm a crash during a partition or without a witness, and give up on the server as on a silent one.
+        let is_unconfirmed = |(process, crash): (&usize, &Duration)| {
+            let is_near = |time: &Range<Duration>| overlaps(time, &(*crash..*crash), NOTICED);
+            let with_another =
+                self.crashes.iter().any(|(other, at)| other != process && at.abs_diff(*crash) < NOTICED);
+            (with_another || self.silences.iter().any(is_near))
                 && overlaps(gap, &(*crash..*crash + GIVEN_UP + NOTICED), NOTICED)
         };
         let is_given_up = |silence: &Range<Duration>| {
             silence.end - silence.start >= GIVEN_UP && overlaps(gap, silence, NOTICED)
         };
         let is_recent = |jump: &Duration| overlaps(gap, &(*jump..*jump), 30 * SECOND);
+        let is_cut_off = |drain: &Range<Duration>| {
+            overlaps(gap, drain, GIVEN_UP + NOTICED)
+                && self.silences.iter().any(|silence| silence.contains(&drain.start))
+        };
         tally::first([
             (Excuse::SeveralCrashes, crashes.len() > 1),
-            (Excuse::UnconfirmedCrash, self.crashes.values().any(is_unconfirmed)),
+            (Excuse::UnconfirmedCrash, self.crashes.iter().any(is_unconfirmed)),
             (Excuse::CrashWithOneCopy, crashes.iter().any(|(_, at)| has_single_copies(**at))),
             (Excuse::ServerGivenUp, self.silences.iter().any(is_given_up)),
             (Excuse::ClockJump, self.clock_jumps.iter().any(is_recent)),
             (Excuse::NoSuccessor, during(&self.alone) && during(&self.drains)),
+            (Excuse::DrainWhileCutOff, self.drains.iter().any(is_cut_off)),
             (Excuse::EmitterGaveUp, self.may_have_given_up(gap)),
         ])
     }

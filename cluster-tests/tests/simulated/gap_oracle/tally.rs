@@ -19,10 +19,12 @@ pub(super) enum Excuse {
     UnkeptWhileConnected,
     /// The message's server crashed before it had to send it.
     CrashBeforeSend,
-    /// The message is from a partition or a stall, and its server crashed later.
+    /// The message is from a partition or a stall, and its server crashed later, or drained before that was over.
     CrashAfterSilence,
     /// The message is not kept for replay, and its server crashed later.
     CrashAfterUnkept,
+    /// A partition had outlasted the resume window, and its sides had not met again.
+    SidesApart,
 
     /// The client's server ended before the emitter had to deliver the message.
     ServerEndedFirst,
@@ -46,7 +48,7 @@ pub(super) enum Excuse {
 
     /// More than one server crashed in the gap.
     SeveralCrashes,
-    /// A server crashed while a partition or a stall kept its peers from confirming that.
+    /// A server crashed while a partition, a stall or another crash kept its peers from confirming that.
     UnconfirmedCrash,
     /// A server crashed after another one had drained, or while it was alone.
     CrashWithOneCopy,
@@ -56,6 +58,8 @@ pub(super) enum Excuse {
     ClockJump,
     /// A server drained while no other one was left to take over its log.
     NoSuccessor,
+    /// A server began to drain during a partition or a stall, and may have found no successor, or ended unheard.
+    DrainWhileCutOff,
     /// An emitter may have given up on a message in a long partition.
     EmitterGaveUp,
 
@@ -147,7 +151,7 @@ const ROWS: [(&str, &[Excuse]); 7] = {
     use Excuse::*;
     [
         ("missing at a page", &[EmittedAtJoin, EmittedAtReconnect, NotYetDue, UnkeptWhileConnected]),
-        ("missing by crash", &[CrashBeforeSend, CrashAfterSilence, CrashAfterUnkept]),
+        ("missing by fault", &[CrashBeforeSend, CrashAfterSilence, CrashAfterUnkept, SidesApart]),
         ("missing, plain", &[ServerEndedFirst, EmitterCutOff, InexactClocks]),
         (
             "verdict lost",
@@ -158,6 +162,7 @@ const ROWS: [(&str, &[Excuse]); 7] = {
                 ServerGivenUp,
                 ClockJump,
                 NoSuccessor,
+                DrainWhileCutOff,
                 EmitterGaveUp,
             ],
         ),

@@ -205,6 +205,9 @@ impl<'c> World<'c> {
         let (is_over, receiver) = watch::channel(false);
         self.command(server, Command::Drain(is_over));
         self.servers[server].as_mut().unwrap().draining = Some((receiver, self.history.drains.len()));
+        self.history
+            .drained
+            .insert(self.servers[server].as_ref().unwrap().process, self.history.drains.len());
         self.history.drains.push(self.now()..FOREVER);
     }
 
@@ -226,6 +229,12 @@ impl<'c> World<'c> {
     /// Partitions a server from its peers. Clients still reach it.
     pub(super) async fn isolate(&mut self, server: usize) -> usize {
         self.cluster.isolate(server).await;
+        self.history.partitions.push(self.history.silences.len());
+        self.silence()
+    }
+
+    pub(super) async fn break_link(&mut self, one: usize, other: usize) -> usize {
+        self.cluster.partition([one], [other]).await;
         self.silence()
     }
 
@@ -273,8 +282,13 @@ impl<'c> World<'c> {
 
     /// Adds a user to a room from any server, with `socketsJoin`.
     pub(super) fn add(&mut self, client: usize, room: &str) {
+        let server = self.any_server();
+        self.add_on(server, client, room);
+    }
+
+    pub(super) fn add_on(&mut self, server: usize, client: usize, room: &str) {
         self.cluster.note(format!("client {client} is added to {room}"));
-        let (user, server, now) = (client as u64, self.any_server(), self.now());
+        let (user, now) = (client as u64, self.now());
         self.memberships.lock().get_mut(&user).unwrap().push(room.to_owned());
         self.clients[client].witness.admitted.insert(Some(room.to_owned()), now);
         self.command(server, Command::Add { user, room: room.to_owned() });
@@ -395,7 +409,8 @@ impl<'c> World<'c> {
         assert!(self.servers[server].as_ref().unwrap().commands.send(command).is_ok());
     }
 
-    fn silence(&mut self) -> usize {
+    /// Records the beginning of a network fault or a stall.
+    pub(super) fn silence(&mut self) -> usize {
         self.history.silences.push(self.now()..FOREVER);
         self.history.silences.len() - 1
     }

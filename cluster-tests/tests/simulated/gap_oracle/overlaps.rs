@@ -1,0 +1,73 @@
+//! Random faults that overlap, with emitters, sleeping pages and servers that share hosts. The [grid](super::grid) has all pairs without these.
+
+use std::time::Duration;
+
+use roomcast_testing::Rule;
+
+use super::hosts::share_hosts;
+use super::world::{self, CLIENTS, World};
+use super::{SECOND, disturb_client, disturb_emitters, start_one};
+use crate::seeded;
+
+const FAULTS: usize = 4;
+
+#[test]
+fn every_verdict_is_right_when_faults_overlap() {
+    seeded::play_and_sum(1..=if support::runs_slow_tests() { 8 } else { 1 }, |seed| {
+        world::play(seed, async |world| {
+            if seed % 3 == 2 {
+                share_hosts(world);
+            }
+            world.flush_rate = 100;
+            for _ in 0..FAULTS {
+                while world.serving().len() < 4 {
+                    start_one(world).await;
+                }
+                world.run_ms(1_000..5_000).await;
+                disturb_emitters(world);
+                overlap(world).await;
+                world.run_ms(3_000..6_000).await;
+            }
+        })
+    });
+}
+
+async fn overlap(world: &mut World<'_>) {
+    let longest_ms = world.pick(&[3_000, 10_000, 10_000, 25_000]);
+    let events = world.cluster.pick(1..4);
+    let mut silences = vec![silence(world).await];
+    for _ in 0..events {
+        world.run_ms(0..longest_ms / events).await;
+        let (server, has_others) = (world.any_server(), world.serving().len() > 2);
+        let client = world.cluster.pick(0..CLIENTS as u64) as usize;
+        match world.cluster.pick(0..7) {
+            0 if has_others => world.drain(server),
+            1 if has_others => world.kill(server).await,
+            2 if has_others => silences.push(silence(world).await),
+            // A new server is ready only when it has reached the others or has stopped waiting for them.
+            3 if !world.unused().is_empty() => start_one(world).await,
+            4 => world.disconnect(client, Duration::ZERO),
+            _ => disturb_client(world, client).await,
+        }
+    }
+    world.run(SECOND / 2).await;
+    for silence in silences {
+        world.resume(silence).await;
+    }
+    world.drained().await;
+}
+
+async fn silence(world: &mut World<'_>) -> usize {
+    let server = world.any_server();
+    let others: Vec<_> = world.serving().into_iter().filter(|other| *other != server).collect();
+    let other = world.pick(&others);
+    match world.cluster.pick(0..4) {
+        0 => world.stall(server).await,
+        1 => world.isolate(server).await,
+        2 => world.break_link(server, other).await,
+        _ => {
+            world.cluster.disturb(server, other, Rule::cut()).await;
+            world.silence()
+        }
+    }
+}
