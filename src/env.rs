@@ -86,6 +86,7 @@ impl NodeBuilder {
                 (Some(pod_id(name, get("ROOMCAST_POD_UID"))), IdSource::PodName);
         }
         builder.advertise = get("ROOMCAST_ADVERTISE").or_else(|| get("POD_IP"));
+        builder.failure_domain = get("ROOMCAST_FAILURE_DOMAIN");
         builder.is_pod = get("POD_IP").is_some();
         builder.cluster = get("ROOMCAST_CLUSTER").unwrap_or(builder.cluster);
         if let Some(listen) = get("ROOMCAST_LISTEN") {

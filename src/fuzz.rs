@@ -68,6 +68,7 @@ fn hello(bytes: &[u8]) {
         advertise: remote,
         nonce: 1,
         is_emitter: false,
+        domain: None,
     };
     if let Ok((identity, _)) = handshake::decode_hello(bytes, &own, remote) {
         assert!(identity.cluster == own.cluster && !identity.advertise.ip().is_unspecified());

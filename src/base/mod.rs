@@ -1,6 +1,7 @@
 //! Foundations for all other modules: ids, events, clocks, value parsers, tasks and traces. Nothing here depends on the rest of the crate.
 
 pub(crate) mod clock;
+pub(crate) mod domain;
 pub(crate) mod event;
 pub(crate) mod forks;
 pub(crate) mod hash;

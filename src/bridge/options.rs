@@ -18,6 +18,7 @@ pub struct Options {
     id: Option<String>,
     listen: Option<String>,
     advertise: Option<String>,
+    failure_domain: Option<String>,
     seeds: Option<Vec<String>>,
     /// Further seeds, which do not replace those of the environment.
     #[serde(default)]
@@ -80,6 +81,9 @@ impl Options {
         }
         if let Some(advertise) = self.advertise {
             builder = builder.advertise(advertise);
+        }
+        if let Some(name) = self.failure_domain {
+            builder = builder.failure_domain(name);
         }
         if let Some(secret) = self.secret {
             builder = builder.secret(ClusterSecret::parse(&secret)?);

@@ -43,6 +43,7 @@ pub(crate) fn server_for(
     let limits = FrameLimits { max_frame_bytes, max_room_bytes: 512 };
     let router = RouterConfig {
         host: [127, 0, 0, 1].into(),
+        domain: None,
         limits,
         memory_bytes: 64 << 20,
         max_rooms_per_peer: 1 << 20,

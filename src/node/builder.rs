@@ -76,6 +76,7 @@ pub struct NodeBuilder {
     /// Whether `listen` comes from the environment. An emitter may share its environment with a server on the same machine.
     pub(crate) has_env_listen: bool,
     pub(crate) advertise: Option<String>,
+    pub(crate) failure_domain: Option<String>,
     pub(crate) seeds: Vec<String>,
     pub(super) seed_function: Option<SeedFunction>,
     /// Whether this server runs in a Kubernetes pod.
@@ -103,6 +104,7 @@ impl NodeBuilder {
             id_source: IdSource::Code,
             has_env_listen: false,
             advertise: None,
+            failure_domain: None,
             seeds: Vec::new(),
             seed_function: None,
             is_pod: false,
@@ -149,6 +151,16 @@ impl NodeBuilder {
     /// when the machine's address changes. To find it, startup waits at most half a second for seed names to resolve.
     pub fn advertise(mut self, addr: impl ToString) -> Self {
         self.advertise = Some(addr.to_string());
+        self
+    }
+
+    /// The name that this server shares with all that can fail together with it, such as the name of its machine, Kubernetes node or zone:
+    /// 1 to 253 bytes. By default, only servers with the same address count as one domain. An emitter ignores it.
+    ///
+    /// With replay, the second copy of a message goes to another domain. From three domains on, the failure of one loses no flushed message
+    /// and causes no incomplete verdict. In return, a domain that is cut off from all others is [fenced](crate::MissingReason::Fenced).
+    pub fn failure_domain(mut self, name: impl Into<String>) -> Self {
+        self.failure_domain = Some(name.into());
         self
     }
 

@@ -18,6 +18,7 @@ use super::builder::{IdSource, NodeBuilder};
 use super::files::warn_at_limit;
 use super::{BOOTSTRAP_TIMEOUT, DISCOVERY_TIMEOUT, Inner, Node, await_bootstrap};
 use crate::base::clock::Clock;
+use crate::base::domain::Domain;
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, own_addresses, plain};
@@ -222,6 +223,8 @@ impl NodeBuilder {
     /// Validates the settings, binds the socket, and determines the advertised address.
     async fn network(&mut self, is_emitter: bool) -> Result<Network, StartError> {
         let (mut seeds, cluster) = self.seeds_and_cluster()?;
+        let domain = self.failure_domain.as_deref().filter(|_| !is_emitter);
+        let domain = domain.map(Domain::new).transpose().map_err(StartError::Config)?;
         let started = wall_clock();
         let tls_identity = self.identity(&cluster, seeds.is_empty())?;
         let Bound { socket, send_buffer, random_seed, incarnation } = self.socket(started, is_emitter)?;
@@ -257,7 +260,7 @@ impl NodeBuilder {
             own_ip = Some(found);
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
-        let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter };
+        let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter, domain };
         Ok(Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed })
     }
 
@@ -372,6 +375,7 @@ impl NodeBuilder {
             FrameLimits { max_frame_bytes: link.max_frame_bytes, max_room_bytes: link.max_room_bytes };
         let router = RouterConfig {
             host: identity.advertise.ip(),
+            domain: identity.domain.clone(),
             limits,
             memory_bytes: config.memory_bytes,
             max_rooms_per_peer: config.max_rooms_per_peer,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use quinn::{ConnectError, Connecting, Connection, Incoming};
 use tokio::time::{Instant, timeout_at};
 
+use crate::base::domain::Domain;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
@@ -29,6 +30,7 @@ pub(crate) struct ServerIdentity {
     pub(crate) nonce: u64,
     /// Whether it is an emitter, which is not a member of the cluster.
     pub(crate) is_emitter: bool,
+    pub(crate) domain: Option<Domain>,
 }
 
 /// A connection after the handshake.
@@ -159,7 +161,7 @@ async fn send_hello(
         advertise: &advertise,
         is_emitter: own.is_emitter,
     };
-    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_forwarding));
+    let (mut frame, extensions) = (Vec::new(), extensions::encode(is_for_forwarding, own.domain.as_ref()));
     encode_header(&Header::Hello(hello), extensions.len(), &mut frame)?;
     frame.extend_from_slice(&extensions);
     send.write_all(&frame).await.map_err(|error| LinkError::Lost(error.to_string()))
@@ -186,7 +188,11 @@ pub(crate) fn decode_hello(
 ) -> Result<(ServerIdentity, Extensions), LinkError> {
     let (header, used) = decode_header(frame)?;
     match header {
-        Header::Hello(hello) => Ok((check_hello(&hello, own, remote)?, extensions::decode(&frame[used..])?)),
+        Header::Hello(hello) => {
+            let identity = check_hello(&hello, own, remote)?;
+            let extensions = extensions::decode(&frame[used..])?;
+            Ok((ServerIdentity { domain: extensions.domain.clone(), ..identity }, extensions))
+        }
         Header::Refused(refusal) => Err(match refusal.kind {
             RefusalKind::Own => LinkError::Own,
             RefusalKind::Stale { newer } => LinkError::Replaced { newer: Incarnation(newer) },
@@ -229,5 +235,6 @@ fn check_hello(
         advertise,
         nonce: hello.nonce,
         is_emitter: hello.is_emitter,
+        domain: None,
     })
 }

@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -32,6 +32,7 @@ use self::retention::Retention;
 use self::room_events::RoomEventBus;
 use self::unflushed::UnflushedLosses;
 use crate::base::clock::Clock;
+use crate::base::domain::{AtomicStanding, Domain, Place, Standing};
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::base::trace::Tracer;
@@ -100,6 +101,7 @@ pub(crate) struct Placement {
 pub(crate) struct RouterConfig {
     /// The advertised IP address. Servers that share it count as one host.
     pub(crate) host: IpAddr,
+    pub(crate) domain: Option<Domain>,
     pub(crate) limits: FrameLimits,
     /// The memory budget for the frames of all peers together, in bytes.
     pub(crate) memory_bytes: usize,
@@ -125,6 +127,10 @@ pub(crate) struct Router {
     pub(crate) retention: Option<Retention>,
     /// Whether this is a server without peers.
     is_alone: AtomicBool,
+    /// Replay derives it from its ledger.
+    pub(crate) standing: AtomicStanding,
+    /// While the DNS lists only this server and those to which it has links: when that lookup began. Otherwise 0.
+    pub(crate) all_listed_linked_ms: AtomicU64,
     /// Held while `peers` is changed.
     changes: Mutex<()>,
     /// Held while frames are evicted to free memory.
@@ -160,6 +166,8 @@ impl Router {
             peers: ArcSwap::default(),
             retention: config.is_emitter.then(Retention::default),
             is_alone: AtomicBool::new(!config.is_emitter),
+            standing: AtomicStanding::default(),
+            all_listed_linked_ms: AtomicU64::new(0),
             changes: Mutex::default(),
             freeing: Mutex::new(()),
             counters: Counters::default(),
@@ -255,6 +263,20 @@ impl Router {
             Receipt { targeted: targets.len(), queued: targets.len() - dropped.len(), dropped },
             pushes.placement.into_inner(),
         )
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        Place::new(self.config.host, self.config.domain.as_ref())
+    }
+
+    /// The number of failure domains among this server and its linked peers.
+    pub(crate) fn failure_domains(&self) -> usize {
+        let linked = self.peers().into_iter().filter(|peer| peer.state().is_linked());
+        Place::count_domains(linked.map(|peer| peer.place()).chain([self.place()]))
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.standing.get() == Standing::Fenced
     }
 
     /// What kind of replica a peer is.

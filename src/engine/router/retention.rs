@@ -300,6 +300,7 @@ mod tests {
             let limits = FrameLimits { max_frame_bytes: MEMORY_BYTES, max_room_bytes: 512 };
             let config = RouterConfig {
                 host: [127, 0, 0, 1].into(),
+                domain: None,
                 limits,
                 memory_bytes: MEMORY_BYTES,
                 max_rooms_per_peer: 1,

@@ -44,6 +44,13 @@ pub enum MissingReason {
     /// Only in a flush: this server is new, and still looks for the others.
     #[error("it has not found its cluster yet")]
     Starting,
+    /// Only in a flush: this server cannot reach any of the two or more other [failure domains](crate::NodeBuilder::failure_domain), which
+    /// may have gone on without it.
+    #[error(
+        "it is fenced, because it reaches no other failure domain; if those are gone for good, start a server in another domain, or stop all \
+         servers of this one and then start them"
+    )]
+    Fenced,
 }
 
 /// A server whose responses to a request are missing or incomplete.

@@ -87,6 +87,7 @@ impl Net {
             advertise: first,
             nonce: 0,
             is_emitter: false,
+            domain: None,
         };
         let task = tokio::spawn(Arc::clone(&gossip).run(GossipConfig::default(), identity));
         until(|| gossip.handle().is_some()).await;

@@ -122,6 +122,7 @@ fn established(
         advertise: peer.advertise,
         nonce: 1,
         is_emitter: false,
+        domain: None,
     };
     let (send, reader) = (OutStream::from(send), FrameReader::new(recv, host.limits()));
     Established {
@@ -224,7 +225,7 @@ async fn a_volatile_message_waits_for_earlier_frames() {
     let peers = Wire::new(&hosts[0], &hosts[1]).peers;
     let (mut send, _recv) = conns[0].open_bi().await.unwrap();
     send.write_all(&beginning()).await.unwrap();
-    let extensions = extensions::decode(&extensions::encode(false)).unwrap();
+    let extensions = extensions::decode(&extensions::encode(false, None)).unwrap();
     let stream = conns[1].accept_bi().await.unwrap();
     let _end = start_with(extensions, &conns[1], stream, &hosts[1], &peers[1]);
     let volatile = |after: u64| [&message(10)[..], &after.to_le_bytes()].concat().into();
@@ -384,7 +385,7 @@ async fn held_messages_are_delivered_without_a_barrier_ack() {
         hosts[1].rooms().adjust(RoomKey(1), 1, None);
         let (mut send, _recv) = conns[0].open_bi().await.unwrap();
         send.write_all(&[&beginning(), &message(10)[..]].concat()).await.unwrap();
-        let extensions = extensions::decode(&extensions::encode(false)).unwrap();
+        let extensions = extensions::decode(&extensions::encode(false, None)).unwrap();
         let stream = conns[1].accept_bi().await.unwrap();
         let end = start_with(extensions, &conns[1], stream, &hosts[1], &peers[1]);
         if link_ends {

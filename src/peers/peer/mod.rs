@@ -15,6 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::counters::{PeerCounters, Tally, count};
 pub(crate) use self::state::LinkState;
 use crate::base::clock::offset::ClockOffset;
+use crate::base::domain::{AtomicStanding, Domain, Place};
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::connection::{DropCounter, Link};
@@ -52,6 +53,8 @@ pub(crate) struct Peer {
     /// Whether the peer has a replay log, and whether it has begun the handover of that log.
     has_log: AtomicBool,
     is_handing_over: AtomicBool,
+    /// As of its last heartbeat.
+    pub(crate) standing: AtomicStanding,
     /// See [`is_listed`](Self::is_listed).
     is_listed: AtomicBool,
     /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
@@ -153,6 +156,7 @@ impl Peer {
             link: ArcSwapOption::empty(),
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            standing: AtomicStanding::default(),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
@@ -517,6 +521,15 @@ impl Peer {
     /// The protocol extensions that the peer supports. `None` before its first link.
     pub(crate) fn extensions(&self) -> Option<&Extensions> {
         self.extensions.get()
+    }
+
+    /// The peer's failure domain. `None` if it has no name, and before the first link.
+    pub(crate) fn domain(&self) -> Option<&Domain> {
+        self.extensions()?.domain.as_ref()
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        Place::new(self.advertise.ip(), self.domain())
     }
 
     /// Whether the peer supports an extension.

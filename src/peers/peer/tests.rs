@@ -13,7 +13,7 @@ impl Peer {
 
     /// Behaves as if the peer had announced the extensions of this version.
     pub(crate) fn pretend_handshake(&self) {
-        let own = crate::quic::wire::extensions::encode(false);
+        let own = crate::quic::wire::extensions::encode(false, None);
         self.extensions.set(crate::quic::wire::extensions::decode(&own).unwrap()).unwrap();
     }
 

@@ -4,6 +4,7 @@
 //! advertised its extension. The earliest protocol 3 servers support no extensions and ignore the bytes after the Hello header.
 
 use super::{BINCODE, FrameError};
+use crate::base::domain::Domain;
 
 /// An extension that this server supports. The numbers are on the wire. A new extension gets the next number, and numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +44,9 @@ pub(crate) enum Extension {
     Substitute = 15,
     /// The server says whether it has a link to a third one: when that one's port seems closed, and in each backfill.
     Witness = 16,
+    /// The value is the name of the server's failure domain, or empty. Heartbeats to the server may carry the sender's standing, and
+    /// backfills the domains of third servers.
+    FailureDomain = 17,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -57,6 +61,7 @@ pub(crate) struct Extensions {
     pub(crate) version: Option<String>,
     /// Whether this is a forwarding connection rather than a link.
     pub(crate) is_for_forwarding: bool,
+    pub(crate) domain: Option<Domain>,
 }
 
 /// The maximum number of extensions in a Hello.
@@ -73,7 +78,7 @@ impl Extensions {
 }
 
 /// Encodes the extensions of this server.
-pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
+pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8> {
     let mut out = Vec::new();
     for (extension, bytes) in [
         (Extension::Version, env!("CARGO_PKG_VERSION").as_bytes()),
@@ -93,6 +98,7 @@ pub(crate) fn encode(is_for_forwarding: bool) -> Vec<u8> {
         (Extension::HostReplicas, b""),
         (Extension::Substitute, b""),
         (Extension::Witness, b""),
+        (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);
@@ -118,6 +124,10 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
         if number == Extension::Forwarding as u64 {
             extensions.is_for_forwarding = value.starts_with(FOR_FORWARDING);
         }
+        if number == Extension::FailureDomain as u64 && !value.is_empty() {
+            let domain = std::str::from_utf8(value).ok().and_then(|name| Domain::new(name).ok());
+            extensions.domain = Some(domain.ok_or(FrameError::Payload("an invalid failure domain"))?);
+        }
         if number == Extension::Version as u64 {
             super::limit("version", value.len(), MAX_VERSION_BYTES)?;
             extensions.version = std::str::from_utf8(value).ok().map(str::to_owned);
@@ -133,24 +143,28 @@ mod tests {
     #[test]
     fn extensions_round_trip() {
         for is_for_forwarding in [false, true] {
-            let extensions = decode(&encode(is_for_forwarding)).unwrap();
+            let extensions = decode(&encode(is_for_forwarding, None)).unwrap();
             assert!(extensions.has(Extension::Forwarding));
             assert_eq!(extensions.is_for_forwarding, is_for_forwarding);
         }
-        let extensions = decode(&encode(false)).unwrap();
+        let extensions = decode(&encode(false, None)).unwrap();
         assert!(extensions.has(Extension::Version));
         assert_eq!(extensions.version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
+        for domain in [None, Domain::new("node-1").ok()] {
+            assert_eq!(decode(&encode(false, domain.as_ref())).unwrap().domain, domain);
+        }
         assert_eq!(decode(b"").unwrap(), Extensions::default(), "a server that knows none");
     }
 
     #[test]
     fn unknown_extensions_are_skipped_and_broken_ones_are_errors() {
         let mut bytes = vec![60, 3, b'a', b'b', b'c', 251, 0, 1, 0];
-        bytes.extend(encode(false));
+        bytes.extend(encode(false, None));
         let extensions = decode(&bytes).unwrap();
         assert!(extensions.has(Extension::Version) && extensions.version.is_some());
         assert!(decode(&bytes[..4]).is_err(), "cut off");
         assert!(decode(&[5, 251, 1, 4]).is_err(), "longer than the bytes that are there");
+        assert!(decode(&[17, 1, b'\n']).is_err(), "an invalid domain");
         let many = [5, 0].repeat(MAX_EXTENSIONS + 1);
         assert!(decode(&many).is_err() && decode(&many[2..]).is_ok());
         assert!(decode(&[&[1, 65][..], &[b'1'; 65]].concat()).is_err(), "a long version");
