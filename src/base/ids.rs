@@ -85,6 +85,11 @@ impl InstanceId {
         let [a, b, c, d, e] = rest;
         Self([!first, a, b, c, d, e])
     }
+
+    /// Both replay origins of this instance.
+    pub(crate) fn origins(self) -> [Self; 2] {
+        [self, self.event_origin()]
+    }
 }
 
 /// A Socket.IO namespace: its path, and a hash of the path that is the same on every machine.

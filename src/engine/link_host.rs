@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 
 use super::{Engine, Gate};
 use crate::base::clock::Clock;
+use crate::base::domain::Standing;
 use crate::base::event::Event;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::engine::router::Pushes;
@@ -58,6 +59,10 @@ impl LinkHost for Engine {
 
     fn is_leaving(&self) -> bool {
         self.links.is_leaving.load(Ordering::Acquire)
+    }
+
+    fn standing(&self) -> Standing {
+        self.router.standing.get()
     }
 
     fn load(&self) -> Option<&CpuLoad> {

@@ -260,7 +260,7 @@ impl Node {
         if self.inner.enter(Stage::Leaving) {
             tracing::info!(node = %self.id(), "leaving the cluster");
             #[cfg(feature = "events")]
-            self.engine().replay.request_checkpoint();
+            self.engine().replay.on_leaving();
         }
     }
 

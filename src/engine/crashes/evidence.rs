@@ -1,14 +1,14 @@
 //! Decides whether a closed port proves that a server's process has ended (pure).
 //!
 //! A firewall that rejects packets answers like a closed port. If both sides of it took the other for crashed, each would flush and vouch
-//! alone. So a server on another host has to agree.
+//! alone. So a server on another host has to agree. In a cluster with several failure domains, a domain takes the place of a host.
 
-use std::net::IpAddr;
+use crate::base::domain::Place;
 
 /// A server as this one sees it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Server {
-    pub(super) host: IpAddr,
+    pub(super) place: Place,
     pub(super) state: State,
     /// When it was last heard, and when its port was found closed.
     pub(super) heard_ms: u64,
@@ -35,17 +35,22 @@ pub(super) enum Finding {
 }
 
 /// `is_witnessed` is whether a server that was asked has had no link to the suspect.
-pub(super) fn judge(own: IpAddr, suspect: &Server, others: &[Server], is_witnessed: bool) -> Finding {
-    if suspect.host == own || suspect.host.is_loopback() {
+pub(super) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnessed: bool) -> Finding {
+    if suspect.place.ip == own.ip || suspect.place.ip.is_loopback() {
         return Finding::Crashed;
     }
-    let is_third = |server: &&Server| server.host != own && server.host != suspect.host;
+    let has_domains =
+        others.iter().chain([suspect]).any(|it| it.state != State::Ended && !it.place.shares_domain(own));
+    let is_apart = |server: &Server, from: Place| {
+        if has_domains { !server.place.shares_domain(from) } else { server.place.ip != from.ip }
+    };
+    let is_third = |server: &&Server| is_apart(server, own) && is_apart(server, suspect.place);
     // Two hosts that close their ports together may be one side of a firewall, and be each other's witnesses.
     if others.iter().filter(is_third).any(|server| server.closed_ms > Some(suspect.heard_ms)) {
         return Finding::Open { ask: Vec::new() };
     }
     let elsewhere =
-        |state| (0..others.len()).filter(move |it| others[*it].host != own && others[*it].state == state);
+        |state| (0..others.len()).filter(move |it| is_apart(&others[*it], own) && others[*it].state == state);
     let ask: Vec<_> = elsewhere(State::Witness).collect();
     let has_two_hosts = others.iter().filter(is_third).all(|server| server.state == State::Ended);
     let are_too_old = ask.is_empty() && elsewhere(State::TooOld).next().is_some();
@@ -56,12 +61,13 @@ pub(super) fn judge(own: IpAddr, suspect: &Server, others: &[Server], is_witness
 mod tests {
     use super::State::{Ended, Silent, TooOld, Witness};
     use super::*;
+    use crate::base::domain::DomainId;
 
     const OWN: u8 = 1;
     const SUSPECT: u8 = 2;
 
     fn on(host: u8, state: State) -> Server {
-        Server { host: [10, 0, 0, host].into(), state, heard_ms: 100, closed_ms: None }
+        Server { place: Place::new([10, 0, 0, host].into(), None), state, heard_ms: 100, closed_ms: None }
     }
 
     fn closed(host: u8, at_ms: u64) -> Server {
@@ -69,9 +75,31 @@ mod tests {
     }
 
     #[test]
+    fn a_domain_takes_the_place_of_a_host_unless_it_is_the_only_one() {
+        let named =
+            |domain, it: Server| Server { place: Place { domain: Some(DomainId(domain)), ..it.place }, ..it };
+        let (neighbour, third) = (named(1, on(3, Witness)), named(3, on(4, Witness)));
+        let open = |ask: &[usize]| Finding::Open { ask: ask.to_vec() };
+        for (case, domain, others, is_witnessed, finding) in [
+            ("a neighbour is no witness", 2, vec![neighbour, third], false, open(&[1])),
+            ("not for a neighbour either", 1, vec![neighbour, third], false, open(&[1])),
+            ("one domain", 1, vec![neighbour], false, open(&[0])),
+            ("two domains", 2, vec![neighbour], false, Finding::Crashed),
+            ("pods of a node", 2, vec![named(2, closed(5, 101)), third], true, Finding::Crashed),
+        ] {
+            let suspect = named(domain, on(SUSPECT, Silent));
+            assert_eq!(
+                judge(named(1, on(OWN, Witness)).place, &suspect, &others, is_witnessed),
+                finding,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
     fn a_closed_port_needs_a_witness_on_another_host() {
         let suspect = on(SUSPECT, Silent);
-        let loopback = Server { host: [127, 0, 0, 9].into(), ..suspect };
+        let loopback = Server { place: Place::new([127, 0, 0, 9].into(), None), ..suspect };
         let open = |ask: &[usize]| Finding::Open { ask: ask.to_vec() };
         for (case, suspect, others, is_witnessed, finding) in [
             ("this host", on(OWN, Silent), vec![on(3, Silent)], false, Finding::Crashed),
@@ -111,7 +139,7 @@ mod tests {
                 Finding::Crashed,
             ),
         ] {
-            assert_eq!(judge([10, 0, 0, OWN].into(), &suspect, &others, is_witnessed), finding, "{case}");
+            assert_eq!(judge(on(OWN, Witness).place, &suspect, &others, is_witnessed), finding, "{case}");
         }
     }
 }

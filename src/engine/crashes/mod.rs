@@ -43,7 +43,7 @@ pub(super) fn confirm(rpc: &Arc<Rpc>, suspect: &Arc<Peer>) -> Option<Duration> {
     let mut others = router.peers();
     others.retain(|other| !Arc::ptr_eq(other, suspect));
     let servers: Vec<_> = others.iter().map(|other| describe(other)).collect();
-    match evidence::judge(router.config.host, &describe(suspect), &servers, port.is_witnessed) {
+    match evidence::judge(router.place(), &describe(suspect), &servers, port.is_witnessed) {
         Finding::Crashed => Some(closed_for),
         Finding::Open { ask } if ask.is_empty() || port.is_asking => None,
         Finding::Open { ask } => {
@@ -62,7 +62,7 @@ fn describe(peer: &Peer) -> Server {
         (true, true) => State::TooOld,
     };
     let closed_ms = peer.closed_port.lock().map(|port| port.since_ms);
-    Server { host: peer.advertise.ip(), state, heard_ms: peer.heard_ms(), closed_ms }
+    Server { place: peer.place(), state, heard_ms: peer.heard_ms(), closed_ms }
 }
 
 fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, port: ClosedPort, witnesses: &[&Arc<Peer>]) {

@@ -2,7 +2,9 @@
 //!
 //! A flush is done when each server that may have clients has its messages or can get them from a log, and each kept message has a confirmed
 //! replica. A replica is as distant as any server with a log, even a silent one: that server counts the crashes on this host as a single end.
+//! A pledged server needs another domain even when it has none left.
 
+use crate::base::domain::Standing;
 use crate::engine::router::Replica;
 
 /// This server and the others, at one moment of one flush.
@@ -10,6 +12,7 @@ use crate::engine::router::Replica;
 pub(super) struct Snapshot {
     pub(super) servers: Vec<Server>,
     pub(super) has_replay: bool,
+    pub(super) standing: Standing,
     /// How distant a replica has to be.
     pub(super) required: Replica,
     /// Whether some of the kept messages have no confirmed replica.
@@ -80,6 +83,7 @@ pub(super) enum Failure {
     Left,
     Lost,
     Starting,
+    Fenced,
     /// These servers have not responded in time.
     TimedOut(Vec<usize>),
 }
@@ -88,6 +92,9 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
     let Snapshot { servers, has_unconfirmed, is_overdue, .. } = snapshot;
     if snapshot.has_left {
         return Decision::Failed(Failure::Left);
+    }
+    if snapshot.standing == Standing::Fenced {
+        return Decision::Failed(Failure::Fenced);
     }
     if snapshot.has_lost {
         return Decision::Failed(Failure::Lost);
@@ -119,7 +126,9 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
         awaited.dedup();
     }
     if *is_overdue {
-        return Decision::Failed(Failure::TimedOut(awaited));
+        // The queues for the other domains can close a moment before the fence begins.
+        let is_cut_off = awaited.is_empty() && snapshot.standing == Standing::Pledged;
+        return Decision::Failed(if is_cut_off { Failure::Fenced } else { Failure::TimedOut(awaited) });
     }
     awaited.retain(|server| servers[*server].state == State::Responsive);
     Decision::Wait { ask: awaited, remedy }
@@ -138,7 +147,7 @@ impl Snapshot {
         }
     }
 
-    /// `None` if every remedy needs a suspect server.
+    /// `None` if every remedy needs a suspect server, or another domain.
     fn remedy(&self) -> Option<Remedy> {
         let can_copy = |server: &Server| {
             server.takes_copies() && server.can_substitute && server.distance >= self.required
@@ -149,7 +158,12 @@ impl Snapshot {
             return Some(Remedy::Substitute(server));
         }
         let has_suspect = self.servers.iter().any(|server| server.state == State::Suspect);
-        (!has_suspect).then(|| Remedy::Notice(self.select(|server| server.state == State::Responsive)))
+        let is_outside = |it: &Server| {
+            it.state == State::Responsive && it.log != Log::None && it.distance == Replica::OtherDomain
+        };
+        let keeps_pledge = self.standing < Standing::Pledged || self.servers.iter().any(is_outside);
+        (!has_suspect && keeps_pledge)
+            .then(|| Remedy::Notice(self.select(|server| server.state == State::Responsive)))
     }
 
     fn select(&self, is_wanted: impl Fn(&Server) -> bool) -> Vec<usize> {
@@ -172,7 +186,7 @@ mod tests {
         incarnation: 1,
         state: State::Responsive,
         log: Log::Kept,
-        distance: Replica::OtherHost,
+        distance: Replica::OtherDomain,
         is_behind: false,
         is_replica: false,
         can_substitute: true,
@@ -191,7 +205,7 @@ mod tests {
         Snapshot {
             servers: servers.to_vec(),
             has_replay: true,
-            required: Replica::OtherHost,
+            required: Replica::OtherDomain,
             ..Snapshot::default()
         }
     }
@@ -259,12 +273,28 @@ mod tests {
     }
 
     #[test]
+    fn a_pledged_server_never_flushes_within_its_domain() {
+        let neighbour = Server { distance: Replica::SameDomain, ..UP };
+        let pledged = |servers: &[Server]| Snapshot { standing: Standing::Pledged, ..unconfirmed(servers) };
+        for servers in [&[][..], &[replica(neighbour), ENDED], &[Server { log: Log::None, ..UP }]] {
+            assert_eq!(decide(&pledged(servers)), Decision::Wait { ask: Vec::new(), remedy: None });
+            assert_eq!(
+                decide(&Snapshot { is_overdue: true, ..pledged(servers) }),
+                Decision::Failed(Failure::Fenced)
+            );
+        }
+        let notice = Decision::Wait { ask: vec![0, 1], remedy: Some(Remedy::Notice(vec![0, 1])) };
+        assert_eq!(decide(&pledged(&[neighbour, Server { log: Log::HandedOver, ..UP }])), notice);
+    }
+
+    #[test]
     fn the_state_of_this_server_comes_first() {
         let starting = Snapshot { is_starting: true, ..unconfirmed(&[BEHIND]) };
         assert_eq!(decide(&starting), Decision::Wait { ask: Vec::new(), remedy: None });
         for (snapshot, failure) in [
             (Snapshot { is_overdue: true, ..starting }, Failure::Starting),
             (Snapshot { has_lost: true, ..confirmed(&[]) }, Failure::Lost),
+            (Snapshot { standing: Standing::Fenced, ..confirmed(&[]) }, Failure::Fenced),
             (Snapshot { has_left: true, has_lost: true, ..confirmed(&[]) }, Failure::Left),
         ] {
             assert_eq!(decide(&snapshot), Decision::Failed(failure));

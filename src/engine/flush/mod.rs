@@ -37,8 +37,8 @@ const CHECK_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub struct FlushError {
-    /// The servers that have not confirmed the messages. This server is listed if it could not send them, is still starting, or
-    /// has left the cluster.
+    /// The servers that have not confirmed the messages. This server is listed if it could not send them, is still starting, is
+    /// fenced, or has left the cluster.
     pub missing: Vec<Missing>,
 }
 
@@ -180,7 +180,13 @@ impl Flushes {
         for (peer, seq) in &goal.queues {
             index(peer).into_iter().for_each(|it| servers[it].is_behind = peer.acked() < *seq);
         }
-        let mut snapshot = Snapshot { servers, is_starting, is_overdue, ..Snapshot::default() };
+        let mut snapshot = Snapshot {
+            servers,
+            standing: router.standing.get(),
+            is_starting,
+            is_overdue,
+            ..Snapshot::default()
+        };
         #[cfg(feature = "events")]
         if let Some(batch) = goal.batch {
             let (required, replicas) = self.replay.unconfirmed(batch);
@@ -243,6 +249,7 @@ impl Flushes {
         let missing = match failure {
             Failure::Left => own(MissingReason::Left),
             Failure::Starting => own(MissingReason::Starting),
+            Failure::Fenced => own(MissingReason::Fenced),
             Failure::Lost => {
                 let mut losses = self.router().unflushed.lock();
                 let lost = losses.after(goal.reported_losses);

@@ -112,6 +112,8 @@ pub(super) struct Progress {
     pub(super) is_complete: bool,
     /// Whether it has completed without a server that is running.
     pub(super) omits_server: bool,
+    /// Whether this server was fenced at its end.
+    pub(super) is_fenced: bool,
     /// Whether a server has not responded for longer than crash detection takes.
     pub(super) is_overdue: bool,
 }

@@ -11,7 +11,7 @@ use smallvec::smallvec;
 use super::backfill::Query;
 use super::clock::Stamp;
 use super::emitters::Summary;
-use super::ledger::{End, Host, Record, Sighting};
+use super::ledger::{Backup, End, Host, Record, Sighting, Site};
 use super::log::Message;
 use super::offset::Offset;
 use super::replicas::MessageRange;
@@ -79,6 +79,11 @@ pub(super) enum Kind {
         queries: Option<Vec<Query>>,
         absent: Vec<InstanceId>,
     },
+    /// Requests that the receiver fetch the whole log, while the sender goes on. It responds with [`Part::BackedUp`]. This variant and the next
+    /// one need [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    BackUp,
+    /// Announces that the sender is shutting down, and has a backup. It has no response.
+    BackedUp(Backup),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -102,6 +107,14 @@ pub(super) enum Part {
     /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
     Host(Host),
     Sighting(Sighting),
+    /// The sender's messages after this stamp have a copy in another domain. This variant and the later ones need
+    /// [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    SingleDomainUntil(Stamp),
+    /// The site of the preceding [`Server`](Self::Server).
+    ServerSite(Site),
+    /// The site of the preceding [`Sighting`](Self::Sighting).
+    SightingSite(Site),
+    BackedUp(Backup),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -32,6 +32,8 @@ const MAX_PREDECESSORS: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Handover {
+    /// Set when the shutdown begins.
+    pub(super) is_leaving: bool,
     /// Set when the handover begins. From then on, this server accepts no handover, and sends its own messages to every other server.
     pub(super) is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
@@ -97,8 +99,10 @@ impl Replay {
             peers.retain(|peer| {
                 is_linked(peer) && peer.knows(Extension::Replay) && !offered.contains(&instance_of(peer))
             });
-            // The newest server is the last to go in a rolling update.
-            let rank = |peer: &&Arc<Peer>| (!is_leaving(&peer.id), peer.incarnation);
+            // A node may be shutting down with all its pods. The newest server is the last to go in a rolling update.
+            let is_neighbour =
+                |peer: &Peer| peer.domain().is_some() && peer.domain() == self.router.config.domain.as_ref();
+            let rank = |peer: &&Arc<Peer>| (!is_leaving(&peer.id), !is_neighbour(peer), peer.incarnation);
             let successor = peers.iter().filter(|peer| peer.is_replica()).max_by_key(rank);
             let pause = if let Some(successor) = successor.filter(|_| accepted.load(Ordering::Relaxed) == 0) {
                 offered.push(instance_of(successor));

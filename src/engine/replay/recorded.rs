@@ -118,6 +118,7 @@ fn response_parts_match_the_released_bytes() {
             has_replay: None,
             epoch: None,
             host: None,
+            site: None,
         }),
     );
     for (name, end) in [("crashed server", End::Crashed), ("drained server", HANDED_OVER)] {
@@ -131,6 +132,7 @@ fn response_parts_match_the_released_bytes() {
                 has_replay: Some(true),
                 epoch: Some(-70_000),
                 host: None,
+                site: None,
             }),
         );
     }

@@ -11,7 +11,8 @@ use super::offset::Offset;
 use super::replicas::MessageRange;
 use super::rounds::Input;
 use super::verdict::{Floor, Incomplete, Loss};
-use super::{State, instance_of, is_linked};
+use super::{State, instance_of, is_linked, observe};
+use crate::base::domain::Standing;
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, PeerSlot, RoomKey};
 use crate::engine::Reply;
@@ -67,6 +68,13 @@ impl Replay {
                 }
                 return;
             }
+            Kind::BackUp => {
+                if self.is_enabled() && !state.handover.is_leaving {
+                    reply.spawn(Arc::clone(self).keep_backup(Arc::clone(from), reply.clone()));
+                }
+                return;
+            }
+            Kind::BackedUp(backup) => return state.ledger.note_backup(instance_of(from), backup),
             Kind::FetchRange(range) => select_range(&state.log, &range),
             Kind::Unsent(rooms) => return self.report_unkept(&mut state, &rooms),
             Kind::HandedOver(end) => {
@@ -85,7 +93,14 @@ impl Replay {
         };
         // Under the lock, so that every message after the reported stamp finds this replica.
         from.set_replica(request.has_replay);
-        if from.knows(Extension::HostReplicas) && self.router.replica(from) == Replica::OtherHost {
+        let replica = self.router.replica(from);
+        let is_outside = self.router.config.domain.is_some() && replica == Replica::OtherDomain;
+        if from.knows(Extension::FailureDomain)
+            && (is_outside || self.router.standing.get() >= Standing::Pledged)
+        {
+            parts.push(Outgoing::Part(Part::SingleDomainUntil(state.ledger.single_domain_until)));
+        }
+        if from.knows(Extension::HostReplicas) && replica > Replica::SameHost {
             parts.push(Outgoing::Part(Part::SingleHostUntil(state.ledger.single_host_until)));
         }
         drop(state);
@@ -103,6 +118,7 @@ impl Replay {
         let id = instance_of(from);
         let now = state.clock.now(now_us);
         state.ledger.set_linked(id, is_linked(from), now);
+        state.ledger.observe(id, observe(from));
         state.ledger.note_running(id, request.stamp);
         state.ledger.describe(id, Some(request.has_replay), None);
         state.ledger.merge_horizon(id, request.horizon);
@@ -156,6 +172,7 @@ impl Replay {
     /// Sends the parts in batches, under the requester's flow control.
     async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, to: Arc<Peer>, reply: Reply) {
         let has_arrivals = to.knows(Extension::Retention);
+        let has_sites = to.knows(Extension::FailureDomain);
         let (now_ms, largest) = (self.log_time_ms(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for part in parts {
@@ -169,6 +186,11 @@ impl Replay {
                 Outgoing::Part(Part::Server(record)) => {
                     batch.push(Part::Server(record));
                     batch.extend(record.host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
+                    batch.extend(record.site.filter(|_| has_sites).map(Part::ServerSite));
+                }
+                Outgoing::Part(Part::Sighting(sighting)) => {
+                    batch.push(Part::Sighting(sighting));
+                    batch.extend(sighting.site.filter(|_| has_sites).map(Part::SightingSite));
                 }
                 Outgoing::Part(part) => batch.push(part),
                 // The response has a longer header than the broadcast had.
@@ -204,6 +226,7 @@ impl State {
                     has_replay: Some(true),
                     epoch: None,
                     host: None,
+                    site: None,
                 },
                 now,
             );
@@ -220,7 +243,7 @@ fn emitters(state: &State, after: u64) -> impl Iterator<Item = Outgoing> {
 
 /// Adds the losses and messages that match the queries, or else all. The `alive` servers respond with their own.
 fn select(log: &ReplayLog, alive: &[InstanceId], queries: Option<Vec<Query>>, parts: &mut Vec<Outgoing>) {
-    let skipped: HashSet<InstanceId> = alive.iter().flat_map(|id| [*id, id.event_origin()]).collect();
+    let skipped: HashSet<InstanceId> = alive.iter().flat_map(|id| id.origins()).collect();
     let loss_part = |room: RoomKey, loss: Loss| {
         loss.offset
             .is_none_or(|it| !skipped.contains(&it.origin))

@@ -73,7 +73,7 @@ pub struct Receipt {
 pub(crate) enum Copies {
     /// At most this server's log.
     One,
-    /// One replica as well, in case this server crashes. It is on another host if possible, because workers often crash together.
+    /// One replica as well, in case this server crashes. It is as distant as possible, because neighbours often crash together.
     Two,
     /// All logs, because this server has handed its own over.
     Everywhere,
@@ -85,7 +85,9 @@ pub(crate) enum Replica {
     #[default]
     None,
     SameHost,
-    OtherHost,
+    /// Another address in the same named domain.
+    SameDomain,
+    OtherDomain,
 }
 
 /// The replay logs for which a broadcast was queued.
@@ -286,13 +288,22 @@ impl Router {
 
     /// What kind of replica a peer is while it has a log and a link.
     pub(crate) fn distance(&self, peer: &Peer) -> Replica {
-        if peer.advertise.ip() == self.config.host { Replica::SameHost } else { Replica::OtherHost }
+        if peer.advertise.ip() == self.config.host {
+            Replica::SameHost
+        } else if peer.place().shares_domain(self.place()) {
+            Replica::SameDomain
+        } else {
+            Replica::OtherDomain
+        }
     }
 
     /// The kind of replica that a flush needs. A suspect server counts, because it may trust that it has a copy of this host's messages.
     /// So does one that was never linked, because it may have a log.
     #[cfg(feature = "events")]
     pub(crate) fn required_replica(&self) -> Replica {
+        if self.standing.get() >= Standing::Pledged {
+            return Replica::OtherDomain;
+        }
         let peers = self.peers.load();
         let may_keep_log = |peer: &Peer| peer.keeps_log() || peer.extensions().is_none();
         let with_logs = peers.iter().flatten().filter(|peer| may_keep_log(peer) && peer.may_have_clients());
@@ -437,7 +448,14 @@ impl Router {
     pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
         let node = &self.id;
         for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
-            if peer == *node {
+            if peer == *node
+                && self
+                    .peers()
+                    .iter()
+                    .any(|it| it.is_responsive() && it.standing.get() > Standing::Independent)
+            {
+                ::tracing::warn!(%node, messages, "messages of this emitter may be lost, because it reached only one failure domain, or only fenced servers");
+            } else if peer == *node {
                 ::tracing::warn!(%node, messages, "messages of this emitter were lost, because it reached no server: check its seeds");
             } else if incoming {
                 ::tracing::warn!(%node, %peer, messages,

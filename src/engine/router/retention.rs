@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Receipt, Router};
+use crate::base::domain::Standing;
 use crate::base::ids::Seq;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{LinkState, Peer};
@@ -211,8 +212,7 @@ impl Retention {
 impl State {
     fn settle(&mut self, router: &Router) {
         let done = self.done();
-        let acked = self.listed().map(|it| it.last_message(it.acked).unwrap_or(self.last)).max();
-        self.settled = self.settled.max(done.min(acked.unwrap_or(0)));
+        self.settled = self.settled.max(done.min(self.acknowledged().unwrap_or(0)));
         while self.dropped() < self.settled {
             self.drop_oldest();
         }
@@ -220,6 +220,16 @@ impl State {
             self.frames.shrink_to(SPARE_FRAMES);
         }
         self.resolve(router, done.min(self.dropped()));
+    }
+
+    /// The last message that is safe with the listed servers. A fenced one does not count, and one that needs a second domain counts only with that.
+    fn acknowledged(&self) -> Option<u64> {
+        let acked = |it: &Recipient| it.last_message(it.acked).unwrap_or(self.last);
+        let unfenced = || self.listed().filter(|it| it.peer.standing.get() != Standing::Fenced);
+        let first = unfenced().max_by_key(|it| acked(it))?.peer.place();
+        let suffices =
+            |peer: &Peer| peer.standing.get() == Standing::Independent || !peer.place().shares_domain(first);
+        unfenced().filter(|it| suffices(&it.peer)).map(acked).max()
     }
 
     /// Reports the unsettled messages up to a number as lost, unless the outboxes have counted as many.

@@ -119,11 +119,7 @@ impl Entry {
         if !(is_due || is_requested) || self.is_firewalled {
             return;
         }
-        let addr = self.peer.advertise;
-        // Behind a router, a different address may be closed to everything but the link.
-        if (link.remote().ip().to_canonical(), link.remote().port()) != (addr.ip(), addr.port()) {
-            return;
-        }
+        let Some(addr) = probed_address(self.peer.advertise, link.remote()) else { return };
         let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
         let platform = Arc::clone(platform);
         self.probe = Some(tasks::spawn_on(runtime, async move {
@@ -140,6 +136,14 @@ impl Entry {
     }
 }
 
+/// The address at which a closed port shows a server's end. Behind a router, a different address may be closed to everything but the link.
+/// A server with two address families advertises one, and its link can use the other.
+fn probed_address(advertised: SocketAddr, mut remote: SocketAddr) -> Option<SocketAddr> {
+    remote.set_ip(remote.ip().to_canonical());
+    let is_direct = remote.ip() == advertised.ip() || remote.is_ipv4() != advertised.is_ipv4();
+    (is_direct && remote.port() == advertised.port()).then_some(remote)
+}
+
 /// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout
 /// would detect the crash, which takes seconds.
 async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
@@ -153,6 +157,14 @@ async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_is_probed_in_either_address_family_but_not_through_a_router() {
+        let probed = |remote: &str| probed_address(([10, 0, 0, 1], 7946).into(), remote.parse().unwrap());
+        assert_eq!(probed("[::ffff:10.0.0.1]:7946"), "10.0.0.1:7946".parse().ok());
+        assert_eq!(probed("[fd00::1]:7946"), "[fd00::1]:7946".parse().ok());
+        assert_eq!(["10.0.0.2:7946", "10.0.0.1:40000", "[fd00::1]:40000"].map(probed), [None; 3]);
+    }
 
     #[test]
     fn the_port_is_probed_once_when_packets_are_unanswered_or_a_heartbeat_is_missing() {

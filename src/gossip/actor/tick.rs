@@ -75,6 +75,7 @@ impl Membership {
             self.follow_lists(ctx);
             self.search_servers(now_ms, ctx);
         }
+        self.note_seeded();
         self.expire(now_ms);
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.needs_seeds() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
@@ -231,6 +232,18 @@ impl Membership {
         }
         if let Some(retention) = &self.router().retention {
             retention.expire(self.router(), now_ms.saturating_sub(window_ms));
+        }
+    }
+
+    /// Notes which servers the seeds list. For these, a later answer without them shows that they have gone.
+    fn note_seeded(&self) {
+        let mut new =
+            self.peers.servers.values().filter(|it| !it.peer.was_in_seeds.load(Ordering::Relaxed)).peekable();
+        if self.router().config.domain.is_some() && new.peek().is_some() {
+            let listed = self.deps.discovery.addresses();
+            for entry in new.filter(|entry| listed.contains(&entry.peer.advertise)) {
+                entry.peer.was_in_seeds.store(true, Ordering::Relaxed);
+            }
         }
     }
 

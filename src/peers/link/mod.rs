@@ -24,6 +24,7 @@ use self::reader::Reader;
 use self::unreliable::Datagrams;
 use self::writer::Writer;
 use crate::base::clock::Clock;
+use crate::base::domain::Standing;
 use crate::base::ids::Seq;
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, End, connection_error};
@@ -46,6 +47,10 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
+    /// The standing that heartbeats announce.
+    fn standing(&self) -> Standing {
+        Standing::Independent
+    }
     /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
     /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
     fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;

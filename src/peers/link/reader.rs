@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::unreliable::Datagrams;
 use super::{LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
+use crate::base::domain::Standing;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::base::tasks;
 use crate::peers::LinkError;
@@ -274,7 +275,10 @@ impl Reader {
             return Ok(());
         }
         match header {
-            Header::Heartbeat(heartbeat) => self.heartbeat(&heartbeat),
+            Header::Heartbeat(heartbeat) => {
+                self.peer.standing.set(frame.get(used).copied().map(Standing::from_byte).unwrap_or_default());
+                self.heartbeat(&heartbeat);
+            }
             Header::Rooms(header) => self.rooms(header, &frame[used..])?,
             Header::Resume(resume) => {
                 let Some(to_writer) = self.resume.take() else {

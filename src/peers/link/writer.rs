@@ -20,6 +20,7 @@ use super::batching::BatchTimer;
 use super::chunks::{CHUNK_BYTES, Chunks};
 use super::heartbeat::HeartbeatSchedule;
 use super::{LinkHost, Shared, Signals};
+use crate::base::domain::Standing;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::close::connection_error;
@@ -55,6 +56,8 @@ pub(super) struct Writer {
     small: Vec<u8>,
     chunks: Chunks,
     batch_timer: BatchTimer,
+    /// As of the last heartbeat.
+    standing: Standing,
 }
 
 impl Writer {
@@ -69,6 +72,7 @@ impl Writer {
             small: Vec::new(),
             chunks: Chunks::default(),
             batch_timer: BatchTimer::new(),
+            standing: Standing::default(),
         }
     }
 
@@ -103,7 +107,8 @@ impl Writer {
                 self.signals.got_heartbeat.swap(false, Ordering::AcqRel) && schedule.may_respond(now);
             let is_requested =
                 self.signals.ack.swap(false, Ordering::AcqRel) || std::mem::take(&mut is_first);
-            let is_due = is_requested || is_response || now >= next_heartbeat;
+            let is_due =
+                is_requested || is_response || now >= next_heartbeat || self.standing != self.host.standing();
             let is_paused = self.peer.link().is_some_and(|link| link.is_paused());
             let max_bytes = if is_paused { 0 } else { WRITE_BYTES };
             let Taken { start, last_ms } =
@@ -203,12 +208,16 @@ impl Writer {
 
     fn heartbeat(&mut self, complete_until_us: u64) -> Result<(), LinkError> {
         let difference_us = self.peer.difference_us.load(Ordering::Acquire);
-        self.add(&Header::Heartbeat(Heartbeat {
+        let header = Header::Heartbeat(Heartbeat {
             applied: self.peer.applied.load(Ordering::Acquire),
             clock_us: self.host.clock().now_us(),
             complete_until_us,
             difference_us: (difference_us != i64::MAX).then_some(difference_us),
-        }))
+        });
+        self.standing = self.host.standing();
+        let has_standing =
+            self.standing != Standing::Independent && self.peer.knows(Extension::FailureDomain);
+        self.add_with(&header, has_standing.then_some(self.standing as u8).as_slice())
     }
 
     /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges the peer's frames.
@@ -223,8 +232,13 @@ impl Writer {
     }
 
     fn add(&mut self, header: &Header<'_>) -> Result<(), LinkError> {
+        self.add_with(header, &[])
+    }
+
+    fn add_with(&mut self, header: &Header<'_>, payload: &[u8]) -> Result<(), LinkError> {
         let before = self.small.len();
-        encode_header(header, 0, &mut self.small)?;
+        encode_header(header, payload.len(), &mut self.small)?;
+        self.small.extend_from_slice(payload);
         self.peer.counters.sent[header.kind() as usize].count(1, self.small.len() - before);
         Ok(())
     }

@@ -55,6 +55,8 @@ pub(crate) struct Peer {
     is_handing_over: AtomicBool,
     /// As of its last heartbeat.
     pub(crate) standing: AtomicStanding,
+    /// Whether the seeds have listed its address.
+    pub(crate) was_in_seeds: AtomicBool,
     /// See [`is_listed`](Self::is_listed).
     is_listed: AtomicBool,
     /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
@@ -157,6 +159,7 @@ impl Peer {
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             standing: AtomicStanding::default(),
+            was_in_seeds: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),

@@ -5,20 +5,24 @@
 //! that merely stops responding may still accept messages, so it moves the horizon to the present.
 //!
 //! The second copy is on another [`Host`] if there is one. Then crashes on one host count as a single end, as when a pod with several
-//! workers is killed.
+//! workers is killed. [`domains`] extends that to named failure domains.
 //!
 //! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`sightings`] decides when
 //! a silent server counts as ended.
 
+mod domains;
 mod sightings;
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use self::domains::DomainEnds;
+pub(super) use self::domains::{Backup, Observation, Site};
 pub(super) use self::sightings::Sighting;
 use super::clock::Stamp;
 use super::verdict::Horizon;
+use crate::base::domain::{Place, Standing};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::router::Replica;
@@ -88,11 +92,18 @@ struct Instance {
     ran_until: Stamp,
     /// While it has no link here: the servers that have one, by their latest responses.
     witnesses: Vec<InstanceId>,
+    /// The servers that have none either, last heard it pledged, and have not declared it lost.
+    seconders: Vec<InstanceId>,
     /// Whether rounds have completed without it while it ran, and it has not responded since.
     is_owing: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: Stamp,
     host: Option<Host>,
+    site: Option<Site>,
+    /// See [`Observation`].
+    seems_closed: bool,
+    was_listed: bool,
+    backup: Option<Backup>,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
     /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
@@ -105,6 +116,13 @@ impl Instance {
     /// Whether it has not counted as ended yet.
     fn may_run(&self) -> bool {
         matches!(self.status, Status::Alive | Status::Severed(_))
+    }
+
+    /// Whether the two share a host or a domain that has the second copies of its messages elsewhere.
+    fn fails_with(&self, other: &Self) -> bool {
+        let ip = |instance: &Self| instance.host.map(|host| host.ip);
+        (ip(self).is_some() && ip(self) == ip(other))
+            || (self.replicated_domain().is_some() && self.replicated_domain() == other.replicated_domain())
     }
 }
 
@@ -120,6 +138,9 @@ pub(super) struct Record {
     /// For an instance without a link. It travels in a part of its own.
     #[serde(skip)]
     pub(super) host: Option<Host>,
+    /// For an instance in a named domain. It also travels in a part of its own.
+    #[serde(skip)]
+    pub(super) site: Option<Site>,
 }
 
 /// All other instances that this server knows of. Methods that take `now` take the current stamp.
@@ -148,6 +169,13 @@ pub(super) struct Ledger {
     crashed_host: Option<Host>,
     /// Up to this stamp, messages of this server may have no copy on another host.
     pub(super) single_host_until: Stamp,
+    /// The same for another domain.
+    pub(super) single_domain_until: Stamp,
+    /// The domain of the last end, if that is named.
+    domain_ends: Option<DomainEnds>,
+    /// The place of this server, if its domain is named.
+    own: Option<Place>,
+    standing: Standing,
 }
 
 impl Ledger {
@@ -184,6 +212,10 @@ impl Ledger {
         (instance.has_closed_port, instance.has_certainly_ended) = (false, false);
         instance.ran_until = instance.ran_until.max(now);
         instance.witnesses = Vec::new();
+        instance.seconders = Vec::new();
+        if let Some(site) = &mut instance.site {
+            site.single_domain_until = None;
+        }
         instance.reported.take_if(|(end, _)| *end == End::Crashed);
         let was_passed =
             instance.is_owing || matches!(instance.status, Status::Lost(_) | Status::Ended(End::Crashed, _));
@@ -278,8 +310,11 @@ impl Ledger {
         if replica == Replica::None {
             self.horizon.single_copy_until = self.horizon.single_copy_until.max(stamp);
         }
-        if replica != Replica::OtherHost {
+        if replica <= Replica::SameHost {
             self.single_host_until = self.single_host_until.max(stamp);
+        }
+        if replica <= Replica::SameDomain {
+            self.single_domain_until = self.single_domain_until.max(stamp);
         }
     }
 
@@ -291,9 +326,14 @@ impl Ledger {
         }
     }
 
-    /// Clears the reported hosts. A draining server gets no more copies, so the reports may become outdated.
+    /// Clears the stamps of hosts and domains. A draining server gets no more copies, so the reports may become outdated.
     pub(super) fn forget_hosts(&mut self) {
-        self.instances.values_mut().for_each(|instance| instance.host = None);
+        for instance in self.instances.values_mut() {
+            instance.host = None;
+            if let Some(site) = instance.site.as_mut().filter(|site| !site.is_pledged) {
+                site.single_domain_until = None;
+            }
+        }
     }
 
     /// Records the properties that an instance has reported about itself.
@@ -308,7 +348,8 @@ impl Ledger {
     }
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, Record { id, ended, gone, has_replay, epoch, host }: Record, now: Stamp) {
+    pub(super) fn merge(&mut self, record: Record, now: Stamp) {
+        let Record { id, ended, gone, has_replay, epoch, host, site } = record;
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
@@ -318,6 +359,7 @@ impl Ledger {
         if !instance.is_linked {
             instance.host = instance.host.or(host);
         }
+        instance.inherit(site);
         if ended.is_some() && instance.may_run() {
             instance.gone = instance.gone.max(gone);
         }
@@ -327,7 +369,7 @@ impl Ledger {
                 let instance = self.instance(id);
                 (instance.status, instance.gone) = (Status::Ended(end, stamp), gone);
                 if has_replay != Some(false) {
-                    self.note_end(gone, host.filter(|_| end == End::Crashed), end == End::Crashed);
+                    self.note_end(id, gone, end == End::Crashed);
                 }
             }
             Some(end) => self.report(id, end, now),
@@ -351,6 +393,7 @@ impl Ledger {
                     has_replay: instance.has_replay,
                     epoch: instance.epoch,
                     host: instance.host.filter(|_| !instance.is_linked),
+                    site: instance.shared_site(),
                 })
             },
         )
@@ -390,7 +433,7 @@ impl Ledger {
         let unaware =
             self.instances.iter().filter(|(_, it)| until(it) >= join && it.has_replay != Some(false));
         let latest = unaware.clone().map(|(_, it)| until(it)).max().unwrap_or_default();
-        (unaware.flat_map(|(id, _)| [*id, id.event_origin()]).collect(), latest)
+        (unaware.flat_map(|(id, _)| id.origins()).collect(), latest)
     }
 
     /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
@@ -401,7 +444,7 @@ impl Ledger {
             Status::Lost(at) => at > stamp,
         };
         let relayed = self.instances.iter().filter(|(_, instance)| is_relayed(instance));
-        relayed.flat_map(|(id, _)| [*id, id.event_origin()]).collect()
+        relayed.flat_map(|(id, _)| id.origins()).collect()
     }
 
     pub(super) fn is_alive(&self, id: InstanceId) -> bool {
@@ -448,7 +491,7 @@ impl Ledger {
         let Some((end, _)) = instance.reported.filter(|_| instance.may_run() && !instance.is_linked) else {
             return;
         };
-        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, is_owing, .. } =
+        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, site, is_owing, .. } =
             *instance;
         if end == End::Crashed && self.may_be_firewalled(id) {
             return;
@@ -458,8 +501,10 @@ impl Ledger {
         match has_replay {
             _ if is_handed_over => {}
             Some(true) => {
-                let previous_end = self.previous_end(host).max(single_copy_until);
-                self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
+                let previous_end = self.previous_end(host, site).max(single_copy_until);
+                if !self.is_backed_up(id, previous_end) {
+                    self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
+                }
             }
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
@@ -469,17 +514,20 @@ impl Ledger {
         }
         tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
+        self.instance(id).backup = None;
         self.crashes += u64::from(!has_sent_farewell);
         if has_replay != Some(false) {
-            self.note_end(gone, host, end == End::Crashed);
+            self.note_end(id, gone, end == End::Crashed);
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
     }
 
-    /// The last end that may have taken one copy of a message whose other copy is on this host.
-    fn previous_end(&self, host: Option<Host>) -> Stamp {
-        self.with_ends_elsewhere(host).map_or(self.last_end, |host| host.until.min(self.last_end))
+    /// The last end that may have taken one copy of a message whose other copy is on this host and in this domain.
+    fn previous_end(&self, host: Option<Host>, site: Option<Site>) -> Stamp {
+        let limits =
+            [self.with_ends_elsewhere(host).map(|it| it.until), self.ends_in(site).map(|it| it.until)];
+        limits.into_iter().flatten().fold(self.last_end, Stamp::min)
     }
 
     /// Raises the stamp of a host to the last end that was no crash there.
@@ -489,28 +537,31 @@ impl Ledger {
         Some(Host { ip, until: until.max(elsewhere) })
     }
 
-    /// `host` is set only for an end without a handover.
-    fn note_end(&mut self, gone: Stamp, host: Option<Host>, is_crash: bool) {
+    fn note_end(&mut self, id: InstanceId, gone: Stamp, is_crash: bool) {
+        let Instance { host, site, .. } = self.instances[&id];
+        let host = host.filter(|_| is_crash);
+        let previous_end = self.previous_end(host, site);
         // A successor leaves out the messages of a crashed server if it has not noticed that crash yet.
-        let missed_until = if is_crash { self.previous_end(host) } else { self.last_crash };
+        let missed_until = if is_crash { previous_end } else { previous_end.min(self.last_crash) };
         self.missed_until = self.missed_until.max(missed_until);
         self.crashed_host = self.with_ends_elsewhere(host);
+        self.domain_ends = self.ends_in(site);
         self.last_end = self.last_end.max(gone);
         if is_crash {
             self.last_crash = self.last_crash.max(gone);
         }
     }
 
-    /// Whether an instance has gone silent together with a crashed one on another host. The two may be one side of a rejecting firewall, even
+    /// Whether an instance has gone silent together with a crashed one on another host and in another domain. The two may be one side of a rejecting firewall, even
     /// if two servers have each found just one of their ports closed.
     fn may_be_firewalled(&self, id: InstanceId) -> bool {
-        let Some(Instance { host: Some(host), ran_until, has_certainly_ended: false, .. }) =
+        let Some(instance @ Instance { host: Some(_), ran_until, has_certainly_ended: false, .. }) =
             self.instances.get(&id)
         else {
             return false;
         };
         self.instances.values().any(|other| {
-            let is_elsewhere = other.host.is_some_and(|it| it.ip != host.ip);
+            let is_elsewhere = other.host.is_some() && !instance.fails_with(other);
             is_elsewhere && matches!(other.status, Status::Ended(End::Crashed, _)) && other.gone > *ran_until
         })
     }

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::super::clock::Stamp;
-use super::{End, Instance, Ledger, OUTAGE_US, RECENT_US, Status};
+use super::{End, Instance, Ledger, OUTAGE_US, RECENT_US, Site, Status};
 use crate::base::ids::InstanceId;
 
 /// What one server knows of an instance.
@@ -18,6 +18,9 @@ pub(in crate::engine::replay) struct Sighting {
     pub(in crate::engine::replay) ran_until: Stamp,
     /// When the server declared it lost.
     pub(in crate::engine::replay) lost: Option<Stamp>,
+    /// For an instance in a named domain. It travels in a part of its own.
+    #[serde(skip)]
+    pub(in crate::engine::replay) site: Option<Site>,
 }
 
 impl Ledger {
@@ -25,13 +28,14 @@ impl Ledger {
     pub(in crate::engine::replay) fn absent(&self, now: Stamp) -> Vec<InstanceId> {
         let may_run = |instance: &Instance| match instance.status {
             Status::Alive | Status::Severed(_) => true,
+            Status::Lost(_) if instance.counted_place().is_some() => true,
             Status::Lost(at) | Status::Ended(End::Crashed, at) => now.us_since(at) < RECENT_US,
             Status::Ended(End::HandedOver { .. }, _) => false,
         };
         self.instances.iter().filter(|(_, it)| !it.is_linked && may_run(it)).map(|(id, _)| *id).collect()
     }
 
-    /// The sightings of the `absent` instances, and of those that have linked or were lost after a version of this ledger.
+    /// The sightings for a response: one for each `absent` instance, and one for each that has linked or was lost since ledger version `after`.
     pub(in crate::engine::replay) fn sightings(
         &self,
         absent: &[InstanceId],
@@ -39,7 +43,7 @@ impl Ledger {
         now: Stamp,
     ) -> Vec<Sighting> {
         let is_news = |instance: &Instance| match instance.status {
-            Status::Lost(at) => now.us_since(at) < RECENT_US,
+            Status::Lost(at) => now.us_since(at) < RECENT_US || instance.counted_place().is_some(),
             _ => instance.is_linked,
         };
         let asked = absent.iter().filter_map(|id| self.instances.get_key_value(id));
@@ -49,25 +53,31 @@ impl Ledger {
             is_linked: instance.is_linked,
             ran_until: instance.ran_until,
             lost: if let Status::Lost(at) = instance.status { Some(at) } else { None },
+            site: instance.shared_site(),
         };
         asked.chain(changed.filter(|(_, it)| it.version > after && is_news(it))).map(sighting).collect()
     }
 
-    /// Merges a sighting of the server `from`. Call it before the records of the same response.
+    /// Merges a sighting that the server `from` has sent. Call it before the records of the same response.
     pub(in crate::engine::replay) fn sight(&mut self, from: InstanceId, sighting: Sighting, now: Stamp) {
-        let Sighting { id, is_linked, ran_until, lost } = sighting;
+        let Sighting { id, is_linked, ran_until, lost, site } = sighting;
         let Some(instance) = self.instances.get_mut(&id) else {
             if let Some(at) = lost.filter(|_| self.make_room()) {
                 self.instance(id).status = Status::Lost(at);
-                self.note_end(at, None, true);
+                self.instance(id).inherit(site);
+                self.note_end(id, at, true);
             }
             return;
         };
         instance.ran_until = instance.ran_until.max(ran_until);
         instance.witnesses.retain(|witness| *witness != from);
+        instance.seconders.retain(|seconder| *seconder != from);
         if instance.is_linked {
             return;
         }
+        instance.inherit(site);
+        let is_seconded = !is_linked && lost.is_none() && site.is_some_and(|site| site.is_pledged);
+        instance.seconders.extend((is_seconded && instance.may_run()).then_some(from));
         instance.witnesses.extend(is_linked.then_some(from));
         let (status, ran_until, is_stranger) =
             (instance.status, instance.ran_until, instance.first_link.is_none());
@@ -76,7 +86,7 @@ impl Ledger {
             (Status::Lost(at) | Status::Ended(End::Crashed, at), _) if ran_until > at => {
                 self.revive(id, now);
             }
-            // This server has only heard of the instance, and does not begin the wait anew.
+            // This server never had a link to the instance, so it adopts the finding instead of waiting for its own resume window.
             (Status::Alive, Some(at)) if is_stranger && ran_until <= at && !self.has_witness(id) => {
                 self.lose(id, at)
             }
@@ -119,17 +129,18 @@ impl Ledger {
             (instance.status, instance.is_owing) = (Status::Severed(now), true);
             self.missed_until = now;
             tracing::debug!(?id, ?now, "only other servers have a link to an instance");
-        } else {
+        } else if !self.presume_crash(id, now) {
             self.lose(id, now);
         }
     }
 
-    /// Declares the severed instances lost to which no server has had a link for `window_us`.
+    /// Gives up on the severed instances to which no server has had a link for `window_us`.
     pub(in crate::engine::replay) fn check_severed(&mut self, window_us: u64, now: Stamp) {
         for id in self.severed().collect::<Vec<_>>() {
             if self.has_witness(id) {
                 self.instance(id).status = Status::Severed(now);
             } else if matches!(self.instance(id).status, Status::Severed(at) if now.us_since(at) >= window_us)
+                && !self.presume_crash(id, now)
             {
                 self.lose(id, now);
             }
@@ -145,24 +156,27 @@ impl Ledger {
     pub(super) fn revive(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
         (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
+        instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
+        instance.seconders = Vec::new();
         self.horizon.lost_until = now;
         tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
         self.touch(id);
         self.settle(id, now);
     }
 
-    fn has_witness(&self, id: InstanceId) -> bool {
+    pub(super) fn has_witness(&self, id: InstanceId) -> bool {
         self.rumoured.contains(&id) || self.instances[&id].witnesses.iter().any(|it| self.is_linked(*it))
     }
 
     fn lose(&mut self, id: InstanceId, at: Stamp) {
         let instance = self.instance(id);
         instance.status = Status::Lost(at);
-        let Instance { host, is_owing, .. } = *instance;
+        instance.backup = None;
+        let is_owing = instance.is_owing;
         self.horizon.lost_until = self.horizon.lost_until.max(at);
         self.horizon.last_end = self.horizon.last_end.max(at);
-        self.note_end(at, host, true);
-        if is_owing || self.has_lost_two_hosts(at) {
+        self.note_end(id, at, true);
+        if is_owing || self.has_lost_two_domains(at) {
             self.missed_until = self.missed_until.max(at);
         }
         self.crashes += 1;
@@ -171,12 +185,11 @@ impl Ledger {
     }
 
     /// Whether the servers that were just declared lost may hold both copies of a message. Then this server may be the one that is cut off.
-    fn has_lost_two_hosts(&self, now: Stamp) -> bool {
+    fn has_lost_two_domains(&self, now: Stamp) -> bool {
         let is_recent = |it: &&Instance| {
             it.first_link.is_some() && matches!(it.status, Status::Lost(at) if now.us_since(at) < OUTAGE_US)
         };
-        let mut hosts = self.instances.values().filter(is_recent).map(|it| it.host.map(|host| host.ip));
-        let Some(first) = hosts.next() else { return false };
-        hosts.any(|host| host.is_none() || host != first)
+        let mut lost = self.instances.values().filter(is_recent);
+        lost.next().is_some_and(|first| lost.any(|other| !other.fails_with(first)))
     }
 }

@@ -137,6 +137,7 @@ fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
             has_replay: None,
             epoch: None,
             host: None,
+            site: None,
         },
         Stamp(30),
     );
@@ -218,6 +219,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
                 has_replay: None,
                 epoch: None,
                 host: None,
+                site: None,
             },
             Stamp(0),
         );
@@ -227,7 +229,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
 }
 
 fn sighting(id: InstanceId, is_linked: bool, ran_until: u64) -> Sighting {
-    Sighting { id, is_linked, ran_until: Stamp(ran_until), lost: None }
+    Sighting { id, is_linked, ran_until: Stamp(ran_until), lost: None, site: None }
 }
 
 /// The horizons of returning clients and of connected ones.

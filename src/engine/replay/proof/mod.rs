@@ -214,6 +214,8 @@ pub(super) struct RoundEnd {
     pub(super) has_unfetched_end: bool,
     /// A server is running that this one has given up, so it was not asked.
     pub(super) omits_server: bool,
+    /// The other domains may be flushing without this server.
+    pub(super) is_fenced: bool,
     /// The clients have yet to be told of a gap.
     pub(super) has_unreported_gap: bool,
 }
@@ -233,7 +235,7 @@ impl RoundEnd {
     pub(super) fn barrier(self) -> Barrier {
         if self.lacks_response || self.has_newcomer || self.has_unfetched_end {
             Barrier::Void
-        } else if self.omits_server || self.has_unreported_gap {
+        } else if self.omits_server || self.is_fenced || self.has_unreported_gap {
             Barrier::Verdicts
         } else {
             Barrier::Position

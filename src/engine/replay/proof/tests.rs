@@ -169,6 +169,7 @@ fn a_round_gives_a_position_only_if_nothing_speaks_against_it() {
         (RoundEnd { has_newcomer: true, ..whole }, Barrier::Void),
         (RoundEnd { has_unfetched_end: true, omits_server: true, ..whole }, Barrier::Void),
         (RoundEnd { omits_server: true, ..whole }, Barrier::Verdicts),
+        (RoundEnd { is_fenced: true, ..whole }, Barrier::Verdicts),
         (RoundEnd { has_unreported_gap: true, ..whole }, Barrier::Verdicts),
     ] {
         assert_eq!(end.barrier(), barrier, "{end:?}");

@@ -1,0 +1,244 @@
+//! The rules for named failure domains: when this server is fenced, and when a silent server counts as crashed (pure).
+//!
+//! The two rest on each other, and on no clock. A pledged server never flushes without another domain. So once no server outside its domain
+//! has a link to it, all its flushed messages have a copy outside, whether it has crashed or is cut off.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::clock::Stamp;
+use super::{End, Instance, Ledger, Status};
+use crate::base::domain::{DomainId, Place, Standing};
+use crate::base::ids::InstanceId;
+
+/// For this time after a server's first link, in microseconds, a cached DNS answer may not list it yet.
+const CACHED_US: u64 = 40_000_000;
+/// Within this time after a link has ended, in microseconds, the other servers have said whether they still have one.
+const SIGHTED_US: u64 = 1_000_000;
+
+/// What a server knows of the domain of an instance.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::engine::replay) struct Site {
+    pub(super) place: Place,
+    /// As of its last heartbeat.
+    pub(super) is_pledged: bool,
+    /// Its messages after this stamp have a copy in another domain. Like the stamp of a [`Host`](super::Host), it holds for a replica
+    /// outside. While the instance is pledged, it holds for every server, because only unflushed messages can lack that copy.
+    pub(super) single_domain_until: Option<Stamp>,
+    /// Whether it is lost, and no longer counts for the standing.
+    pub(super) is_written_off: bool,
+}
+
+/// What the links of this server show of an instance.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::engine::replay) struct Observation {
+    pub(in crate::engine::replay) place: Place,
+    pub(in crate::engine::replay) standing: Standing,
+    /// Whether its port was found closed since its last link, with or without a witness.
+    pub(in crate::engine::replay) seems_closed: bool,
+    /// Whether the seeds have ever listed its address.
+    pub(in crate::engine::replay) was_listed: bool,
+}
+
+/// A copy of the log of a server that is shutting down, in another domain.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::engine::replay) struct Backup {
+    pub(in crate::engine::replay) began: Stamp,
+    /// The servers whose messages it leaves out, because they were alive.
+    pub(in crate::engine::replay) omitted: Vec<InstanceId>,
+}
+
+/// Consecutive ends in one domain. They may have taken both copies only of messages up to a stamp.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DomainEnds {
+    domain: DomainId,
+    pub(super) until: Stamp,
+}
+
+impl Instance {
+    /// Its site, for another server. The stamp can grow while the link lasts.
+    pub(super) fn shared_site(&self) -> Option<Site> {
+        let site = self.site.filter(|site| site.place.domain.is_some())?;
+        Some(Site { single_domain_until: site.single_domain_until.filter(|_| !self.is_linked), ..site })
+    }
+
+    /// Merges the site that another server has sent.
+    pub(super) fn inherit(&mut self, theirs: Option<Site>) {
+        let Some(theirs) = theirs.filter(|_| !self.is_linked) else { return };
+        let site = self.site.get_or_insert(theirs);
+        site.single_domain_until = site.single_domain_until.max(theirs.single_domain_until);
+        if self.first_link.is_none() {
+            site.is_pledged = theirs.is_pledged;
+        }
+    }
+
+    /// The place of an instance in a named domain that may be flushing, with or without this server.
+    pub(super) fn counted_place(&self) -> Option<Place> {
+        let site = self.site.filter(|it| it.place.domain.is_some() && self.has_replay != Some(false))?;
+        let counts = self.may_run() || (matches!(self.status, Status::Lost(_)) && !site.is_written_off);
+        counts.then_some(site.place)
+    }
+
+    pub(super) fn is_in(&self, domain: Place) -> bool {
+        self.site.is_some_and(|site| site.place.shares_domain(domain))
+    }
+
+    /// Its named domain, if its messages have their second copy outside.
+    pub(super) fn replicated_domain(&self) -> Option<DomainId> {
+        self.site.filter(|site| site.single_domain_until.is_some())?.place.domain
+    }
+}
+
+impl Ledger {
+    pub(in crate::engine::replay) fn at(own: Place) -> Self {
+        Self { own: own.domain.map(|_| own), ..Self::default() }
+    }
+
+    pub(in crate::engine::replay) fn is_fenced(&self) -> bool {
+        self.standing == Standing::Fenced
+    }
+
+    pub(in crate::engine::replay) fn observe(&mut self, id: InstanceId, observation: Observation) {
+        let Some(instance) = self.instances.get_mut(&id) else { return };
+        let Observation { place, standing, seems_closed, was_listed } = observation;
+        instance.seems_closed = seems_closed;
+        instance.was_listed |= was_listed;
+        let is_pledged = standing >= Standing::Pledged;
+        if instance.site.is_some_and(|site| site.is_pledged == is_pledged) {
+            return;
+        }
+        let site = instance.site.get_or_insert(Site {
+            place,
+            is_pledged,
+            single_domain_until: None,
+            is_written_off: false,
+        });
+        site.is_pledged = is_pledged;
+        site.single_domain_until.take_if(|_| !is_pledged);
+        if place.domain.is_some() {
+            // The change begins a round, which brings the stamp.
+            self.touch(id);
+        }
+    }
+
+    /// Records the stamp after which an instance has had a replica in another domain. Responses can come in any order.
+    pub(in crate::engine::replay) fn note_single_domain(&mut self, id: InstanceId, until: Option<Stamp>) {
+        if let Some(site) = self.instances.get_mut(&id).and_then(|instance| instance.site.as_mut()) {
+            site.single_domain_until = until.and(site.single_domain_until.max(until));
+        }
+    }
+
+    pub(in crate::engine::replay) fn note_backup(&mut self, id: InstanceId, backup: Backup) {
+        if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.may_run()) {
+            instance.backup = Some(backup).filter(|it| it.omitted.len() <= super::MAX_INSTANCES);
+        }
+    }
+
+    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost.
+    pub(in crate::engine::replay) fn confirm_lost(&mut self, by: InstanceId) {
+        let is_elsewhere = |own| self.instances.get(&by).is_some_and(|it| it.is_replica_outside(own));
+        if self.own.is_none_or(is_elsewhere) {
+            self.write_off(|_| true);
+        }
+    }
+
+    /// Derives this server's standing. Call it before a round ends. `lookup` is when a DNS lookup began that has listed no server without a link.
+    pub(in crate::engine::replay) fn update_standing(
+        &mut self,
+        lookup: Option<Stamp>,
+        now: Stamp,
+    ) -> Standing {
+        let Some(own) = self.own else { return self.standing };
+        self.write_off(|instance| {
+            instance.seems_closed || lookup.is_some_and(|at| instance.was_dropped_by(at))
+        });
+        let others = self.instances.values().filter_map(Instance::counted_place);
+        let mut others = others.filter(|place| !place.shares_domain(own));
+        let is_pledged = others.next().is_some_and(|first| others.any(|place| !place.shares_domain(first)));
+        let has_replica = self.instances.values().any(|instance| instance.is_replica_outside(own));
+        let was_fenced = self.is_fenced();
+        self.standing = match (is_pledged, has_replica) {
+            (false, false) => Standing::Independent,
+            (false, true) => Standing::Replicated,
+            (true, true) => Standing::Pledged,
+            (true, false) => Standing::Fenced,
+        };
+        if self.is_fenced() != was_fenced {
+            self.missed_until = now;
+            self.horizon.lost_until = now;
+        }
+        self.standing
+    }
+
+    /// A server that goes silent during its shutdown was most likely killed, so it gets no resume window.
+    pub(in crate::engine::replay) fn check_leaving(&mut self, now: Stamp) {
+        let is_silent =
+            |it: &Instance| it.backup.is_some() && !it.is_linked && now.us_since(it.gone) >= SIGHTED_US;
+        for id in self.alive().filter(|id| is_silent(&self.instances[id])).collect::<Vec<_>>() {
+            self.presume_crash(id, now);
+        }
+    }
+
+    /// Counts a silent instance as crashed, if it cannot be flushing. Returns whether it has ended.
+    pub(super) fn presume_crash(&mut self, id: InstanceId, now: Stamp) -> bool {
+        if self.cannot_flush(id) && !self.may_be_firewalled(id) {
+            self.instance(id).gone = now;
+            self.report(id, (End::Crashed, now), now);
+        }
+        !self.instances[&id].may_run()
+    }
+
+    /// The ends in the domain of a site, including one more.
+    pub(super) fn ends_in(&self, site: Option<Site>) -> Option<DomainEnds> {
+        let domain = site?.place.domain?;
+        let elsewhere =
+            self.domain_ends.filter(|it| it.domain == domain).map_or(self.last_end, |it| it.until);
+        Some(DomainEnds { domain, until: site?.single_domain_until?.max(elsewhere) })
+    }
+
+    /// Whether a backup has all messages up to a stamp of which an instance held the last copy.
+    pub(super) fn is_backed_up(&self, id: InstanceId, until: Stamp) -> bool {
+        let Some(Backup { began, omitted }) = &self.instances[&id].backup else { return false };
+        let relied_on_it = |other: &Instance| match other.status {
+            Status::Alive | Status::Severed(_) => false,
+            Status::Ended(End::HandedOver { successor, .. }, _) if successor == id => true,
+            Status::Ended(..) | Status::Lost(_) => other.gone <= *began,
+        };
+        until < *began && !omitted.iter().filter_map(|other| self.instances.get(other)).any(relied_on_it)
+    }
+
+    fn cannot_flush(&self, id: InstanceId) -> bool {
+        let instance = &self.instances[&id];
+        let (Some(own), Some(Site { place, is_pledged: true, .. })) = (self.own, instance.site) else {
+            return false;
+        };
+        let is_silent_elsewhere = |other: &Instance| {
+            other.may_run() && !other.is_linked && !other.has_certainly_ended && !other.is_in(place)
+        };
+        let is_third = |other: &Instance| other.is_linked && !other.is_in(own) && !other.is_in(place);
+        !instance.is_linked
+            && !self.has_witness(id)
+            && !self.instances.values().any(is_silent_elsewhere)
+            && instance.seconders.iter().filter_map(|other| self.instances.get(other)).any(is_third)
+    }
+
+    fn write_off(&mut self, is_gone: impl Fn(&Instance) -> bool) {
+        let lost =
+            self.instances.values_mut().filter(|it| matches!(it.status, Status::Lost(_)) && is_gone(it));
+        for site in lost.filter_map(|instance| instance.site.as_mut()) {
+            site.is_written_off = true;
+        }
+    }
+}
+
+impl Instance {
+    /// Whether it may have a log in another domain, and rounds wait for it.
+    fn is_replica_outside(&self, own: Place) -> bool {
+        self.status == Status::Alive && self.has_replay != Some(false) && !self.is_in(own)
+    }
+
+    /// Whether its absence from the answer to a lookup at this stamp shows that the DNS has dropped it.
+    fn was_dropped_by(&self, lookup: Stamp) -> bool {
+        let was_due = self.was_listed || self.first_link.is_none_or(|at| at.plus_us(CACHED_US) <= lookup);
+        was_due && self.gone <= lookup
+    }
+}
