@@ -29,6 +29,12 @@ pub trait Backend {
     fn rule(&mut self, from: usize, to: usize, rule: &Rule);
     /// Changes the address of a stopped server.
     fn readdress(&mut self, server: usize);
+    /// Names the host of each server, before any has started.
+    fn place(&mut self, _hosts: &[String]) {
+        panic!("this backend has no hosts");
+    }
+    /// Makes the address of a stopped server silent until its next start. Behind a relay, it is silent anyway.
+    fn unplug(&mut self, _server: usize) {}
     /// Sends a request to a server's agent. The server must be running and not frozen.
     fn ask(&mut self, server: usize, ask: Ask) -> Answer;
     /// The time since the start of the cluster.

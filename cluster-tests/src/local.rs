@@ -1,7 +1,8 @@
 //! The backend that runs a user's servers in the test process, in real time. Each server has its own runtime, which is shut down when the
 //! server is killed and blocked while it is frozen.
 
-use std::net::SocketAddr;
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
@@ -32,6 +33,7 @@ pub(crate) struct Local {
     configure: Configure,
     secret: ClusterSecret,
     relay: Relay,
+    hosts: Vec<String>,
     running: Vec<Option<Running>>,
     event_log: EventLog,
 }
@@ -57,6 +59,7 @@ impl Local {
             configure,
             secret: ClusterSecret::generate().expect("the system has random numbers"),
             relay: Relay::new(servers, 1),
+            hosts: Vec::new(),
             running: (0..servers).map(|_| None).collect(),
             event_log: EventLog::begin(),
         }
@@ -83,13 +86,16 @@ impl Backend for Local {
         (self.configure)(&mut config);
         // Only running servers are seeds, so the first server does not wait for any.
         let seeds = (0..servers).filter(|seed| *seed == server || self.running[*seed].is_some());
-        let builder = Node::builder()
+        let mut builder = Node::builder()
             .id(id(server))
             .secret(self.secret.clone())
             .listen(self.relay.listen(server))
             .advertise(self.relay.address(server))
             .seeds(seeds.map(|seed| self.relay.address(seed)))
             .config(config);
+        if let Some(host) = self.hosts.get(server) {
+            builder = builder.failure_domain(host);
+        }
         let runtime = Background::new();
         let (event_log, added, serve) =
             (self.event_log.clone(), self.event_log.clone(), Arc::clone(&self.serve));
@@ -161,6 +167,15 @@ impl Backend for Local {
 
     fn readdress(&mut self, server: usize) {
         self.relay.readdress(server);
+    }
+
+    fn place(&mut self, hosts: &[String]) {
+        let mut addresses = HashMap::new();
+        for (server, host) in hosts.iter().enumerate() {
+            let next = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + addresses.len() as u32);
+            self.relay.move_to(server, (*addresses.entry(host).or_insert(next)).into());
+        }
+        self.hosts = hosts.to_vec();
     }
 
     fn ask(&mut self, server: usize, ask: Ask) -> Answer {

@@ -2,7 +2,7 @@
 //! relay socket, so all traffic between servers passes through the relay.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ impl Relay {
         let inner = Inner { hosts: Vec::new(), rules: HashMap::new(), random: StdRng::seed_from_u64(seed) };
         let relay = Self { shared: Arc::new(Shared(Mutex::new(inner))), runtime: Background::new() };
         for server in 0..servers {
-            let host = Host { outside: relay.open(server), inside: None };
+            let host = Host { outside: relay.open(server, Ipv4Addr::LOCALHOST.into()), inside: None };
             relay.shared.0.lock().hosts.push(host);
         }
         relay
@@ -75,7 +75,12 @@ impl Relay {
 
     /// Gives a server a new advertised address.
     pub(crate) fn readdress(&self, server: usize) {
-        let outside = self.open(server);
+        self.move_to(server, self.address(server).ip());
+    }
+
+    /// The same on another loopback address.
+    pub(crate) fn move_to(&self, server: usize, ip: IpAddr) {
+        let outside = self.open(server, ip);
         self.shared.0.lock().hosts[server].outside = outside;
     }
 
@@ -85,14 +90,16 @@ impl Relay {
     }
 
     /// Opens a socket that receives the packets addressed to a server.
-    fn open(&self, server: usize) -> Arc<UdpSocket> {
+    fn open(&self, server: usize, ip: IpAddr) -> Arc<UdpSocket> {
         let _on = self.runtime.enter();
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| {
+        let socket = std::net::UdpSocket::bind((ip, 0)).and_then(|socket| {
             socket.set_nonblocking(true)?;
             UdpSocket::from_std(socket)
         });
-        let (socket, shared) =
-            (Arc::new(socket.expect("loopback has a free port")), Arc::clone(&self.shared));
+        let socket = socket.unwrap_or_else(|error| {
+            panic!("cannot listen on {ip}: {error}; on macOS, run `sudo ifconfig lo0 alias {ip}`")
+        });
+        let (socket, shared) = (Arc::new(socket), Arc::clone(&self.shared));
         let incoming = Arc::clone(&socket);
         tokio::spawn(async move {
             let mut packet = vec![0; MAX_PACKET];

@@ -2,6 +2,7 @@
 //! history, which is printed as a trace when a test fails.
 
 mod finish;
+mod hosts;
 mod postmortem;
 mod scenario;
 
@@ -62,12 +63,15 @@ impl Default for Setup {
 ///   [`heal`](Self::heal).
 /// * Servers: [`freeze`](Self::freeze), [`thaw`](Self::thaw), [`kill`](Self::kill), [`restart`](Self::restart),
 ///   [`shut_down`](Self::shut_down), [`readdress`](Self::readdress).
+/// * Hosts: [`start_on_hosts`](Self::start_on_hosts), [`servers_on`](Self::servers_on), [`power_off`](Self::power_off).
 /// * Clients: [`client`](Self::client), [`client_with`](Self::client_with).
 pub struct Cluster {
     backend: Box<dyn Backend>,
     setup: Setup,
     random: StdRng,
     servers: Vec<Server>,
+    /// The host of each server. Empty if the test names none.
+    hosts: Vec<String>,
     /// The disturbed paths, each as sender and receiver.
     disturbed: BTreeSet<(usize, usize)>,
     history: Vec<Entry>,
@@ -105,14 +109,21 @@ impl Cluster {
         servers: usize,
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
+        let mut cluster = Self::local(servers, serve);
+        cluster.begin().await;
+        cluster
+    }
+
+    fn local<R: Future<Output = SocketAddr> + Send + 'static>(
+        servers: usize,
+        serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
+    ) -> Self {
         // Servers and clients need file descriptors, and the default limit on macOS is 256 for the whole test binary.
         roomcast::raise_file_limit();
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         let setup = Setup { servers, repeat: format!("cargo test {test}"), ..Setup::default() };
         let local = Local::new(servers, setup.configure, serve);
-        let mut cluster = Self::new(setup, Box::new(local));
-        cluster.begin().await;
-        cluster
+        Self::new(setup, Box::new(local))
     }
 
     fn new(setup: Setup, backend: Box<dyn Backend>) -> Self {
@@ -120,6 +131,7 @@ impl Cluster {
             backend,
             random: StdRng::seed_from_u64(setup.seed),
             servers: vec![Server::default(); setup.servers],
+            hosts: Vec::new(),
             disturbed: BTreeSet::new(),
             history: Vec::new(),
             newest: HashMap::new(),

@@ -25,6 +25,13 @@ const LARGE_THREADS: usize = 4;
 /// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in `docs/contract.md`.
 const UNCERTAIN: Duration = Duration::from_millis(3);
 
+fn without_runtime<T>(play: impl Future<Output = T>) -> T {
+    match pin!(play).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(history) => history,
+        Poll::Pending => panic!("a simulated scenario waits for nothing but the cluster"),
+    }
+}
+
 #[doc(hidden)]
 impl Cluster {
     /// Starts simulated servers, plays `scenario`, heals all faults and checks the guarantees. Returns the history.
@@ -38,20 +45,32 @@ impl Cluster {
         Self::simulate_recorded(setup, &Postmortem::default(), scenario)
     }
 
+    /// Like [`simulate`](Self::simulate), with the hosts of [`start_on_hosts`](Self::start_on_hosts). Each server keeps its own address, as a
+    /// pod does.
+    pub fn simulate_on_hosts(
+        setup: Setup,
+        hosts: &[&str],
+        scenario: impl AsyncFnOnce(&mut Self),
+    ) -> Vec<Entry> {
+        let mut cluster = Self::simulated(setup);
+        cluster.place(hosts.iter().map(ToString::to_string).collect());
+        without_runtime(cluster.run(&Postmortem::default(), scenario))
+    }
+
     /// Like [`simulate`](Self::simulate), and leaves the history in `postmortem` if it panics.
     pub(crate) fn simulate_recorded(
         setup: Setup,
         postmortem: &Postmortem,
         scenario: impl AsyncFnOnce(&mut Self),
     ) -> Vec<Entry> {
+        without_runtime(Self::simulated(setup).run(postmortem, scenario))
+    }
+
+    fn simulated(setup: Setup) -> Self {
         let is_large = setup.servers >= LARGE;
         let threads = if is_large { LARGE_THREADS } else { 1 };
         let simulation = Simulation::with_threads(setup.seed, setup.configure, threads);
-        let play = pin!(Self::play(setup, Box::new(simulation), postmortem, scenario));
-        match play.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(history) => history,
-            Poll::Pending => panic!("a simulated scenario waits for nothing but the cluster"),
-        }
+        Self::new(setup, Box::new(simulation))
     }
 
     /// Like [`simulate_recorded`](Self::simulate_recorded), with any backend. Real servers need a tokio runtime.
@@ -61,11 +80,14 @@ impl Cluster {
         postmortem: &Postmortem,
         scenario: impl AsyncFnOnce(&mut Self),
     ) -> Vec<Entry> {
-        let mut cluster = Self::new(setup, backend);
-        cluster.postmortem = postmortem.clone();
-        cluster.begin().await;
-        scenario(&mut cluster).await;
-        cluster.finish().await
+        Self::new(setup, backend).run(postmortem, scenario).await
+    }
+
+    async fn run(mut self, postmortem: &Postmortem, scenario: impl AsyncFnOnce(&mut Self)) -> Vec<Entry> {
+        self.postmortem = postmortem.clone();
+        self.begin().await;
+        scenario(&mut self).await;
+        self.finish().await
     }
 
     /// The seed of this play.

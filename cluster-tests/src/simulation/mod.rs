@@ -85,6 +85,7 @@ struct Host {
     moves: u8,
     /// The server whose IP address this one has.
     beside: Option<usize>,
+    failure_domain: Option<String>,
     starts: u64,
     incarnation: u64,
     /// The error of the wall clock, in microseconds.
@@ -193,13 +194,16 @@ impl Simulation {
     ) -> impl FnOnce(Arc<Socket>) -> NodeBuilder + use<> {
         let mut config = Config::default();
         (self.configure)(&mut config);
-        let builder = Node::builder()
+        let mut builder = Node::builder()
             .id(id(host))
             .secret(self.secret.clone())
             .seeds((0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())))
             .seeds(self.unused_addresses(servers))
             .config(config)
             .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
+        if let Some(name) = &self.host(host).failure_domain {
+            builder = builder.failure_domain(name);
+        }
         let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
         let wall_start_us = WALL_US.saturating_add_signed(self.host(host).wall_offset_us);
         let is_saturated = Arc::clone(&self.host(host).is_saturated);
@@ -466,9 +470,19 @@ impl Backend for Simulation {
         self.packets.rule(from, to, rule.clone());
     }
 
-    fn readdress(&mut self, server: usize) {
+    fn place(&mut self, hosts: &[String]) {
+        for (server, name) in hosts.iter().enumerate() {
+            self.host(server).failure_domain = Some(name.clone());
+        }
+    }
+
+    fn unplug(&mut self, server: usize) {
         let addr = self.address(server);
         self.packets.release(addr);
+    }
+
+    fn readdress(&mut self, server: usize) {
+        self.unplug(server);
         let host = self.host(server);
         assert!(!host.is_running, "server {server} runs and keeps its address");
         host.moves += 1;

@@ -53,6 +53,7 @@ impl Said {
 pub(super) struct History {
     /// The retention time of the replay log.
     pub(super) kept: Duration,
+    pub(super) has_domains: bool,
     pub(super) said: Vec<Said>,
     /// The processes that were killed, and when.
     pub(super) crashes: BTreeMap<usize, Duration>,
@@ -62,7 +63,7 @@ pub(super) struct History {
     pub(super) drained: BTreeMap<usize, usize>,
     /// The periods in which a server was stalled or partitioned, or a link was broken.
     pub(super) silences: Vec<Range<Duration>>,
-    /// The indexes of those in which a server was cut off from all others.
+    /// The indexes of those in which a server was cut off from all others, and was not pledged.
     pub(super) partitions: Vec<usize>,
     /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
@@ -330,6 +331,7 @@ impl Verdict {
             // A connected page is only guaranteed the messages that are kept for replay.
             (Excuse::UnkeptWhileConnected, said.source == Source::Unkept && said.at <= self.left),
             (Excuse::SidesApart, history.are_apart(said, self.at)),
+            (Excuse::PresumedCrashed, !was_flushed && history.is_presumed_crashed(said, self.at)),
         ]);
         excuse.or_else(|| history.excuse_unsent(said))
     }
@@ -369,6 +371,17 @@ impl History {
                 said.at + NOTICED < partition.start || said.flushed.is_some_and(|at| at < partition.start);
             !was_safe && (is_over_by(&at) || end.is_some_and(is_over_by))
         })
+    }
+
+    /// Whether the message is from a silence that had counted as a crash by this time, and whose server was not back yet.
+    fn is_presumed_crashed(&self, said: &Said, at: Duration) -> bool {
+        let is_given_up = |silence: &Range<Duration>| {
+            let given_up = silence.start + GIVEN_UP..silence.end;
+            !given_up.is_empty()
+                && said.at + NOTICED >= silence.start
+                && overlaps(&(at..at), &given_up, NOTICED)
+        };
+        self.has_domains && said.source != Source::Emitter && self.silences.iter().any(is_given_up)
     }
 
     /// Why a message that was in flight in this period may reach a client that joined after it was emitted.

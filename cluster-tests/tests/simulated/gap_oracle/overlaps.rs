@@ -1,9 +1,11 @@
-//! Random faults that overlap, with emitters, sleeping pages and servers that share hosts. The [grid](super::grid) has all pairs without these.
+//! Random faults that overlap, with emitters, sleeping pages and servers that share hosts or named domains.
+//! The [grid](super::grid) has all pairs without these.
 
 use std::time::Duration;
 
 use roomcast_testing::Rule;
 
+use super::domains::NODES;
 use super::hosts::share_hosts;
 use super::world::{self, CLIENTS, World};
 use super::{SECOND, disturb_client, disturb_emitters, start_one};
@@ -14,13 +16,18 @@ const FAULTS: usize = 4;
 #[test]
 fn every_verdict_is_right_when_faults_overlap() {
     seeded::play_and_sum(1..=if support::runs_slow_tests() { 8 } else { 1 }, |seed| {
-        world::play(seed, async |world| {
+        let hosts = match seed % 6 {
+            0 | 2 => NODES,
+            4 => &["a", "b", "c", "d", "e", "f"],
+            _ => &[],
+        };
+        world::play_on_hosts(seed, hosts, async |world| {
             if seed % 3 == 2 {
                 share_hosts(world);
             }
             world.flush_rate = 100;
             for _ in 0..FAULTS {
-                while world.serving().len() < 4 {
+                while world.serving().len() < if hosts == NODES { 5 } else { 4 } {
                     start_one(world).await;
                 }
                 world.run_ms(1_000..5_000).await;
@@ -61,6 +68,14 @@ async fn silence(world: &mut World<'_>) -> usize {
     let server = world.any_server();
     let others: Vec<_> = world.serving().into_iter().filter(|other| *other != server).collect();
     let other = world.pick(&others);
+    let host = world
+        .hosts
+        .get(server)
+        .filter(|host| others.iter().filter(|it| world.hosts[**it] != **host).count() > 1);
+    if let Some(host) = host.filter(|_| world.cluster.pick(0..4) == 0) {
+        world.power_off(host).await;
+        return world.silence();
+    }
     match world.cluster.pick(0..4) {
         0 => world.stall(server).await,
         1 => world.isolate(server).await,

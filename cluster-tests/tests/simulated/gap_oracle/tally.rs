@@ -25,6 +25,8 @@ pub(super) enum Excuse {
     CrashAfterUnkept,
     /// A partition had outlasted the resume window, and its sides had not met again.
     SidesApart,
+    /// The message was not flushed, and its silent server in a named domain counted as crashed.
+    PresumedCrashed,
 
     /// The client's server ended before the emitter had to deliver the message.
     ServerEndedFirst,
@@ -151,7 +153,10 @@ const ROWS: [(&str, &[Excuse]); 7] = {
     use Excuse::*;
     [
         ("missing at a page", &[EmittedAtJoin, EmittedAtReconnect, NotYetDue, UnkeptWhileConnected]),
-        ("missing by fault", &[CrashBeforeSend, CrashAfterSilence, CrashAfterUnkept, SidesApart]),
+        (
+            "missing by fault",
+            &[CrashBeforeSend, CrashAfterSilence, CrashAfterUnkept, SidesApart, PresumedCrashed],
+        ),
         ("missing, plain", &[ServerEndedFirst, EmitterCutOff, InexactClocks]),
         (
             "verdict lost",

@@ -1,6 +1,6 @@
 //! A simulated cluster with Socket.IO servers, steady messages, and pages that reconnect by themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub(super) const SERVERS: usize = 6;
 pub(super) const CLIENTS: usize = 5;
 /// The retention time of the replay log.
 pub(super) const KEPT: Duration = Duration::from_secs(20);
+/// The same with named hosts, where the log has to outlast the wait for a silent server.
+const KEPT_ON_HOSTS: Duration = Duration::from_secs(60);
 pub(super) const LOBBY: &str = "lobby";
 /// Pages open this room by themselves, some time after they have connected.
 pub(super) const LATE: &str = "late";
@@ -30,6 +32,10 @@ pub(super) const FOREVER: Duration = Duration::from_secs(1 << 20);
 
 pub(super) struct World<'c> {
     pub(super) cluster: &'c mut Cluster,
+    /// The failure domain of each server. Empty if they have no names.
+    pub(super) hosts: &'static [&'static str],
+    /// The servers that are cut off from all others, each with its silence.
+    isolated: BTreeMap<usize, usize>,
     pub(super) history: History,
     pub(super) clients: Vec<Client>,
     /// The percentage of ticks that emit a message.
@@ -90,28 +96,50 @@ struct Link {
 
 /// Plays a test, and judges every verdict that the pages received.
 pub(super) fn play(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) -> Tally {
+    play_on_hosts(seed, &[], test)
+}
+
+pub(super) fn play_on_hosts(
+    seed: u64,
+    hosts: &'static [&'static str],
+    test: impl AsyncFnOnce(&mut World<'_>),
+) -> Tally {
+    fn keep(config: &mut roomcast::Config, time: Duration) {
+        (config.missed.time, config.missed.memory_bytes) = (time, 1 << 20);
+    }
     let mut tally = Tally::default();
-    let configure =
-        |config: &mut roomcast::Config| (config.missed.time, config.missed.memory_bytes) = (KEPT, 1 << 20);
-    Cluster::simulate(Setup { servers: SERVERS, seed, configure, ..Setup::default() }, async |cluster| {
-        if seed % 8 == 7 {
-            cluster.simulation().set_unused_seeds(UnusedSeeds { closed: 40, silent: 0 });
-        }
-        let mut world = World::new(cluster).await;
-        test(&mut world).await;
-        tally = world.finish().await;
-    });
+    let configure: fn(&mut _) =
+        if hosts.is_empty() { |it| keep(it, KEPT) } else { |it| keep(it, KEPT_ON_HOSTS) };
+    Cluster::simulate_on_hosts(
+        Setup { servers: SERVERS, seed, configure, ..Setup::default() },
+        hosts,
+        async |cluster| {
+            if seed % 8 == 7 {
+                cluster.simulation().set_unused_seeds(UnusedSeeds { closed: 40, silent: 0 });
+            }
+            let mut world = World::new(cluster, hosts).await;
+            test(&mut world).await;
+            tally = world.finish().await;
+        },
+    );
     tally
 }
 
 impl<'c> World<'c> {
-    async fn new(cluster: &'c mut Cluster) -> Self {
+    async fn new(cluster: &'c mut Cluster, hosts: &'static [&'static str]) -> Self {
+        let has_domains = !hosts.is_empty();
         let rooms = |user| {
             [LOBBY.to_owned(), format!("user {user}")].into_iter().chain((user < 2).then(|| BUSY.to_owned()))
         };
         let memberships = (0..CLIENTS as u64).map(|user| (user, rooms(user).collect())).collect();
         let mut world = Self {
-            history: History { kept: KEPT, ..History::default() },
+            hosts,
+            isolated: BTreeMap::new(),
+            history: History {
+                kept: if has_domains { KEPT_ON_HOSTS } else { KEPT },
+                has_domains,
+                ..History::default()
+            },
             clients: (0..CLIENTS).map(|_| Client::default()).collect(),
             rate: 0,
             flush_rate: 0,
@@ -184,6 +212,8 @@ impl<'c> World<'c> {
         self.run(earliest.saturating_sub(self.now())).await;
         self.started[server] = self.now();
         self.cluster.simulation().set_wall_clock(server, skew_ms);
+        // It starts behind a partition, so no fence holds it.
+        self.history.partitions.extend(self.isolated.get(&server));
         self.cluster.restart(server).await;
         self.serve(server).await;
     }
@@ -195,6 +225,31 @@ impl<'c> World<'c> {
         self.cluster.kill(server).await;
         self.history.crashes.insert(process, self.now());
         self.reconnect_clients(server);
+    }
+
+    /// Kills a server and takes its address away, so that no probe finds its port closed.
+    pub(super) async fn evict(&mut self, server: usize) {
+        self.kill(server).await;
+        self.cluster.readdress(server).await;
+        self.note_silent_end();
+    }
+
+    pub(super) async fn power_off(&mut self, host: &str) {
+        for server in self.cluster.servers_on(host) {
+            if let Some(running) = &self.servers[server] {
+                if let Some((_, drain)) = running.draining {
+                    self.history.drains[drain].end = self.now();
+                }
+                self.kill(server).await;
+            }
+        }
+        self.cluster.power_off(host).await;
+        self.note_silent_end();
+    }
+
+    /// The others wait for the resume window.
+    fn note_silent_end(&mut self) {
+        self.history.silences.push(self.now()..self.now() + Duration::from_secs(20));
     }
 
     /// Closes the clients of a server, and begins to drain it. It still emits meanwhile.
@@ -229,8 +284,13 @@ impl<'c> World<'c> {
     /// Partitions a server from its peers. Clients still reach it.
     pub(super) async fn isolate(&mut self, server: usize) -> usize {
         self.cluster.isolate(server).await;
-        self.history.partitions.push(self.history.silences.len());
-        self.silence()
+        let silence = self.silence();
+        let together = self.serving().into_iter().filter(|it| !self.isolated.contains_key(it));
+        if BTreeSet::from_iter(together.filter_map(|it| self.hosts.get(it))).len() < 3 {
+            self.history.partitions.push(silence);
+        }
+        self.isolated.entry(server).or_insert(silence);
+        silence
     }
 
     pub(super) async fn break_link(&mut self, one: usize, other: usize) -> usize {
@@ -241,6 +301,7 @@ impl<'c> World<'c> {
     /// Ends a stall or a split.
     pub(super) async fn resume(&mut self, silence: usize) {
         self.cluster.heal().await;
+        self.isolated.clear();
         for server in 0..SERVERS {
             let Some(stalled) = self.servers[server].as_mut().filter(|server| server.is_stalled) else {
                 continue;
@@ -559,6 +620,18 @@ impl<'c> World<'c> {
 
     /// Reconnects every page once more, so that all its messages are judged. Returns the counts since the start of the play.
     pub(super) async fn finish(&mut self) -> Tally {
+        let mut tally = self.judge().await;
+        if tally.messages == 0 {
+            // Every page has just had to reload. The cluster has to recover from that.
+            self.rate = 40;
+            self.run(Duration::from_secs(5)).await;
+            tally = self.judge().await;
+        }
+        assert!(tally.verdicts > 0 && tally.messages > 0, "the play proves nothing: {tally}");
+        tally
+    }
+
+    async fn judge(&mut self) -> Tally {
         self.rate = 0;
         self.is_busy = false;
         self.finish_emitters().await;
@@ -592,7 +665,6 @@ impl<'c> World<'c> {
                 "the client without replay of process {process}"
             );
         }
-        assert!(tally.verdicts > 0 && tally.messages > 0, "the play proves nothing: {tally}");
         tally
     }
 

@@ -1,7 +1,7 @@
 //! The rule of the grid: a client has every flushed message of its rooms, once and in order, or is told.
 //!
-//! It has one excuse, a partition that outlasts the resume window. The contract's other two need a cluster of two hosts, or a server that
-//! starts behind a partition, and no cell has these.
+//! It has one excuse, a partition that outlasts the resume window in a cluster without named domains. The contract's other two need a cluster of
+//! two hosts, or a server that starts behind a partition, and no cell has these.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -21,7 +21,7 @@ enum Fault {
     OneWay(usize, usize),
     /// Servers 0 and 1 are cut off from the others.
     Split,
-    /// The machine fails for good.
+    /// The machine fails for good, with all its servers.
     Failure(usize),
     /// Firewalls between these two groups of servers reject packets, so the ports seem closed.
     Rejection(&'static [usize], &'static [usize]),
@@ -48,8 +48,16 @@ enum Load {
     Heavy,
 }
 
+/// The failure domain of each server.
+type Hosts = &'static [&'static str];
+const UNNAMED: Hosts = &[];
+const MACHINES: Hosts = &["a", "b", "c", "d", "e"];
+/// [`Fault::Split`] cuts the first node off.
+const NODES: Hosts = &["a", "a", "b", "c", "c"];
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Cell {
+    hosts: Hosts,
     fault: Fault,
     seconds: u32,
     event: Event,
@@ -57,12 +65,15 @@ struct Cell {
 }
 
 impl Cell {
-    /// Whether it has a single short fault, after which no client may be told "incomplete".
+    /// Whether it has a single short fault or the failure of one named domain, after which no client may be told "incomplete".
     fn is_harmless(&self) -> bool {
         // A host that rejects all others cannot be told from a crashed one.
         let seems_crashed = matches!(self.fault, Fault::Rejection(_, [_, _, ..]));
         let is_single = matches!(self.event, Event::Nothing | Event::FirstJoin(_) | Event::Reconnect(_));
-        self.seconds <= 10 && self.load == Load::Light && is_single && !seems_crashed
+        let is_domain_failure = self.hosts != UNNAMED
+            && matches!(self.fault, Fault::Failure(_))
+            && (is_single || self.event == Event::Start);
+        self.load == Load::Light && (is_domain_failure || (self.seconds <= 10 && is_single && !seems_crashed))
     }
 }
 
@@ -70,29 +81,43 @@ fn cells() -> Vec<Cell> {
     use Event::{Crash, CrashTwo, Drain, FirstJoin, Nothing, Reconnect, Second, Start};
     use Fault::{BrokenLink, Failure, Isolation, OneWay, Rejection, Split, Stall};
     let mut cells = Vec::new();
-    let mut add = |faults: &[Fault], seconds: &[u32], events: &[Event]| {
+    let mut add = |hosts: Hosts, faults: &[Fault], seconds: &[u32], events: &[Event]| {
         for (&fault, &seconds) in faults.iter().flat_map(|fault| seconds.iter().map(move |it| (fault, it))) {
             for &event in events {
-                cells.extend([Load::Light, Load::Heavy].map(|load| Cell { fault, seconds, event, load }));
+                cells.extend([Load::Light, Load::Heavy].map(|load| Cell {
+                    hosts,
+                    fault,
+                    seconds,
+                    event,
+                    load,
+                }));
             }
         }
     };
     let on = |server| [Drain(server), Crash(server), FirstJoin(server), Reconnect(server)];
     let second = [Stall(2), Isolation(2), BrokenLink(1, 2)].map(Second);
     let events = [&[Nothing, Start][..], &on(0), &on(2), &second].concat();
-    add(&[Stall(0), Isolation(0), BrokenLink(0, 1), OneWay(0, 1)], &[3, 10, 25], &events);
-    add(&[OneWay(0, 1)], &[3, 10, 25], &on(1));
-    add(&[Split, Stall(0)], &[10], &[CrashTwo(2)]);
-    add(&[Split], &[10, 25], &[Start, Crash(0), Reconnect(0)]);
-    add(&[Failure(0)], &[25], &[Nothing, Start, Drain(2), Crash(2), Second(Stall(2))]);
-    add(&[Isolation(0), BrokenLink(0, 1)], &[40], &[Crash(0), Drain(0), Reconnect(1)]);
+    add(UNNAMED, &[Stall(0), Isolation(0), BrokenLink(0, 1), OneWay(0, 1)], &[3, 10, 25], &events);
+    add(UNNAMED, &[OneWay(0, 1)], &[3, 10, 25], &on(1));
+    add(UNNAMED, &[Split, Stall(0)], &[10], &[CrashTwo(2)]);
+    add(UNNAMED, &[Split], &[10, 25], &[Start, Crash(0), Reconnect(0)]);
+    add(UNNAMED, &[Failure(0)], &[25], &[Nothing, Start, Drain(2), Crash(2), Second(Stall(2))]);
+    add(UNNAMED, &[Isolation(0), BrokenLink(0, 1)], &[40], &[Crash(0), Drain(0), Reconnect(1)]);
     let rejections = [
         Rejection(&[0], &[1]),
         Rejection(&[0], &[1, 2, 3]),
         Rejection(&[0, 1], &[2, 3]),
         Rejection(&[0, 1, 2, 3], &[0, 1, 2, 3]),
     ];
-    add(&rejections, &[10], &[Reconnect(0), Reconnect(2), Crash(0)]);
+    add(UNNAMED, &rejections, &[10], &[Reconnect(0), Reconnect(2), Crash(0)]);
+    add(MACHINES, &[Isolation(0)], &[25, 40], &events);
+    add(MACHINES, &[Stall(0), BrokenLink(0, 1)], &[25], &events);
+    add(NODES, &[Split], &[10, 25, 40], &events);
+    add(NODES, &[Isolation(0), Isolation(3)], &[25], &events);
+    add(NODES, &rejections, &[10], &[Reconnect(0), Reconnect(2), Crash(0)]);
+    for hosts in [MACHINES, NODES] {
+        add(hosts, &[Failure(0)], &[25], &[&[Nothing, Start][..], &on(2), &second].concat());
+    }
     cells
 }
 
@@ -102,8 +127,9 @@ fn play(seed: u64) -> Counts {
     let configure = |config: &mut roomcast::Config| config.missed.memory_bytes = 600_000;
     let mut counts = Counts::default();
     println!("{cell:?}");
-    Cluster::simulate(Setup { servers: SERVERS + 1, seed, configure, ..Setup::default() }, async |cluster| {
-        let mut stage = Stage::new(cluster, cell.load).await;
+    let setup = Setup { servers: SERVERS + 1, seed, configure, ..Setup::default() };
+    Cluster::simulate_on_hosts(setup, cell.hosts, async |cluster| {
+        let mut stage = Stage::new(cluster, cell).await;
         stage.play(cell, seed as usize >= cells.len()).await;
         let findings = stage.finish().await;
         assert!(findings.wrong.is_empty(), "{cell:?}: {:#?}", findings.wrong);
@@ -124,15 +150,16 @@ fn no_pair_of_faults_hides_a_flushed_message() {
 #[test]
 fn a_sample_of_pairs_hides_no_flushed_message() {
     let cells = cells();
-    let seed = |(fault, seconds, event, load)| {
-        cells.iter().position(|cell| *cell == Cell { fault, seconds, event, load }).unwrap() as u64
+    let seed = |(hosts, fault, seconds, event, load)| {
+        cells.iter().position(|cell| *cell == Cell { hosts, fault, seconds, event, load }).unwrap() as u64
     };
     let sample = [
-        (Fault::Stall(0), 10, Event::Crash(2), Load::Light),
-        (Fault::Isolation(0), 3, Event::Start, Load::Light),
-        (Fault::BrokenLink(0, 1), 25, Event::Drain(0), Load::Heavy),
-        (Fault::Stall(0), 10, Event::CrashTwo(2), Load::Heavy),
-        (Fault::Rejection(&[0], &[1]), 10, Event::Reconnect(0), Load::Light),
+        (UNNAMED, Fault::Stall(0), 10, Event::Crash(2), Load::Light),
+        (UNNAMED, Fault::Isolation(0), 3, Event::Start, Load::Light),
+        (UNNAMED, Fault::BrokenLink(0, 1), 25, Event::Drain(0), Load::Heavy),
+        (UNNAMED, Fault::Stall(0), 10, Event::CrashTwo(2), Load::Heavy),
+        (UNNAMED, Fault::Rejection(&[0], &[1]), 10, Event::Reconnect(0), Load::Light),
+        (NODES, Fault::Failure(0), 25, Event::Nothing, Load::Light),
     ];
     seeded::play_and_sum(sample.map(seed), play);
 }

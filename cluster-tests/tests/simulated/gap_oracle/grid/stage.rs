@@ -13,7 +13,7 @@ use super::super::SECOND;
 use super::super::page::Page;
 use super::super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
 use super::check::{Findings, History, Inbox, Said};
-use super::{Cell, Event, Fault, Load};
+use super::{Cell, Event, Fault, Hosts, Load, UNNAMED};
 
 /// One more can start.
 pub(super) const SERVERS: usize = 4;
@@ -24,6 +24,7 @@ const BULK: &str = "bulk";
 
 pub(super) struct Stage<'c> {
     cluster: &'c mut Cluster,
+    hosts: Hosts,
     load: Load,
     servers: [Server; SERVERS + 1],
     clients: Vec<Client>,
@@ -92,12 +93,13 @@ impl Fault {
 }
 
 impl<'c> Stage<'c> {
-    pub(super) async fn new(cluster: &'c mut Cluster, load: Load) -> Self {
+    pub(super) async fn new(cluster: &'c mut Cluster, Cell { hosts, load, .. }: Cell) -> Self {
         cluster.shut_down(SERVERS).await;
         let (servers, clients, faults, memberships, flushes, history, is_emitting, ticks) =
             Default::default();
         let mut stage = Self {
             cluster,
+            hosts,
             load,
             servers,
             clients,
@@ -181,9 +183,16 @@ impl<'c> Stage<'c> {
         self.set_network().await;
         match fault {
             Fault::Stall(server) => self.cluster.freeze(server).await,
-            Fault::Failure(server) => self.crash(server).await,
+            Fault::Failure(server) if self.hosts == UNNAMED => self.crash(server).await,
+            Fault::Failure(server) => {
+                self.cluster.power_off(self.hosts[server]).await;
+                for server in self.cluster.servers_on(self.hosts[server]) {
+                    self.note_end(server);
+                    self.move_clients(server);
+                }
+            }
             // The sides dial each other within a few seconds.
-            Fault::Isolation(_) | Fault::Split if time > RESUME_WINDOW => {
+            Fault::Isolation(_) | Fault::Split if time > RESUME_WINDOW && self.hosts == UNNAMED => {
                 self.history.apart.push(now + RESUME_WINDOW..now + time + 5 * SECOND);
             }
             _ => {}

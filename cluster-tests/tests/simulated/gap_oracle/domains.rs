@@ -1,0 +1,205 @@
+//! Named failure domains: the failure of one costs no client a reload, and one that is cut off is fenced.
+
+use std::time::Duration;
+
+use roomcast::MissingReason;
+
+use super::server::Source;
+use super::world::{self, CLIENTS, LOBBY, World};
+use super::{SECOND, go_away, reconnect};
+use crate::seeded;
+
+/// Servers 0, 1 and 2 run at first.
+pub(super) const NODES: &[&str] = &["a", "b", "c", "a", "b", "c"];
+/// By then, a silent server has been given up.
+const GIVEN_UP: Duration = Duration::from_secs(22);
+
+fn directed(hosts: &'static [&'static str], test: impl AsyncFn(&mut World<'_>) + Sync) {
+    seeded::play_and_sum([2], |seed| {
+        world::play_on_hosts(seed, hosts, async |world| {
+            (world.rate, world.flush_rate) = (10, 100);
+            test(world).await;
+        })
+    });
+}
+
+/// Emits and flushes a message to client 0. Returns why the flush has failed.
+async fn post(world: &mut World<'_>, server: usize) -> Option<MissingReason> {
+    world.say(server, Some("user 0"), Source::Adapter);
+    world.run_ms(20..21).await;
+    let result = world.cluster.on(server, async |node| node.flush().await).await;
+    result.err().map(|error| error.missing[0].reason)
+}
+
+async fn assert_nobody_reloads(world: &mut World<'_>) {
+    for client in 0..CLIENTS {
+        assert_eq!(reconnect(world, client).await, [""; 0], "client {client}");
+    }
+}
+
+/// Moves a client to a server. Returns whether its verdicts there are complete.
+async fn is_complete_on(world: &mut World<'_>, client: usize, server: usize) -> bool {
+    let before = world.clients[client].witness.reasons().len();
+    world.disconnect(client, Duration::ZERO);
+    world.clients[client].back.1 = Some(server);
+    reconnect(world, client).await;
+    world.clients[client].witness.reasons().len() == before
+}
+
+async fn leave(world: &mut World<'_>, server: usize) {
+    world.cluster.on(server, async |node| node.leave()).await;
+    world.run(SECOND).await;
+}
+
+#[test]
+fn nodes_with_two_pods_fail_one_after_the_other() {
+    let Some(()) = support::slow() else { return };
+    directed(NODES, async |world| {
+        for host in ["a", "b", "c", "a"] {
+            for server in world.unused() {
+                world.start(server, 0).await;
+            }
+            world.run(SECOND).await;
+            go_away(world).await;
+            assert_eq!(post(world, world.cluster.servers_on(host)[0]).await, None);
+            world.power_off(host).await;
+            world.run(GIVEN_UP).await;
+            assert_nobody_reloads(world).await;
+        }
+    });
+}
+
+#[test]
+fn the_pods_of_a_zone_end_in_different_ways() {
+    let Some(()) = support::slow() else { return };
+    directed(&["a", "b", "c", "a", "a", "a"], async |world| {
+        for server in world.unused() {
+            world.start(server, 0).await;
+        }
+        world.run(SECOND).await;
+        go_away(world).await;
+        world.evict(3).await;
+        world.drain(4);
+        world.run(SECOND).await;
+        world.kill(5).await;
+        world.run(GIVEN_UP).await;
+        assert_nobody_reloads(world).await;
+    });
+}
+
+/// The killed server has the last copy of the log that it took over.
+#[test]
+fn a_kill_during_a_shutdown_costs_neither_the_log_nor_the_resume_window() {
+    directed(NODES, async |world| {
+        world.start(3, 0).await;
+        world.run(SECOND).await;
+        go_away(world).await;
+        world.start(4, 0).await;
+        assert_eq!(post(world, 1).await, None);
+        world.drain(1);
+        world.drained().await;
+        world.run(SECOND).await;
+        leave(world, 3).await;
+        world.evict(3).await;
+        let killed = world.now();
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        assert!(world.now() - killed < 10 * SECOND);
+        assert_nobody_reloads(world).await;
+    });
+}
+
+#[test]
+fn a_domain_that_is_cut_off_is_fenced_until_it_returns() {
+    directed(NODES, async |world| {
+        assert!(is_complete_on(world, 0, 0).await && is_complete_on(world, 1, 1).await);
+        world.rate = 0;
+        let silence = world.isolate(0).await;
+        world.run(GIVEN_UP).await;
+        assert_eq!([post(world, 0).await, post(world, 1).await], [Some(MissingReason::Fenced), None]);
+        assert_eq!(reconnect(world, 0).await, ["lost"]);
+        assert!(!is_complete_on(world, 0, 0).await && is_complete_on(world, 1, 2).await);
+        let told = world.clients[0].witness.reasons().len();
+        world.add_on(0, 0, "new");
+        world.run(2 * SECOND).await;
+        assert!(
+            world.is_live(0) && world.clients[0].witness.reasons().len() == told,
+            "a first join is complete"
+        );
+        world.resume(silence).await;
+        world.cluster.converged().await;
+        world.run(SECOND).await;
+        assert!(world.clients[0].witness.reasons().len() > told);
+        // The first flush reports the messages that the other servers have missed.
+        assert_ne!(post(world, 0).await, Some(MissingReason::Fenced));
+        assert_eq!(post(world, 0).await, None);
+    });
+}
+
+#[test]
+fn a_new_pod_inherits_the_fence_and_an_emitter_cannot_flush_behind_it() {
+    let Some(()) = support::slow() else { return };
+    directed(&["a", "b", "c", "a", "a", "a"], async |world| {
+        world.start(3, 0).await;
+        world.rate = 0;
+        world.run(SECOND).await;
+        world.cluster.partition([0, 3, 4], [1, 2]).await;
+        let silence = world.silence();
+        for errors in 1..=2 {
+            world.run(12 * SECOND).await;
+            let emitter = world.start_emitter(usize::MAX);
+            world.cut_emitter(emitter, &[1, 2]);
+            world.run(SECOND).await;
+            world.publish(emitter, Some(LOBBY), None);
+            world.close_emitter(emitter);
+            world.run(GIVEN_UP).await;
+            assert_eq!(world.emitter_errors.len(), errors);
+        }
+        world.start(4, 0).await;
+        assert_eq!(post(world, 4).await, Some(MissingReason::Fenced));
+        world.resume(silence).await;
+        world.cluster.converged().await;
+    });
+}
+
+async fn assert_goes_on_alone(world: &mut World<'_>) {
+    world.rate = 0;
+    world.run(GIVEN_UP + 5 * SECOND).await;
+    assert_ne!(post(world, 0).await, Some(MissingReason::Fenced));
+    assert_eq!(post(world, 0).await, None);
+    is_complete_on(world, 0, 0).await;
+    assert!(is_complete_on(world, 0, 0).await);
+}
+
+#[test]
+fn closed_ports_fence_nobody() {
+    directed(NODES, async |world| {
+        world.kill(1).await;
+        world.kill(2).await;
+        assert_goes_on_alone(world).await;
+    });
+}
+
+#[test]
+fn one_of_two_domains_goes_on_alone() {
+    directed(&["a", "b", "b", "a", "b", "b"], async |world| {
+        assert!(is_complete_on(world, 1, 0).await);
+        world.power_off("b").await;
+        assert_goes_on_alone(world).await;
+        assert_eq!(reconnect(world, 1).await, [""; 0], "a connected client has all flushed messages");
+    });
+}
+
+#[test]
+fn a_server_in_another_domain_lifts_the_fence_for_good() {
+    let Some(()) = support::slow() else { return };
+    directed(NODES, async |world| {
+        world.power_off("b").await;
+        world.power_off("c").await;
+        world.run(GIVEN_UP).await;
+        assert_eq!(post(world, 0).await, Some(MissingReason::Fenced));
+        world.start(4, 0).await;
+        world.run(SECOND).await;
+        world.drain(4);
+        assert_goes_on_alone(world).await;
+    });
+}
