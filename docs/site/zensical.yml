@@ -72,6 +72,7 @@ nav:
       - From Redis: docs/from-redis.md
   - Build:
       - Replay: docs/replay.md
+      - Failure domains: docs/failure-domains.md
       - Presence: docs/presence.md
       - Clients: docs/clients.md
       - Java and Android: docs/java.md

@@ -230,3 +230,21 @@ async fn a_server_has_to_return_its_address() {
 fn a_server_that_does_not_exist_cannot_be_isolated() {
     Cluster::simulate(Setup::default(), async |cluster: &mut Cluster| cluster.isolate(3).await);
 }
+
+/// Other systems may have only one loopback address.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_host_loses_power_with_all_its_servers() {
+    let serve = async |node: Node| {
+        let expected = if node.id().as_str() == "s1" { "127.0.0.2" } else { "127.0.0.1" };
+        assert_eq!(node.members()[0].addr.ip().to_string(), expected);
+        chat(node).await
+    };
+    let mut cluster = Cluster::start_on_hosts(["a", "b", "a"], serve).await;
+    cluster.power_off("a").await;
+    assert_eq!(Vec::from_iter(cluster.running()), [1]);
+    for server in cluster.servers_on("a") {
+        cluster.restart(server).await;
+    }
+    cluster.converged().await;
+}

@@ -242,3 +242,135 @@ impl Instance {
         was_due && self.gone <= lookup
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::Sighting;
+    use super::*;
+
+    /// Server `n` has the address 10.0.0.`n`.
+    fn id(server: u8) -> InstanceId {
+        InstanceId([server; 6])
+    }
+
+    fn observation(server: u8, domain: u64) -> Observation {
+        let place = Place { ip: [10, 0, 0, server].into(), domain: Some(DomainId(domain)) };
+        Observation { place, standing: Standing::Pledged, seems_closed: false, was_listed: false }
+    }
+
+    /// This server is in domain 0, and servers 1, 2 and so on are in these.
+    fn ledger(domains: &[u64]) -> Ledger {
+        let mut ledger = Ledger::at(observation(0, 0).place);
+        for (server, domain) in (1..).zip(domains) {
+            ledger.set_linked(id(server), true, Stamp(1));
+            ledger.describe(id(server), Some(true), None);
+            ledger.observe(id(server), observation(server, *domain));
+            ledger.note_single_domain(id(server), Some(Stamp::ZERO));
+        }
+        ledger
+    }
+
+    fn end(ledger: &mut Ledger, server: u8, end: End, at: u64) -> u64 {
+        ledger.report(id(server), (end, Stamp(at)), Stamp(at));
+        ledger.set_linked(id(server), false, Stamp(at));
+        ledger.horizon.lost_until.0
+    }
+
+    fn cut_off(mut ledger: Ledger, servers: &[u8]) -> Ledger {
+        servers.iter().for_each(|server| ledger.set_linked(id(*server), false, Stamp(10)));
+        servers.iter().for_each(|server| ledger.give_up(id(*server), Stamp(20)));
+        ledger
+    }
+
+    #[test]
+    fn the_standing_follows_from_the_other_domains() {
+        for (domains, lost, standing) in [
+            (&[0, 0][..], &[][..], Standing::Independent),
+            (&[0, 1, 1], &[], Standing::Replicated),
+            (&[1, 1], &[1, 2], Standing::Independent),
+            (&[1, 2], &[], Standing::Pledged),
+            (&[1, 2], &[1], Standing::Pledged),
+            (&[1, 2, 0], &[1, 2], Standing::Fenced),
+        ] {
+            assert_eq!(
+                cut_off(ledger(domains), lost).update_standing(None, Stamp(30)),
+                standing,
+                "{domains:?}"
+            );
+        }
+        let mut unnamed = cut_off(Ledger { own: None, ..ledger(&[1, 2]) }, &[1, 2]);
+        assert_eq!(unnamed.update_standing(None, Stamp(30)), Standing::Independent);
+    }
+
+    #[test]
+    fn only_another_domain_confirms_a_loss() {
+        for (by, standing) in [(3, Standing::Pledged), (2, Standing::Replicated)] {
+            let mut ledger = cut_off(ledger(&[1, 2, 0]), &[1]);
+            ledger.confirm_lost(id(by));
+            assert_eq!(ledger.update_standing(None, Stamp(30)), standing);
+        }
+    }
+
+    #[test]
+    fn a_stale_dns_answer_lifts_no_fence() {
+        for (was_listed, lookup, is_fenced) in
+            [(true, 9, true), (true, 10, false), (false, CACHED_US, true), (false, CACHED_US + 1, false)]
+        {
+            let mut ledger = cut_off(ledger(&[1, 2]), &[1, 2]);
+            ledger.observe(id(1), Observation { was_listed, ..observation(1, 1) });
+            ledger.update_standing(None, Stamp(30));
+            ledger.update_standing(Some(Stamp(lookup)), Stamp(40));
+            assert_eq!(
+                (ledger.is_fenced(), ledger.missed_until.0),
+                (is_fenced, if is_fenced { 30 } else { 40 })
+            );
+        }
+    }
+
+    #[test]
+    fn a_silent_server_counts_as_crashed_only_if_it_cannot_be_flushing() {
+        let site = ledger(&[1]).instances[&id(1)].site;
+        let silent = Sighting { id: id(1), is_linked: false, ran_until: Stamp(1), lost: None, site };
+        let unpledged = Sighting { site: site.map(|it| Site { is_pledged: false, ..it }), ..silent };
+        for (case, standing, by, sighting, also_silent, has_crashed) in [
+            ("with its neighbour", Standing::Pledged, 3, silent, 2, true),
+            ("with another domain", Standing::Pledged, 3, silent, 4, false),
+            ("no pledge here", Standing::Replicated, 3, silent, 1, false),
+            ("no pledge there", Standing::Pledged, 3, unpledged, 1, false),
+            ("lost there", Standing::Pledged, 3, Sighting { lost: Some(Stamp(5)), ..silent }, 1, false),
+            ("linked there", Standing::Pledged, 3, Sighting { is_linked: true, ..silent }, 1, false),
+            ("a witness in its domain", Standing::Pledged, 2, silent, 1, false),
+            ("a witness in this domain", Standing::Pledged, 4, silent, 1, false),
+        ] {
+            let mut ledger = ledger(&[1, 1, 2, 0]);
+            ledger.observe(id(1), Observation { standing, ..observation(1, 1) });
+            ledger.set_linked(id(1), false, Stamp(10));
+            ledger.sight(id(by), sighting, Stamp(11));
+            let ledger = cut_off(ledger, &[1, also_silent]);
+            assert_eq!(matches!(ledger.instances[&id(1)].status, Status::Ended(..)), has_crashed, "{case}");
+        }
+    }
+
+    #[test]
+    fn ends_in_one_domain_count_as_one_for_messages_with_a_copy_outside() {
+        for (until, horizons) in [(Some(0), [0, 0, 20]), (Some(5), [0, 5, 20]), (None, [0, 10, 20])] {
+            let mut ledger = ledger(&[1, 1, 2]);
+            ledger.note_single_domain(id(1), until.map(Stamp));
+            assert_eq!([1, 2, 3].map(|it| end(&mut ledger, it, End::Crashed, 10 * u64::from(it))), horizons);
+        }
+    }
+
+    #[test]
+    fn a_backup_covers_only_the_ends_that_its_keeper_knew_of() {
+        let handover = |successor| End::HandedOver { successor: id(successor), began: Stamp(20) };
+        for (began, omitted, successor, horizon) in
+            [(15, 3, 4, 0), (5, 3, 4, 10), (15, 2, 4, 10), (15, 3, 1, 10)]
+        {
+            let mut ledger = ledger(&[1, 2, 1, 3]);
+            end(&mut ledger, 2, handover(1), 10);
+            ledger.note_backup(id(1), Backup { began: Stamp(began), omitted: vec![id(omitted)] });
+            end(&mut ledger, 3, handover(successor), 20);
+            assert_eq!(end(&mut ledger, 1, End::Crashed, 30), horizon);
+        }
+    }
+}
