@@ -30,6 +30,8 @@ NO_AUDIENCE = (
 BIND_SECONDS = 60
 # The pause between the attempts of a worker that cannot start yet.
 RETRY_SECONDS = 1
+# The longest time over which the engine spreads the batches of clients in a shutdown.
+CLIENTS_SECONDS = 15
 
 
 class Core:
@@ -431,12 +433,14 @@ class Core:
 
     async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
+        # A signal is held back only for a limited time, and the drain needs the rest of it.
+        requests_deadline = time.monotonic() + CLIENTS_SECONDS + _web.drain_seconds()
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):
                 if self.is_async:
                     server.is_closing_ports = True
-                    await _web.close_ports()
+                    await _web.close_ports(requests_deadline)
                 await self.stop(for_good=True)
         finally:
             _process.release_signals(self)

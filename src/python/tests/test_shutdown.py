@@ -20,6 +20,9 @@ from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, lin
 CLUSTER = cluster_name("ending")
 QUICK = ["uvicorn"]
 RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
+# These would cut running requests off. Each has the way in which its application ends.
+ABRUPT = [("aiohttp", "unhandled"), ("tornado", "unhandled"), ("tornado", "handler"), ("daphne", "handler")]
+PATIENT = {"ROOMCAST_DRAIN_TIMEOUT": "5min"}
 
 
 @pytest.fixture(scope="module")
@@ -59,12 +62,11 @@ def assert_all_get_a_broadcast(server, clients):
 
 @pytest.mark.parametrize("name", [*QUICK, *slow(*(name for name in SETUPS if name not in [*QUICK, "fastapi"]))])
 def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witness, name):
-    server = start(name, workers=1, cluster=CLUSTER)
+    server = start(name, workers=1, cluster=CLUSTER, env=PATIENT if name == "tornado" else {})
     listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
     clients = js_clients(server.url, 40) + js_clients(server.url, 20, transports=["polling"])
     until(lambda: all(client.transport == "websocket" for client in clients[:40]), lambda: clients)
-    # Tornado has no graceful shutdown.
-    request = name != "tornado" and begin_request(server, server.pids[0])
+    request, link = begin_request(server, server.pids[0])
     server.signal()
     until(lambda: not any(client.connected for client in clients), lambda: clients)
     # After any other reason, clients do not reconnect.
@@ -73,16 +75,70 @@ def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witne
     assert [size for size, _ in batches] == [50, 10]
     assert batches[0][1] == 0
     assert batches[1][1] <= 50
-    if request:
-        finish_request(request[0])
-        assert request[1].getresponse().status == 200
-        request[1].close()
-        assert listener.said() == request[0]
+    finish_request(request)
+    assert link.getresponse().status == 200
+    link.close()
+    assert listener.said() == request
     server.wait()
     until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1, lambda: ask(witness, witness.pids[0]))
     listener.close()
     assert all(f"disconnected {client.sid}" in server.output for client in clients)
     assert complaints(server) + complaints(witness) == []
+
+
+def start_joined(name, ending, variables):
+    server = start(name, workers=1, cluster=CLUSTER, env={"ENDING": ending, **variables})
+    server.get("/app/start/-")
+    return server
+
+
+def outlast_idle_connections(server):
+    server.signal()
+    until(lambda: not is_listening(server), "the end of the port")
+    time.sleep(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "ending"), ABRUPT)
+def test_a_running_request_finishes_and_an_idle_connection_keeps_no_worker(witness, name, ending):
+    server = start_joined(name, ending, PATIENT)
+    listener = PinnedClient(witness, witness.pids[0], witness.pids[0], "websocket")
+    link_to(server, server.pids[0])
+    js_clients(server.url, transports=["polling"])
+    request, link = begin_request(server, server.pids[0])
+    outlast_idle_connections(server)
+    finish_request(request)
+    assert link.getresponse().status == 200
+    assert listener.said() == request
+    server.wait()
+    listener.close()
+    assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "ending"), ABRUPT)
+def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
+    size = 20 << 20
+    server = start_joined(name, ending, PATIENT)
+    link = link_to(server, server.pids[0])
+    link.request("GET", f"/app/download/{size}")
+    response = link.getresponse()
+    outlast_idle_connections(server)
+    assert len(response.read()) == size
+    server.wait()
+    assert complaints(server) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "ending"), ABRUPT)
+def test_an_endless_request_is_reported_and_does_not_prevent_the_drain(witness, name, ending):
+    server = start_joined(name, ending, {})
+    begin_request(server, server.pids[0])
+    server.signal()
+    server.wait()
+    assert "while HTTP requests are still running" in server.output
+    until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1)
+    assert complaints(witness) == []
 
 
 @pytest.mark.parametrize("mode", ["threading", *slow("gevent", "asgi")])

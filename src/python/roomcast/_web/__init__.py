@@ -16,6 +16,7 @@ from .granian import Granian
 from .greenlets import Greenlets
 from .gunicorn import gunicorn
 from .hypercorn import Hypercorn
+from .last_requests import drain_seconds as drain_seconds
 from .outlet import Outlet
 from .sanic import Sanic
 from .tornado import Tornado
@@ -89,11 +90,11 @@ def skips_exit_handlers() -> bool:
     return any(server.skips_exit_handlers() for server in _ALL)
 
 
-async def close_ports() -> None:
+async def close_ports(deadline: float) -> None:
     for server in _ALL:
         # Another version may have other names.
         with contextlib.suppress(AttributeError):
-            await server.close_ports()
+            await server.close_ports(deadline)
 
 
 def is_ending() -> bool:

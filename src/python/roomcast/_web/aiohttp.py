@@ -10,6 +10,7 @@ from .._private import Environ
 from . import supervisor
 from .accept_queue import adopt
 from .base import Abort, Found, Scene, WebServer, loaded
+from .last_requests import finish_requests
 from .outlet import Outlet
 
 # The event loop of each runner between its setup and its cleanup.
@@ -32,7 +33,10 @@ class Aiohttp(WebServer):
 
         async def on_cleanup(runner: Any) -> None:
             _runners.pop(runner, None)
-            await _end_connections(runner)
+            await _stop_sites(runner)
+            if _connections_of(runner):
+                # Requests may be on their way. aiohttp itself waits for those that have begun.
+                await asyncio.sleep(_native.REQUEST_SECONDS)
             await cleanup(runner)
 
         async def on_stop(site: Any) -> None:
@@ -46,10 +50,12 @@ class Aiohttp(WebServer):
         kind.setup, kind.cleanup, site_kind.stop = on_setup, on_cleanup, on_stop
         _close_after_responses()
 
-    async def close_ports(self) -> None:
-        for runner, loop in list(_runners.items()):
-            if loop is asyncio.get_running_loop():
-                await _end_connections(runner)
+    async def close_ports(self, deadline: float) -> None:
+        own = [it for it, loop in list(_runners.items()) if loop is asyncio.get_running_loop()]
+        for runner in own:
+            await _stop_sites(runner)
+        if _connections_of(*own):
+            await finish_requests(lambda: any(map(_is_busy, _connections_of(*own))), deadline)
 
     def find(self, scene: Scene) -> Found | None:
         # A runner freezes the application before it serves it.
@@ -70,15 +76,25 @@ class Aiohttp(WebServer):
         return abort
 
 
-async def _end_connections(runner: Any) -> None:
-    """Closes the ports, and reads the requests that are on their way."""
+async def _stop_sites(runner: Any) -> None:
     for site in runner.sites:
         # Another manager may have stopped it meanwhile.
         with contextlib.suppress(RuntimeError):
             await site.stop()
-    if runner.server and runner.server.connections:
+    if _connections_of(runner):
         _closing.add(runner.server)
-        await asyncio.sleep(_native.REQUEST_SECONDS)
+
+
+def _connections_of(*runners: Any) -> list[Any]:
+    return [it for runner in runners if runner.server for it in runner.server.connections]
+
+
+def _is_busy(connection: Any) -> bool:
+    if connection._payload_parser is not None:
+        return False  # a WebSocket
+    is_writing = connection.transport and connection.transport.get_write_buffer_size() > 0
+    # This future waits for the next request.
+    return bool(is_writing or connection._waiter is None or connection._waiter.done())
 
 
 def _close_after_responses() -> None:

@@ -160,8 +160,11 @@ class WebServer:
     def skips_exit_handlers(self) -> bool:
         return False
 
-    async def close_ports(self) -> None:
-        """A signal is about to end the process, without the web server's own shutdown."""
+    async def close_ports(self, deadline: float) -> None:
+        """A signal is about to end the process, without the web server's own shutdown.
+
+        It also waits for the running requests, but not beyond `deadline`.
+        """
 
     def is_ending(self) -> bool:
         return False

@@ -5,9 +5,9 @@ import contextlib
 import functools
 from typing import Any
 
-from .. import _native
 from .accept_queue import close_port
 from .base import Found, Scene, WebServer, loaded
+from .last_requests import finish_requests
 
 
 class Daphne(WebServer):
@@ -25,7 +25,7 @@ class Daphne(WebServer):
 
         # The reactor runs on until the result fires.
         def on_shutdown(server: Any) -> Any:
-            ending = asyncio.ensure_future(_end_connections(ports))
+            ending = asyncio.ensure_future(_end_connections(server, ports))
             deferred = loaded("twisted.internet.defer", "Deferred").fromFuture(ending)
             return deferred.addBoth(lambda _: kill_all(server))
 
@@ -36,8 +36,8 @@ class Daphne(WebServer):
         return Found() if scene.frame("daphne.server", "run") else None
 
 
-async def _end_connections(ports: list[Any]) -> None:
-    """Closes the ports, and reads the requests that are on their way."""
+async def _end_connections(server: Any, ports: list[Any]) -> None:
+    """Closes the ports, and waits for the last requests."""
     _close_after_responses()
     # Another version may have other names.
     for port in (it for it in ports if hasattr(it, "_shouldShutdown") and it.connected):
@@ -47,7 +47,19 @@ async def _end_connections(ports: list[Any]) -> None:
                 port.reactor.adoptStreamConnection(
                     connection.fileno(), connection.family, port.factory
                 )
-    await asyncio.sleep(_native.REQUEST_SECONDS)
+    await finish_requests(lambda: _is_busy(server))
+
+
+def _is_busy(server: Any) -> bool:
+    """An application can outlast its response, and a response can wait in Twisted's buffer."""
+    kind = loaded("twisted.web.http", "Request")
+    requests = [details for it, details in server.connections.items() if isinstance(it, kind)]
+    tasks = filter(None, (details.get("application_instance") for details in requests))
+    return (
+        any("disconnected" not in details for details in requests)
+        or not all(task.done() for task in tasks)
+        or bool(loaded("twisted.internet", "reactor").getWriters())
+    )
 
 
 def _close_now(port: Any) -> None:

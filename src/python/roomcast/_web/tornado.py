@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
+import math
+import signal
 import weakref
 from typing import Any
 
-from .. import _native
 from .._private import Environ
 from .accept_queue import close_port
 from .base import Abort, Found, Scene, WebServer, loaded
+from .last_requests import finish_requests
 from .outlet import Outlet
 
 # The `IOLoop` of each HTTP server.
@@ -21,6 +23,13 @@ class Tornado(WebServer):
         if async_mode != "tornado" or kind is None or hasattr(kind, "_has_roomcast"):
             return
         add_sockets, stop, close_all = kind.add_sockets, kind.stop, kind.close_all_connections
+        start_request = kind.start_request
+
+        # Tornado calls it as soon as a connection waits for its next request.
+        def on_request(server: Any, server_conn: Any, request_conn: Any) -> Any:
+            with contextlib.suppress(AttributeError):
+                server_conn._roomcast_request = request_conn
+            return start_request(server, server_conn, request_conn)
 
         def on_sockets(server: Any, sockets: Any) -> None:
             add_sockets(server, sockets)
@@ -37,18 +46,21 @@ class Tornado(WebServer):
                     connection.close()  # its client has left
 
         async def on_close_all(server: Any) -> None:
+            # Tornado's test cases call this too, and rely on it to abort requests.
+            waits = callable(signal.getsignal(signal.SIGTERM))
             with contextlib.suppress(AttributeError):
-                await _read_last_requests(server)
+                await _end_connections(server, math.inf, waits=waits)
             await close_all(server)
 
         kind._has_roomcast = True
         kind.add_sockets, kind.stop, kind.close_all_connections = on_sockets, on_stop, on_close_all
+        kind.start_request = on_request
 
-    async def close_ports(self) -> None:
+    async def close_ports(self, deadline: float) -> None:
         own = [server for server, loop in list(_servers.items()) if loop is _current_loop()]
         for server in own:
             server.stop()
-        await asyncio.gather(*map(_read_last_requests, own))
+        await asyncio.gather(*(_end_connections(server, deadline) for server in own))
 
     def find(self, scene: Scene) -> Found | None:
         kind = loaded("tornado.ioloop", "IOLoop")
@@ -81,7 +93,7 @@ def _current_loop() -> Any:
     return loaded("tornado.ioloop", "IOLoop").current(instance=False)
 
 
-async def _read_last_requests(server: Any) -> None:
+async def _end_connections(server: Any, deadline: float, *, waits: bool = True) -> None:
     """A proxy sends no further request over a connection that has had `Connection: close`."""
     if not server._connections:
         return
@@ -89,7 +101,13 @@ async def _read_last_requests(server: Any) -> None:
     # Of two calls at once, the first one restores the setting.
     was_off, settings.no_keep_alive = settings.no_keep_alive, True
     try:
-        await asyncio.sleep(_native.REQUEST_SECONDS)
+        await finish_requests(lambda: waits and any(map(_is_busy, server._connections)), deadline)
     finally:
         if not was_off:
             settings.no_keep_alive = False
+
+
+def _is_busy(connection: Any) -> bool:
+    """Whether a request has begun whose response the system has not taken yet."""
+    request = getattr(connection, "_roomcast_request", None)
+    return bool(request and request._request_start_line and not request._finish_future.done())

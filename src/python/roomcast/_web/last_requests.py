@@ -1,0 +1,36 @@
+"""Waits for the last requests of a web server that would cut them off in its shutdown."""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+
+from .. import _native
+from .._errors import warn_once
+
+DRAIN_SECONDS = 5
+STEP_SECONDS = 0.02
+
+
+def drain_seconds() -> float:
+    return DRAIN_SECONDS
+
+
+async def finish_requests(is_busy: Callable[[], bool], deadline: float = math.inf) -> None:
+    """Call it when the ports have closed. Returns at the drain timeout or `deadline` at the latest.
+
+    A proxy may have just sent a request over an idle connection. A response that began earlier
+    leaves such a connection, so the pause for those requests is repeated.
+    """
+    deadline = min(deadline, time.monotonic() + drain_seconds())
+    await asyncio.sleep(_native.REQUEST_SECONDS)
+    while is_busy():
+        if time.monotonic() >= deadline:
+            warn_once(
+                "this worker ends while HTTP requests are still running: end event streams "
+                "earlier, or raise ROOMCAST_DRAIN_TIMEOUT"
+            )
+            return
+        await asyncio.sleep(STEP_SECONDS)
+        if not is_busy():
+            await asyncio.sleep(min(_native.REQUEST_SECONDS, deadline - time.monotonic()))
