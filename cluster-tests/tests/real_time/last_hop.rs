@@ -41,6 +41,20 @@ async fn an_upgrade_after_a_full_poll_loses_nothing() {
     }
 }
 
+/// The client leaves the first ping unanswered, so engineioxide sends no other.
+#[tokio::test]
+async fn an_upgrade_during_a_burst_makes_up_for_the_ping_that_it_may_skip() {
+    for (layers, pings) in [(Layers::FrequentPings, 1), (Layers::Usual, 0)] {
+        let server = Server::start(Config::default(), layers).await;
+        let client = Polling::connect(server.addr, "").await;
+        server.burst(BURST, 1000).await;
+        client.poll().await;
+        let mut packets = Vec::new();
+        client.upgrade(&mut packets, |packets| numbers(packets).last() == Some(&(BURST - 1))).await;
+        assert_eq!(packets.iter().filter(|packet| *packet == "2").count(), pings);
+    }
+}
+
 /// The client's last poll has waited, so the upgrade begins at once.
 #[tokio::test]
 async fn an_upgrade_finds_room_in_a_buffer_that_a_burst_has_filled() {

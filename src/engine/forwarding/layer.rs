@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
@@ -160,8 +161,14 @@ impl AnyServer {
         request.extensions_mut().insert(Arc::clone(&session));
         let response = session.handshake(request, next.clone()).await;
         let begin = |id: &str, settings: &str| {
-            session.set_max_payload(max_payload(settings).unwrap_or(usize::MAX));
-            let token = parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default();
+            session.set_max_payload(setting(settings, "maxPayload").unwrap_or(usize::MAX));
+            let query = head.uri.query().unwrap_or_default();
+            if parameter(query, "EIO") == Some("4")
+                && let Some(interval_ms) = setting(settings, "pingInterval")
+            {
+                session.set_ping_interval(Duration::from_millis(interval_ms as u64));
+            }
+            let token = parameter(query, "t").unwrap_or_default();
             self.forwarder.polls.begin(&self.forwarder.name(id), token);
             self.sessions.begin_polling(id, &session, head, next);
         };
@@ -225,9 +232,9 @@ async fn detached(
     receiver.await.unwrap_or_else(|_| Err("this server is shutting down".into()))
 }
 
-/// The limit for the response to a poll, from the text of a handshake response.
-fn max_payload(settings: &str) -> Option<usize> {
-    settings.split_once(r#""maxPayload":"#)?.1.split([',', '}']).next()?.parse().ok()
+/// A number from the text of a handshake response.
+fn setting(settings: &str, name: &str) -> Option<usize> {
+    settings.split_once(format!(r#""{name}":"#).as_str())?.1.split([',', '}']).next()?.parse().ok()
 }
 
 /// The same URI with the plain session id that engineioxide knows.

@@ -3,6 +3,9 @@
 //! When the response to a poll reaches `max_payload`, engineioxide parks the next packet, and its WebSocket never sends that one. A poll
 //! that has to wait proves that nothing is parked, and parks nothing itself. So the request for the WebSocket is held until a poll waits,
 //! and meanwhile a poll takes everything that is queued. engineioxide 0.17.9 needs this.
+//!
+//! That version also skips a ping that is due during an upgrade, and the next one can be too late for the client. On a slow link, the last
+//! response prolongs the upgrade, so it carries an extra ping.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -30,6 +33,9 @@ use crate::engine::backlog::Backlog;
 const SEPARATOR: u8 = 0x1e;
 /// The packet with which an upgrade ends a poll.
 const NOOP: &[u8] = b"6";
+const PING: u8 = b'2';
+/// The default of engineioxide's `upgrade_timeout`.
+const LONGEST_UPGRADE: Duration = Duration::from_secs(10);
 /// A response that takes the whole queue ends beyond this size. The next poll continues.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 /// A client that has got a small response polls again within this time, if it polls during its upgrade at all.
@@ -61,6 +67,8 @@ struct State {
     upgrade: Option<oneshot::Sender<()>>,
     /// When such a request was last passed on.
     upgraded_at: Option<Instant>,
+    /// From this time on, an upgrade can overlap a ping. `None` if the client pings, or has had its extra ping.
+    may_skip_ping_from: Option<Instant>,
 }
 
 /// An extension of a poll. engineioxide drops it when the request has passed all layers.
@@ -88,6 +96,12 @@ impl PollingSession {
 
     pub(super) fn set_max_payload(&self, bytes: usize) {
         self.state.lock().max_payload = bytes;
+    }
+
+    /// Call it at the handshake, if it is the server that pings.
+    pub(super) fn set_ping_interval(&self, interval: Duration) {
+        self.state.lock().may_skip_ping_from =
+            Instant::now().checked_add(interval.saturating_sub(LONGEST_UPGRADE));
     }
 
     /// Serves a request for a WebSocket, once no packet is parked.
@@ -177,9 +191,21 @@ impl PollingSession {
     }
 
     /// The window opens only here. Otherwise a replay would keep adding to a joined response, which its client reads only when complete.
-    fn respond(&self, head: axum::http::response::Parts, payload: Bytes) -> Response {
+    fn respond(&self, mut head: axum::http::response::Parts, mut payload: Bytes) -> Response {
         self.backlog.fill.take(payload.len());
+        if self.take_extra_ping(payload.len()) {
+            payload = Bytes::from([&[PING, SEPARATOR][..], &payload[..]].concat());
+            head.headers.insert(CONTENT_LENGTH, HeaderValue::from(payload.len()));
+        }
         Response::from_parts(head, Body::from(payload))
+    }
+
+    /// Only a client that catches up gets one: engineioxide keeps the extra pong, and so notices a vanished client one ping later.
+    fn take_extra_ping(&self, response_bytes: usize) -> bool {
+        let mut state = self.state.lock();
+        let is_catching_up = self.backlog.fill.is_paced() || response_bytes > state.max_payload;
+        let upgraded_at = state.upgraded_at.filter(|_| is_catching_up && response_bytes > 0);
+        state.may_skip_ping_from.take_if(|from| upgraded_at.is_some_and(|at| at >= *from)).is_some()
     }
 
     /// The response, if engineioxide has packets for it. Otherwise its queue is empty, and an upgrade may begin.

@@ -65,3 +65,12 @@ def test_a_slow_replay_outlasts_the_ping_timeout(owner):
     routes = [{"transports": ["polling"]}, {"transports": ["websocket"]}, {}, {"forwarder": forwarder}]
     scenes = [{"owner": owner, "plan": plan | route} for route in routes]
     assert play(scenes, [forwarder], PING_INTERVAL_MS=1000, PING_TIMEOUT_MS=5000) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("owner", QUICK)
+def test_a_ping_that_is_due_during_an_upgrade_disconnects_nobody(owner):
+    """The last poll of a replay prolongs the upgrade by more than 2 s, so one of these overlaps the ping after 8 s."""
+    plan = {"hasKeepUp": True, "count": 600, "missed": 600, "meanBytes": 3000, "roundTripMs": 40, "bytesPerSecond": 100_000}
+    scenes = [{"owner": owner, "plan": plan | {"setupMs": setup_ms}} for setup_ms in (4500, 5500, 6500)]
+    assert play(scenes, [], PING_INTERVAL_MS=8000, PING_TIMEOUT_MS=8000) == []
