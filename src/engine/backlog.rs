@@ -31,6 +31,8 @@ const OVERHEAD_BYTES: usize = 128;
 const SMALL_BYTES: usize = 1024;
 /// A transport that has waited for messages this long has an empty queue, whatever was charged.
 const IDLE_TIME: Duration = Duration::from_secs(1);
+/// The writer of a tracked WebSocket takes its backlog over within this time.
+const TAKEOVER_TIME: Duration = Duration::from_secs(1);
 /// The size of the WebSocket frame `3probe`, the only one that a server writes before the client has completed its upgrade.
 const PROBE_BYTES: usize = 8;
 
@@ -74,6 +76,7 @@ struct Queue {
     /// The charges from before an upgrade, until the WebSocket's writer takes them over. They hold no lease, because the writer of an
     /// untracked connection never does.
     suspended: Vec<(usize, Weak<Lease>)>,
+    suspended_at: Option<Instant>,
     /// During an upgrade: the unwritten bytes of the probe response. engineioxide holds messages back until the client completes the
     /// upgrade, so the client counts as behind until its WebSocket writes more than that.
     probe_bytes: Option<usize>,
@@ -243,6 +246,12 @@ impl Backlog {
         self.queue.lock().is_observed
     }
 
+    /// Whether the transport reports what it takes, or may be about to because a WebSocket was just accepted.
+    pub(crate) fn may_be_observed(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.is_observed || queue.suspended_at.is_some_and(|at| at.elapsed() < TAKEOVER_TIME)
+    }
+
     pub(crate) fn set_observed(&self, is_observed: bool) {
         let mut queue = self.queue.lock();
         queue.is_observed = is_observed;
@@ -287,6 +296,7 @@ impl Backlog {
         queue.suspended =
             messages.filter_map(|(bytes, lease)| Some((bytes, Arc::downgrade(&lease?)))).collect();
         queue.bytes = 0;
+        queue.suspended_at = queue.is_observed.then(Instant::now);
         queue.is_observed = false;
     }
 
@@ -431,6 +441,16 @@ mod tests {
 
     fn held(all: &Backlogs) -> usize {
         all.bytes.load(Ordering::Relaxed) / (MESSAGE + OVERHEAD_BYTES)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upgrade_counts_as_untracked_only_when_no_writer_has_taken_over() {
+        let all = &server().backlogs;
+        let backlog = client(all, false);
+        all.offer_upgrade(&backlog);
+        assert!(backlog.may_be_observed() && !backlog.is_observed());
+        tokio::time::sleep(TAKEOVER_TIME).await;
+        assert!(!backlog.may_be_observed());
     }
 
     #[tokio::test]

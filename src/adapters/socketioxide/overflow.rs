@@ -94,7 +94,9 @@ impl Recipient {
 
     /// Whether a message that can wait in the log or the overflow may be queued now, as far as bytes are concerned.
     pub(super) fn is_within_window(&self) -> bool {
-        self.backlog.as_ref().is_none_or(|backlog| backlog.fill.is_within_window() || !backlog.is_observed())
+        self.backlog
+            .as_ref()
+            .is_none_or(|backlog| backlog.fill.is_within_window() || !backlog.may_be_observed())
     }
 
     pub(super) fn has_slots(&self, slots: usize) -> bool {
