@@ -3,20 +3,28 @@
 //! A child that outlives a crashed server would keep its successor from binding a port, and make the crash look like a stall.
 
 #[cfg(all(unix, feature = "bridge"))]
-pub use self::unix::release_in_child;
+pub use self::unix::{after_fork, before_fork, release_in_child};
 #[cfg(all(unix, feature = "bridge"))]
-pub(crate) use self::unix::withhold;
+pub(crate) use self::unix::{open_withheld, withhold};
 
 /// Only the processes of bindings fork.
 #[cfg(not(all(unix, feature = "bridge")))]
 pub(crate) fn withhold<T>(_: &T) {}
 
+#[cfg(all(not(unix), feature = "bridge"))]
+pub(crate) fn open_withheld<T>(open: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
+    open()
+}
+
 #[cfg(all(unix, feature = "bridge"))]
 #[expect(unsafe_code, reason = "a descriptor is only queried, and replaced if it still is the listed file")]
 mod unix {
+    use std::io;
     use std::mem::ManuallyDrop;
     use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
     use std::sync::LazyLock;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
 
     use arc_swap::ArcSwap;
     use rustix::fs::{Mode, OFlags, Stat};
@@ -24,11 +32,33 @@ mod unix {
 
     /// Closed descriptors are removed whenever one is added. A lock could be held at a fork.
     static WITHHELD: LazyLock<ArcSwap<Vec<Withheld>>> = LazyLock::new(ArcSwap::default);
+    /// Held during a fork, and from the opening of a port until it is listed. Unlike a mutex, a child can release it.
+    static IS_LOCKED: AtomicBool = AtomicBool::new(false);
+    /// The longest wait for that lock. A bind may resolve a name, and so need a lock of the C library that the forking thread holds.
+    const MAX_WAIT_MS: u32 = 5_000;
 
     #[derive(Clone, Copy)]
     struct Withheld {
         descriptor: RawFd,
         file: Stat,
+    }
+
+    /// Opens a descriptor and marks it, with no fork in between. For one that holds a port from the start.
+    pub(crate) fn open_withheld<T: AsFd>(open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        lock();
+        let opened = open().inspect(withhold);
+        unlock();
+        opened
+    }
+
+    /// Waits for a port that is being opened. [`after_fork`] has to follow in the parent, and [`release_in_child`] in the child.
+    pub fn before_fork() {
+        lock();
+    }
+
+    /// Lets the parent open ports again.
+    pub fn after_fork() {
+        unlock();
     }
 
     /// Marks a descriptor for [`release_in_child`], until it is closed.
@@ -43,11 +73,26 @@ mod unix {
 
     /// Replaces the marked descriptors with `/dev/null`. Their numbers stay taken, because the child never drops their owners.
     pub fn release_in_child() {
+        unlock();
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
         let Ok(null) = rustix::fs::open(c"/dev/null", flags, Mode::empty()) else { return };
         for mut descriptor in WITHHELD.load().iter().filter_map(Withheld::open) {
             let _ = dup2(&null, &mut descriptor).and_then(|()| fcntl_setfd(&*descriptor, FdFlags::CLOEXEC));
         }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a fork handler has no runtime")]
+    fn lock() {
+        for _ in 0..MAX_WAIT_MS {
+            if !IS_LOCKED.swap(true, Ordering::Acquire) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    fn unlock() {
+        IS_LOCKED.store(false, Ordering::Release);
     }
 
     impl Withheld {
@@ -57,6 +102,32 @@ mod unix {
             let descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(self.descriptor) });
             let now = rustix::fs::fstat(&*descriptor).ok()?;
             (now.st_dev == self.file.st_dev && now.st_ino == self.file.st_ino).then_some(descriptor)
+        }
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use super::*;
+
+        #[test]
+        #[expect(clippy::disallowed_methods, reason = "it holds a stall")]
+        fn a_fork_waits_until_a_new_port_is_listed() {
+            let (bound, has_bound) = std::sync::mpsc::channel();
+            let opening = std::thread::spawn(move || {
+                open_withheld(|| {
+                    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+                    bound.send(listener.as_raw_fd()).unwrap();
+                    std::thread::sleep(Duration::from_millis(50));
+                    Ok(listener)
+                })
+            });
+            let descriptor = has_bound.recv().unwrap();
+            before_fork();
+            let is_listed =
+                WITHHELD.load().iter().any(|it| it.descriptor == descriptor && it.open().is_some());
+            after_fork();
+            assert!(is_listed);
+            opening.join().unwrap().unwrap();
         }
     }
 }

@@ -27,7 +27,7 @@ mod linux {
     use tokio::time::{sleep, timeout};
 
     use super::PREFIX;
-    use crate::base::forks::withhold;
+    use crate::base::forks::open_withheld;
 
     /// How long a borrower waits for a lender, which may be stalled.
     const BORROW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,8 +37,7 @@ mod linux {
     /// Gives a copy of `listener` to each process of this user that asks for `name`.
     pub(crate) async fn lend(name: &str, listener: &TcpListener) {
         // Without a lender, a sibling binds the port once it is free.
-        let Ok(borrowers) = UnixListener::bind(format!("\0{PREFIX}{name}")) else { return };
-        withhold(&borrowers);
+        let Ok(borrowers) = open_withheld(|| UnixListener::bind(format!("\0{PREFIX}{name}"))) else { return };
         loop {
             match borrowers.accept().await {
                 // A new connection's buffer is empty, so this does not have to wait.
@@ -52,7 +51,7 @@ mod linux {
         let borrowing = async {
             let stream = UnixStream::connect(format!("\0{PREFIX}{name}")).await?;
             check_user(&stream)?;
-            stream.async_io(Interest::READABLE, || receive(&stream)).await
+            stream.async_io(Interest::READABLE, || open_withheld(|| receive(&stream))).await
         };
         timeout(BORROW_TIMEOUT, borrowing).await?
     }

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::folder::{Folder, unique_name};
 use super::status::{self, Sibling};
 use super::{Worker, lending};
-use crate::base::forks::withhold;
+use crate::base::forks::open_withheld;
 use crate::base::parse::{bind, each_port};
 use crate::node::Node;
 use crate::node::builder::Service;
@@ -58,7 +58,7 @@ pub(in crate::bridge) async fn open(
     if let Some(worker) = worker.filter(|_| is_single) {
         return share(node, worker, service, addr).await;
     }
-    let listener = bind(addr).inspect(withhold)?;
+    let listener = open_withheld(|| bind(addr))?;
     let bound = listener.local_addr()?;
     mark_open(node, bound);
     match service {
@@ -81,7 +81,7 @@ async fn share(node: &Node, worker: &Worker, service: Service, addr: &str) -> io
     let (listener, bound) = match worker.folder.list::<Share>(&keys)?.first() {
         Some(sibling) => (None, sibling.bound),
         None => {
-            let listener = bind(addr).inspect(withhold)?;
+            let listener = open_withheld(|| bind(addr))?;
             let bound = listener.local_addr()?;
             (Some(listener), bound)
         }
@@ -108,7 +108,7 @@ async fn share(node: &Node, worker: &Worker, service: Service, addr: &str) -> io
 }
 
 fn serve_own_status(node: &Node) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).inspect(withhold)?;
+    let listener = open_withheld(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
     listener.set_nonblocking(true)?;
     let bound = listener.local_addr()?;
     mark_open(node, bound);
@@ -143,11 +143,11 @@ impl SharedPort {
     async fn acquire(&self) -> TcpListener {
         loop {
             for sibling in self.siblings() {
-                if let Ok(listener) = lending::borrow(&sibling.lender).await.inspect(withhold) {
+                if let Ok(listener) = lending::borrow(&sibling.lender).await {
                     return listener;
                 }
             }
-            if let Ok(listener) = bind(&self.own.bound.to_string()).inspect(withhold) {
+            if let Ok(listener) = open_withheld(|| bind(&self.own.bound.to_string())) {
                 return listener;
             }
             sleep(RETRY_PAUSE).await;
@@ -161,7 +161,7 @@ impl SharedPort {
         listener: &TcpListener,
         has_siblings: bool,
     ) -> io::Result<()> {
-        let listener = listener.try_clone().inspect(withhold)?;
+        let listener = open_withheld(|| listener.try_clone())?;
         if service == Service::Redis {
             return crate::ingress::redis::serve_until_stopped(node, listener);
         }

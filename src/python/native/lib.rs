@@ -51,6 +51,16 @@ fn run_command(py: Python<'_>, args: Vec<std::ffi::OsString>) -> u8 {
     py.detach(|| cli::run(std::iter::once("roomcast".into()).chain(args)))
 }
 
+#[cfg(unix)]
+extern "C" fn before_fork() {
+    bridge::before_fork();
+}
+
+#[cfg(unix)]
+extern "C" fn after_fork() {
+    bridge::after_fork();
+}
+
 /// The C library calls this in every forked child, also if the fork has bypassed Python's hooks.
 #[cfg(unix)]
 extern "C" fn on_fork() {
@@ -60,9 +70,12 @@ extern "C" fn on_fork() {
 #[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     #[cfg(unix)]
-    #[expect(unsafe_code, reason = "the handler takes no lock, and Python never unloads an extension module")]
+    #[expect(
+        unsafe_code,
+        reason = "the child's handler takes no lock, and Python never unloads an extension module"
+    )]
     unsafe {
-        libc::pthread_atfork(None, None, Some(on_fork));
+        libc::pthread_atfork(Some(before_fork), Some(after_fork), Some(on_fork));
     }
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add("CLIENT_MODULE", client::MODULE)?;
