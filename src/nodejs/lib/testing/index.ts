@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { closeInSlices } from "../clients";
 import type { RoomcastOptions } from "../options";
 import { type ClientSocket, TestClient } from "./client";
-import { Host, type Served } from "./host";
+import { Incarnation, type Served } from "./incarnation";
 import { Relay, type Rule } from "./relay";
 import { Trace } from "./trace";
 import { clearTimeout, performance, setTimeout, sleep } from "../timers";
@@ -14,7 +14,7 @@ import { clearTimeout, performance, setTimeout, sleep } from "../timers";
 Object.defineProperty(exports, "default", { value: exports });
 
 export type { ClientSocket, TestClient } from "./client";
-export type { Served, SocketIoServer } from "./host";
+export type { Served, SocketIoServer } from "./incarnation";
 export type { Rule } from "./relay";
 
 /** Starts one server: it passes `options` to `createAdapter`, and listens on a free port. */
@@ -41,7 +41,7 @@ const TRACE_TITLE = "What happened, in seconds:";
 
 /** The servers of a test, numbered from 0, with the ids `s0`, `s1` and so on. */
 export class Cluster<T extends Served = Served> {
-  private readonly hosts: (Host<T> | undefined)[];
+  private readonly servers: (Incarnation<T> | undefined)[];
   /** The UDP address at which the others reach each running server. */
   private readonly addresses = new Map<number, string>();
   private readonly clients: TestClient[] = [];
@@ -55,7 +55,7 @@ export class Cluster<T extends Served = Served> {
     private readonly serve: Serve<T>,
     private readonly timeoutMs: number,
   ) {
-    this.hosts = Array.from({ length: count }, () => undefined);
+    this.servers = Array.from({ length: count }, () => undefined);
   }
 
   /** Starts the servers, and waits until they are linked. Call `close()` at the end, or use `run`. */
@@ -91,12 +91,12 @@ export class Cluster<T extends Served = Served> {
 
   /** The value that the start function returned for a running server. */
   server(server: number): T {
-    return this.host(server).served;
+    return this.running(server).served;
   }
 
   /** The URL of a running server for clients. It changes with a restart. */
   url(server: number): string {
-    return this.host(server).url!;
+    return this.running(server).url!;
   }
 
   /** Connects an official client to a server. If that server has ended, the client reconnects to the next running one. */
@@ -113,8 +113,8 @@ export class Cluster<T extends Served = Served> {
     socket.on("disconnect", (reason: string) => this.events.add(`s${server}`, `${name} has disconnected: ${reason}`));
     socket.on("connect_error", (error: Error) => (refusal = `: ${error.message}`));
     socket.io.on("reconnect_attempt", () => {
-      server = this.hosts.map((_, step) => (server + step) % this.hosts.length).find((next) => this.hosts[next]) ?? server;
-      socket.io.uri = this.hosts[server]?.url ?? socket.io.uri;
+      server = this.servers.map((_, step) => (server + step) % this.servers.length).find((next) => this.servers[next]) ?? server;
+      socket.io.uri = this.servers[server]?.url ?? socket.io.uri;
     });
     socket.connect();
     await this.wait(() => socket.connected, () => `${name} did not connect to s${server}${refusal}`);
@@ -128,7 +128,7 @@ export class Cluster<T extends Served = Served> {
 
   /** Drops all packets from and to a server, until `heal()`. Its clients still reach it. */
   isolate(server: number): Promise<void> {
-    return this.partition([server], [...this.hosts.keys()].filter((other) => other !== server));
+    return this.partition([server], [...this.servers.keys()].filter((other) => other !== server));
   }
 
   /** Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal()`. */
@@ -152,21 +152,21 @@ export class Cluster<T extends Served = Served> {
 
   /** Ends a server as a crash does: its connections break, and nothing more reaches the others. Its disconnect handlers still run. */
   async kill(server: number): Promise<void> {
-    const host = this.take(server, "is killed");
+    const incarnation = this.take(server, "is killed");
     await this.relay.execute({ type: "close", server });
-    await host.kill();
+    await incarnation.kill();
   }
 
   /** Shuts a server down gracefully, as in a rolling update. */
   async shutDown(server: number): Promise<void> {
-    const host = this.take(server, "shuts down");
-    await closeInSlices(host.io as unknown as Parameters<typeof closeInSlices>[0]);
+    const incarnation = this.take(server, "shuts down");
+    await closeInSlices(incarnation.io as unknown as Parameters<typeof closeInSlices>[0]);
     try {
-      const closed = Promise.resolve(host.io.close()).then(() => true);
-      await this.wait(() => closed, () => `${host.id} did not close: is an HTTP response still open?`);
-      await host.node?.drain();
+      const closed = Promise.resolve(incarnation.io.close()).then(() => true);
+      await this.wait(() => closed, () => `${incarnation.id} did not close: is an HTTP response still open?`);
+      await incarnation.node?.drain();
     } catch (error) {
-      await host.kill();
+      await incarnation.kill();
       throw error;
     } finally {
       await this.relay.execute({ type: "close", server });
@@ -176,7 +176,7 @@ export class Cluster<T extends Served = Served> {
   /** Starts a server again under its id. One that still runs is killed first. */
   async restart(server: number): Promise<void> {
     this.check(server);
-    if (this.hosts[server]) {
+    if (this.servers[server]) {
       await this.kill(server);
     }
     await this.launch(server);
@@ -184,13 +184,13 @@ export class Cluster<T extends Served = Served> {
 
   /** Waits until all running servers are ready, and list exactly each other as live. */
   converged(): Promise<void> {
-    const live = ({ node }: Host<T>): string => String(node?.members().filter(({ state }) => state === "live").map(({ id }) => id).sort());
-    const lagging = (): Host<T> | undefined => {
-      const hosts = this.hosts.filter((host): host is Host<T> => host?.node !== undefined);
-      return hosts.find((host) => live(host) !== String(hosts.map(({ id }) => id).sort()) || host.node?.whyNotReady());
+    const live = ({ node }: Incarnation<T>): string => String(node?.members().filter(({ state }) => state === "live").map(({ id }) => id).sort());
+    const lagging = (): Incarnation<T> | undefined => {
+      const servers = this.servers.filter((server): server is Incarnation<T> => server?.node !== undefined);
+      return servers.find((server) => live(server) !== String(servers.map(({ id }) => id).sort()) || server.node?.whyNotReady());
     };
-    const describe = (host = lagging()): string =>
-      `the servers have not converged${host ? `: ${host.id} lists ${live(host)} as live` : ""}. Does the function pass its options to createAdapter?`;
+    const describe = (server = lagging()): string =>
+      `the servers have not converged${server ? `: ${server.id} lists ${live(server)} as live` : ""}. Does the function pass its options to createAdapter?`;
     return this.wait(() => !lagging(), describe);
   }
 
@@ -222,7 +222,7 @@ export class Cluster<T extends Served = Served> {
       // Servers that cannot drain would warn about messages that only wait for their acknowledgement.
       await this.relay.execute({ type: "heal" });
     } finally {
-      await Promise.all(this.hosts.splice(0).map((host) => host?.close())).finally(() => this.relay.close());
+      await Promise.all(this.servers.splice(0).map((incarnation) => incarnation?.close())).finally(() => this.relay.close());
     }
   }
 
@@ -230,18 +230,18 @@ export class Cluster<T extends Served = Served> {
     const { inside, outside } = await this.relay.execute({ type: "open", server });
     const [id, advertise] = [`s${server}`, `127.0.0.1:${outside}`];
     const options = { id, cluster: "test", secret: this.secret, listen: `127.0.0.1:${inside}`, advertise, seeds: [advertise, ...this.addresses.values()] };
-    const host = new Host(id, await this.serve(options), this.events);
-    this.hosts[server] = host;
+    const incarnation = new Incarnation(id, await this.serve(options), this.events);
+    this.servers[server] = incarnation;
     this.addresses.set(server, advertise);
-    await this.wait(() => host.url, () => `${id} does not listen: the function has to call listen(0)`);
+    await this.wait(() => incarnation.url, () => `${id} does not listen: the function has to call listen(0)`);
   }
 
-  private take(server: number, what: string): Host<T> {
-    const host = this.host(server);
-    this.hosts[server] = undefined;
+  private take(server: number, what: string): Incarnation<T> {
+    const incarnation = this.running(server);
+    this.servers[server] = undefined;
     this.addresses.delete(server);
-    this.events.add(host.id, what);
-    return host;
+    this.events.add(incarnation.id, what);
+    return incarnation;
   }
 
   private async between(one: number[], other: number[], rule: Rule, what: string): Promise<void> {
@@ -252,21 +252,21 @@ export class Cluster<T extends Served = Served> {
     await this.relay.execute({ type: "rule", paths, rule, adds: true });
   }
 
-  private host(server: number): Host<T> {
+  private running(server: number): Incarnation<T> {
     this.check(server);
-    const host = this.hosts[server];
-    if (!host) {
+    const incarnation = this.servers[server];
+    if (!incarnation) {
       throw new Error(`s${server} does not run: restart it first`);
     }
-    return host;
+    return incarnation;
   }
 
   private check(...servers: number[]): void {
     if (this.closing) {
       throw new Error("the cluster is closed");
     }
-    for (const server of servers.filter((server) => !(Number.isInteger(server) && server in this.hosts))) {
-      throw new RangeError(`there is no server ${server}: expected a number from 0 to ${this.hosts.length - 1}`);
+    for (const server of servers.filter((server) => !(Number.isInteger(server) && server in this.servers))) {
+      throw new RangeError(`there is no server ${server}: expected a number from 0 to ${this.servers.length - 1}`);
     }
   }
 

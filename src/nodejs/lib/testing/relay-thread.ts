@@ -8,30 +8,30 @@ import { parentPort } from "node:worker_threads";
 import type { Command, Ports, Rule } from "./relay";
 import { setTimeout } from "../timers";
 
-const HOST = "127.0.0.1";
+const LOOPBACK = "127.0.0.1";
 
 /** A running server: the socket at which the others reach it, and the port on which it listens. */
-const hosts = new Map<number, { outside: Socket; inside: number }>();
+const servers = new Map<number, { outside: Socket; inside: number }>();
 /** By `"from to"`. */
 const rules = new Map<string, Rule>();
 
 async function bind(): Promise<Socket> {
-  const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, HOST);
+  const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, LOOPBACK);
   await once(socket, "listening");
   // A packet that cannot be sent is lost, as in any network.
   return socket.on("error", () => {});
 }
 
 function relay(packet: Buffer, fromPort: number, to: number): void {
-  const [from, source] = [...hosts].find(([, { inside }]) => inside === fromPort) ?? [];
+  const [from, source] = [...servers].find(([, { inside }]) => inside === fromPort) ?? [];
   const { cut = false, loss = 0, delayMs = 0 } = rules.get(`${from} ${to}`) ?? {};
   if (from === undefined || cut || Math.random() < loss) {
     return;
   }
   const send = (): void => {
-    const target = hosts.get(to);
-    if (source && target && hosts.get(from) === source) {
-      source.outside.send(packet, target.inside, HOST);
+    const target = servers.get(to);
+    if (source && target && servers.get(from) === source) {
+      source.outside.send(packet, target.inside, LOOPBACK);
     }
   };
   if (delayMs > 0) {
@@ -47,14 +47,14 @@ async function execute(command: Command): Promise<Ports | undefined> {
       const [outside, free] = [await bind(), await bind()];
       const inside = free.address().port;
       await new Promise<void>((resolve) => free.close(resolve));
-      hosts.set(command.server, { outside, inside });
+      servers.set(command.server, { outside, inside });
       outside.on("message", (packet, { port }) => relay(packet, port, command.server));
       return { inside, outside: outside.address().port };
     }
     case "close":
       // The closed port is how the others learn that the process has ended.
-      hosts.get(command.server)?.outside.close();
-      hosts.delete(command.server);
+      servers.get(command.server)?.outside.close();
+      servers.delete(command.server);
       return undefined;
     case "rule":
       command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, { ...(command.adds && rules.get(`${from} ${to}`)), ...command.rule }));

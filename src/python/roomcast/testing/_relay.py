@@ -32,7 +32,7 @@ class Rule:
 
 
 @dataclasses.dataclass(frozen=True)
-class _Host:
+class _Endpoint:
     # `None` for an emitter, to which no rule applies.
     server: int | None
     # The port on which it listens, and the socket at which the others reach it.
@@ -44,8 +44,8 @@ class Relay:
     def __init__(self) -> None:
         # By sender and recipient.
         self.rules: dict[tuple[int | None, int | None], Rule] = {}
-        self._hosts: dict[int, _Host] = {}
-        self._delayed: list[tuple[float, int, _Host, _Host, bytes]] = []
+        self._endpoints: dict[int, _Endpoint] = {}
+        self._delayed: list[tuple[float, int, _Endpoint, _Endpoint, bytes]] = []
         self._delayed_bytes = 0
         self._order = itertools.count()
         # Tests may seed the global generator, and must not see it advance.
@@ -64,9 +64,9 @@ class Relay:
         Returns the address that it must advertise.
         """
         with self._lock:
-            host = self._open(server, inside)
+            endpoint = self._open(server, inside)
         self._wake.send(b"\0")
-        return f"{HOST}:{host.outside.getsockname()[1]}"
+        return f"{HOST}:{endpoint.outside.getsockname()[1]}"
 
     def detach(self, inside: int) -> None:
         """The closed port is how the others learn that the process has ended."""
@@ -77,26 +77,26 @@ class Relay:
         self._is_closed = True
         self._wake.send(b"\0")
         self._thread.join()
-        for inside in list(self._hosts):
+        for inside in list(self._endpoints):
             self.detach(inside)
         self._selector.close()
         self._woken.close()
         self._wake.close()
 
-    def _open(self, server: int | None, inside: int) -> _Host:
+    def _open(self, server: int | None, inside: int) -> _Endpoint:
         outside = socket.socket(type=socket.SOCK_DGRAM)
         outside.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         outside.setblocking(False)
         outside.bind((HOST, 0))
         self._remove(inside)
-        host = self._hosts[inside] = _Host(server, inside, outside)
-        self._selector.register(outside, selectors.EVENT_READ, host)
-        return host
+        endpoint = self._endpoints[inside] = _Endpoint(server, inside, outside)
+        self._selector.register(outside, selectors.EVENT_READ, endpoint)
+        return endpoint
 
     def _remove(self, inside: int) -> None:
-        if host := self._hosts.pop(inside, None):
-            self._selector.unregister(host.outside)
-            host.outside.close()
+        if endpoint := self._endpoints.pop(inside, None):
+            self._selector.unregister(endpoint.outside)
+            endpoint.outside.close()
 
     def _run(self) -> None:
         while not self._is_closed:
@@ -116,9 +116,9 @@ class Relay:
                     with contextlib.suppress(OSError):
                         self._forward(key.data)
 
-    def _forward(self, target: _Host) -> None:
+    def _forward(self, target: _Endpoint) -> None:
         packet, (_, port) = target.outside.recvfrom(MAX_PACKET_BYTES)
-        source = self._hosts.get(port) or self._open_for_emitter(port)
+        source = self._endpoints.get(port) or self._open_for_emitter(port)
         rule = self.rules.get((source.server, target.server), Rule())
         if rule.cut or self._random.random() < rule.loss:
             return
@@ -131,14 +131,14 @@ class Relay:
                 (time.monotonic() + rule.delay, next(self._order), source, target, packet),
             )
 
-    def _open_for_emitter(self, port: int) -> _Host:
-        emitters = [host for host in self._hosts.values() if host.server is None]
+    def _open_for_emitter(self, port: int) -> _Endpoint:
+        emitters = [endpoint for endpoint in self._endpoints.values() if endpoint.server is None]
         if len(emitters) == MAX_EMITTERS:
             self._remove(emitters[0].inside)
         return self._open(None, port)
 
 
-def _send(source: _Host, target: _Host, packet: bytes) -> None:
+def _send(source: _Endpoint, target: _Endpoint, packet: bytes) -> None:
     # A packet that cannot be sent is lost, as in any network.
     with contextlib.suppress(OSError):
         source.outside.sendto(packet, (HOST, target.inside))

@@ -1,4 +1,4 @@
-// One incarnation of an application server in a test: traces its cluster events, and ends it. A restart creates a new `Host`.
+// One incarnation of an application server in a test: traces its cluster events, and ends it. A restart creates a new one.
 
 import type { Server as HttpServer } from "node:http";
 import type { Socket } from "node:net";
@@ -14,7 +14,7 @@ export interface SocketIoServer {
 /** The result of the function that starts a server: its Socket.IO server, or an object that has it as `io`. */
 export type Served = SocketIoServer | { io: SocketIoServer };
 
-export class Host<T extends Served> {
+export class Incarnation<T extends Served> {
   readonly io: SocketIoServer;
   /** `undefined` if the server does not use roomcast. */
   readonly node: Node | undefined;
