@@ -19,7 +19,10 @@ export interface FlushOptions {
 
 /** The error of a failed `flush`. The messages may still arrive, so a message that is emitted again can arrive twice. */
 export interface FlushError extends Error {
-  /** The ids of the servers that have not confirmed the messages. This server is listed if it could not send them. */
+  /**
+   * The ids of the servers that have not confirmed the messages. This server is listed if it could not send them, or if it is fenced: see the
+   * option `failureDomain`. The error's message has the reason for each.
+   */
   missing: string[];
 }
 

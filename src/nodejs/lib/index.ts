@@ -112,7 +112,7 @@ export function alongside(adapter: AdapterConstructor, old: (nsp: any) => any): 
  * });
  *
  * @param io - a Socket.IO server, or one of its namespaces
- * @throws a `FlushError` at the timeout, or if a message was dropped since the last flush
+ * @throws a `FlushError` at the timeout, if a message was dropped since the last flush, or if this server is fenced
  */
 export async function flush(io: { adapter: any }, options?: FlushOptions): Promise<void> {
   const server = io as any;

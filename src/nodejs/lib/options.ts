@@ -28,6 +28,13 @@ export interface RoomcastOptions {
    */
   advertise?: string | undefined;
   /**
+   * The name of the machine or zone with which this server can fail: 1 to 253 bytes, without control characters. With `keepMissed`, a message's
+   * replica is in another domain, and a domain that stays cut off from two or more others is fenced: its flushes fail, and returning clients
+   * are told `lost`. Servers with one IP address are always in one domain. `ROOMCAST_FAILURE_DOMAIN`
+   * @default none: servers are compared by their IP addresses, and never fenced
+   */
+  failureDomain?: string | undefined;
+  /**
    * Where to look for other servers, each as `host:port` or `host:first-last`. Names are looked up again and again. `ROOMCAST_SEEDS`
    * @default []
    */
@@ -156,6 +163,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   id: TEXT,
   listen: TEXT,
   advertise: TEXT,
+  failureDomain: TEXT,
   seeds: SEEDS,
   secret: TEXT,
   alsoAccept: TEXTS,

@@ -31,6 +31,12 @@ async function untilReceived(clients, values) {
   clients.forEach(({ got }) => assert.deepEqual(got.flat().sort(), [...values].sort()));
 }
 
+test("workers with only a failure domain find each other", OPTIONS, async (t) => {
+  const application = new Machine(t).start();
+  const settings = [adapters({ failureDomain: "rack 1" }), { ROOMCAST_FAILURE_DOMAIN: "rack 1" }, {}];
+  await untilCluster(await Promise.all(settings.map((env) => application.fork(env))));
+});
+
 test("workers without settings serve default clients as one cluster", OPTIONS, async (t) => {
   const machine = new Machine(t);
   const application = machine.start();

@@ -48,7 +48,10 @@ class LostError(Error):
     """
 
     missing: Sequence[str] = ()
-    """The ids of those servers, including this server if it could not send. Empty in a job."""
+    """The ids of those servers, including this server if it could not send or is fenced.
+
+    The error's message has the reason for each. Empty in a job.
+    """
 
 
 class IncompleteError(Error):

@@ -37,6 +37,7 @@ class _Base:
         seeds: str | Sequence[str] | None = None,
         listen: str | None = None,
         advertise: str | None = None,
+        failure_domain: str | None = None,
         id: str | None = None,
         also_accept: str | Sequence[str] | None = None,
         memory_bytes: int | str | None = None,
@@ -84,6 +85,12 @@ class _Base:
                 interface.
             advertise: The address that other servers dial: `ip:port` or `ip`. Default: `POD_IP`,
                 else the listen address, or for `0.0.0.0` the local address that routes to a seed.
+            failure_domain: The name of the machine or zone with which this server can fail: 1 to
+                253 bytes, without control characters. With `keep_missed`, a message's replica is in
+                another domain, and a domain that stays cut off from two or more others is fenced:
+                its flushes fail, and returning clients are told `lost`. Servers with one IP address
+                are always in one domain. Default: none, so servers are compared by their IP
+                addresses, and never fenced.
             id: The server id, unique in the cluster: 1 to 63 letters, digits, `-`, `_` or `.`.
                 Default: `POD_NAME`, else a random one.
             also_accept: Additional secrets to accept during a rotation. Default: none.
@@ -120,6 +127,7 @@ class _Base:
             "seeds": _options.texts("seeds", seeds),
             "listen": _options.text("listen", listen),
             "advertise": _options.text("advertise", advertise),
+            "failureDomain": _options.text("failure_domain", failure_domain),
             "id": _options.text("id", id),
             "alsoAccept": _options.texts("also_accept", also_accept),
             "memoryBytes": _options.size("memory_bytes", memory_bytes),
@@ -432,7 +440,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             timeout: How many seconds to wait for the other servers.
 
         Raises:
-            LostError: After `timeout`, or if a message was lost since the last flush.
+            LostError: After `timeout`, if a message was lost since the last flush, or if this
+                server is fenced: see `failure_domain`.
             ValueError: If `timeout` is not a positive number.
 
         Example:
@@ -903,7 +912,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             timeout: How many seconds to wait for the other servers.
 
         Raises:
-            LostError: After `timeout`, or if a message was lost since the last flush.
+            LostError: After `timeout`, if a message was lost since the last flush, or if this
+                server is fenced: see `failure_domain`.
             ValueError: If `timeout` is not a positive number.
 
         Example:

@@ -80,6 +80,12 @@ def test_a_folder_that_others_can_enter_gets_no_secret(folder):
 
 
 @slow
+@pytest.mark.parametrize("setting", [{"failure_domain": "rack 1"}, {"env": {"ROOMCAST_FAILURE_DOMAIN": "rack 1"}}], ids=["argument", "env"])
+def test_workers_with_only_a_failure_domain_find_each_other(setting):
+    wait_for_cluster(start("uvicorn", workers=2, **setting))
+
+
+@slow
 def test_workers_with_ports_of_their_own_form_one_cluster():
     wait_for_cluster(start("tornado", workers=3))
 
