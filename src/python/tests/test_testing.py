@@ -177,6 +177,8 @@ def test_bad_arguments_are_named(cluster):
         (lambda: Cluster.start(1, UVICORN, timeout=-1), "invalid argument timeout"),
         (lambda: cluster.partition([0], [2]), "there is no server 2: expected a number from 0 to 1"),
         (lambda: cluster.kill(-1), "there is no server -1"),
+        (lambda: cluster.power_off("a"), "the cluster has no hosts"),
+        (lambda: cluster.add("a"), "the cluster has no hosts"),
         (lambda: cluster.delay([0], [1], float("nan")), "invalid argument seconds"),
         (lambda: cluster.disturb(0, 1, loss=30), "invalid argument loss"),
         (lambda: cluster.eventually(True), "expected a function"),
@@ -343,7 +345,7 @@ def manual(tmp_path):
     """A project with the files of the manual."""
     page = (REPOSITORY / "docs/test-a-split.md").read_text()
     files = dict(re.findall(r"In `(\w+\.py)`:\n\n```python\n(.*?)```", page, re.S))
-    assert list(files) == ["app.py", "test_split.py", "test_crash.py"] and page.count("```python") == len(files)
+    assert list(files) == ["app.py", "test_split.py", "test_crash.py", "test_hosts.py"] and page.count("```python") == len(files)
     for name, code in files.items():
         (tmp_path / name).write_text(code)
     (tmp_path / "patience.py").write_text(
@@ -357,7 +359,7 @@ def manual(tmp_path):
 def test_the_manual_runs_as_printed(manual):
     code, output = run_pytest(manual, "-p", "roomcast.testing.plugin", "-p", "anyio.pytest_plugin")
     # AnyIO runs its test once more if Trio is installed.
-    assert code == 0 and re.search(r"= [23] passed in", output), output
+    assert code == 0 and re.search(r"= [34] passed in", output), output
 
 
 @slow

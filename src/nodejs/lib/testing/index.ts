@@ -5,6 +5,7 @@ import { randomBytes } from "node:crypto";
 import { closeInSlices } from "../clients";
 import type { RoomcastOptions } from "../options";
 import { type ClientSocket, TestClient } from "./client";
+import { type Host, Hosts } from "./hosts";
 import { Incarnation, type Served } from "./incarnation";
 import { Relay, type Rule } from "./relay";
 import { Trace } from "./trace";
@@ -26,6 +27,11 @@ export interface ClusterOptions {
    * @default 10000
    */
   timeoutMs?: number | undefined;
+  /**
+   * The host of each server, in order, such as `["a", "a", "b", "c"]`. A host's name is the `failureDomain` of its servers. Each host needs its own
+   * loopback address, from 127.0.0.2 on. Without this option, all servers share one address, and the cluster names no failure domain.
+   */
+  hosts?: readonly string[] | undefined;
 }
 
 /** The options of `socket.io-client`, such as `auth`, and these. */
@@ -44,6 +50,11 @@ export class Cluster<T extends Served = Served> {
   private readonly servers: (Incarnation<T> | undefined)[];
   /** The UDP address at which the others reach each running server. */
   private readonly addresses = new Map<number, string>();
+  /** The incarnations that are shutting down, with their numbers. */
+  private readonly leaving = new Map<Incarnation<T>, number>();
+  private readonly hosts = new Hosts();
+  /** The host of each server. Empty without the option `hosts`. */
+  private readonly placement: Host[] = [];
   private readonly clients: TestClient[] = [];
   private readonly events = new Trace();
   private readonly relay = new Relay();
@@ -60,12 +71,18 @@ export class Cluster<T extends Served = Served> {
 
   /** Starts the servers, and waits until they are linked. Call `close()` at the end, or use `run`. */
   static async start<T extends Served>(count: number, serve: Serve<T>, options: ClusterOptions = {}): Promise<Cluster<T>> {
-    const { timeoutMs = 10_000 } = options;
+    const { timeoutMs = 10_000, hosts } = options;
     if (!Number.isInteger(count) || count < 1 || typeof serve !== "function") {
       throw new TypeError("expected a number of servers, and a function that starts one: Cluster.start(3, serve)");
     }
+    if (hosts !== undefined && !(Array.isArray(hosts) && hosts.length === count)) {
+      throw new TypeError(`invalid option hosts: expected an array with a name for each of the ${count} servers, not ${JSON.stringify(hosts)}`);
+    }
     const cluster = new Cluster(count, serve, timeoutMs);
     try {
+      for (const name of hosts ?? []) {
+        cluster.placement.push(await cluster.hosts.open(name));
+      }
       for (let server = 0; server < count; server++) {
         await cluster.launch(server);
       }
@@ -157,9 +174,27 @@ export class Cluster<T extends Served = Served> {
     await incarnation.kill();
   }
 
+  /**
+   * Ends all servers of a host at once, as a power failure does: the other servers get no goodbye, and find no closed port. Its clients are
+   * disconnected, as by `kill`. A `restart` or an `add` on that host powers it on again. It needs the option `hosts`.
+   */
+  async powerOff(host: string): Promise<void> {
+    this.checkHosts();
+    const { ip } = this.hosts.find(host);
+    const isThere = (server: number): boolean => this.placement[server].ip === ip;
+    this.events.add("*", `the host ${host} is powered off`);
+    const running = [...this.addresses.keys()].filter(isThere).map((server) => this.take(server, "loses power"));
+    const leaving = [...this.leaving].filter(([, server]) => isThere(server)).map(([incarnation]) => incarnation);
+    // The end of their shutdown must not close the port of a successor.
+    leaving.forEach((incarnation) => this.leaving.delete(incarnation));
+    await this.relay.execute({ type: "powerOff", ip });
+    await Promise.all([...running, ...leaving].map((incarnation) => incarnation.kill()));
+  }
+
   /** Shuts a server down gracefully, as in a rolling update. */
   async shutDown(server: number): Promise<void> {
     const incarnation = this.take(server, "shuts down");
+    this.leaving.set(incarnation, server);
     await closeInSlices(incarnation.io as unknown as Parameters<typeof closeInSlices>[0]);
     try {
       const closed = Promise.resolve(incarnation.io.close()).then(() => true);
@@ -169,17 +204,31 @@ export class Cluster<T extends Served = Served> {
       await incarnation.kill();
       throw error;
     } finally {
-      await this.relay.execute({ type: "close", server });
+      if (this.leaving.delete(incarnation)) {
+        await this.relay.execute({ type: "close", server });
+      }
     }
   }
 
-  /** Starts a server again under its id. One that still runs is killed first. */
+  /** Starts a server again under its id, and powers its host on. One that still runs is killed first. */
   async restart(server: number): Promise<void> {
     this.check(server);
     if (this.servers[server]) {
       await this.kill(server);
     }
     await this.launch(server);
+  }
+
+  /**
+   * Starts a further server on a host, which may be new or powered off, and resolves with its number. Earlier network faults do not apply to it.
+   * It needs the option `hosts`.
+   */
+  async add(host: string): Promise<number> {
+    this.checkHosts();
+    this.placement.push(await this.hosts.open(host));
+    const server = this.servers.push(undefined) - 1;
+    await this.launch(server);
+    return server;
   }
 
   /** Waits until all running servers are ready, and list exactly each other as live. */
@@ -227,10 +276,15 @@ export class Cluster<T extends Served = Served> {
   }
 
   private async launch(server: number): Promise<void> {
-    const { inside, outside } = await this.relay.execute({ type: "open", server });
-    const [id, advertise] = [`s${server}`, `127.0.0.1:${outside}`];
+    const host = this.placement.at(server);
+    const ip = host?.ip ?? "127.0.0.1";
+    const { inside, outside } = await this.relay.execute({ type: "open", server, ip });
+    const [id, advertise] = [`s${server}`, `${ip}:${outside}`];
     const options = { id, cluster: "test", secret: this.secret, listen: `127.0.0.1:${inside}`, advertise, seeds: [advertise, ...this.addresses.values()] };
-    const incarnation = new Incarnation(id, await this.serve(options), this.events);
+    if (host) {
+      this.events.add(id, `starts on the host ${host.name}`);
+    }
+    const incarnation = new Incarnation(id, await this.serve(host ? { ...options, failureDomain: host.name } : options), this.events);
     this.servers[server] = incarnation;
     this.addresses.set(server, advertise);
     await this.wait(() => incarnation.url, () => `${id} does not listen: the function has to call listen(0)`);
@@ -267,6 +321,13 @@ export class Cluster<T extends Served = Served> {
     }
     for (const server of servers.filter((server) => !(Number.isInteger(server) && server in this.servers))) {
       throw new RangeError(`there is no server ${server}: expected a number from 0 to ${this.servers.length - 1}`);
+    }
+  }
+
+  private checkHosts(): void {
+    this.check();
+    if (this.placement.length === 0) {
+      throw new Error('the cluster has no hosts: start it with an option like { hosts: ["a", "a", "b"] }');
     }
   }
 

@@ -12,11 +12,13 @@ const LOOPBACK = "127.0.0.1";
 
 /** A running server: the socket at which the others reach it, and the port on which it listens. */
 const servers = new Map<number, { outside: Socket; inside: number }>();
+/** The sockets of the hosts that are powered off, by IP address. They stay open, because the system would answer for a closed port. */
+const silent = new Map<string, Socket[]>();
 /** By `"from to"`. */
 const rules = new Map<string, Rule>();
 
-async function bind(): Promise<Socket> {
-  const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, LOOPBACK);
+async function bind(ip: string): Promise<Socket> {
+  const socket = createSocket({ type: "udp4", recvBufferSize: 1 << 20 }).bind(0, ip);
   await once(socket, "listening");
   // A packet that cannot be sent is lost, as in any network.
   return socket.on("error", () => {});
@@ -41,10 +43,26 @@ function relay(packet: Buffer, fromPort: number, to: number): void {
   }
 }
 
+function powerOff(ip: string): void {
+  for (const [server, { outside }] of servers) {
+    if (outside.address().address === ip) {
+      servers.delete(server);
+      silent.set(ip, [...(silent.get(ip) ?? []), outside.removeAllListeners("message")]);
+    }
+  }
+}
+
+/** As after a reboot, the ports of the host's earlier servers are closed. */
+function powerOn(ip: string): void {
+  silent.get(ip)?.forEach((socket) => socket.close());
+  silent.delete(ip);
+}
+
 async function execute(command: Command): Promise<Ports | undefined> {
   switch (command.type) {
     case "open": {
-      const [outside, free] = [await bind(), await bind()];
+      const [outside, free] = [await bind(command.ip), await bind(LOOPBACK)];
+      powerOn(command.ip);
       const inside = free.address().port;
       await new Promise<void>((resolve) => free.close(resolve));
       servers.set(command.server, { outside, inside });
@@ -55,6 +73,9 @@ async function execute(command: Command): Promise<Ports | undefined> {
       // The closed port is how the others learn that the process has ended.
       servers.get(command.server)?.outside.close();
       servers.delete(command.server);
+      return undefined;
+    case "powerOff":
+      powerOff(command.ip);
       return undefined;
     case "rule":
       command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, { ...(command.adds && rules.get(`${from} ${to}`)), ...command.rule }));

@@ -20,7 +20,9 @@ export interface Ports {
 }
 
 export type Command =
-  | { type: "open" | "close"; server: number }
+  | { type: "open"; server: number; ip: string }
+  | { type: "close"; server: number }
+  | { type: "powerOff"; ip: string }
   | { type: "rule"; paths: [from: number, to: number][]; rule: Rule; adds: boolean }
   | { type: "heal" };
 

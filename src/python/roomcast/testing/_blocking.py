@@ -147,6 +147,7 @@ class Cluster:
         env: Mapping[str, str] | None = None,
         socketio_path: str = "socket.io",
         timeout: float = 10,
+        hosts: Sequence[str] | None = None,
     ) -> "Cluster":
         """Starts the servers, and waits until they are linked.
 
@@ -164,15 +165,20 @@ class Cluster:
             socketio_path: The path at which the servers serve Socket.IO.
             timeout: How many seconds each wait of the cluster and its clients may take. A server
                 gets at least 60 s to start or to end.
+            hosts: The host of each server, in order, such as `["a", "a", "b", "c"]`. A host's name
+                is the failure domain of its servers, so do not pass them a `failure_domain`. Each
+                host needs its own loopback address, from 127.0.0.2 on. By default, all servers
+                share one address, and the cluster names no failure domain.
 
         Returns:
             The running cluster.
 
         Raises:
-            ClusterError: If a server ends, does not become ready, or does not use roomcast.
-            ValueError: If `count`, `cwd` or `timeout` is invalid, or `env` has a variable that the
-                cluster sets.
-            TypeError: If `server` or `env` has the wrong type.
+            ClusterError: If a server ends, does not become ready, or does not use roomcast, or the
+                system lacks a loopback address for a host.
+            ValueError: If `count`, `cwd`, `timeout` or `hosts` is invalid, or `env` has a variable
+                that the cluster sets.
+            TypeError: If `server`, `env` or `hosts` has the wrong type.
             NotImplementedError: On Windows.
 
         Example:
@@ -182,7 +188,7 @@ class Cluster:
             ```
         """
         inner = AsyncCluster(
-            count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=True
+            count, Launch(server, cwd, env or {}), socketio_path, timeout, hosts, is_blocking=True
         )
         block_on(inner._start())
         return cls(inner)
@@ -379,6 +385,26 @@ class Cluster:
         """
         block_on(self._inner.kill(server))
 
+    def power_off(self, host: str) -> None:
+        """Ends all servers of a host at once, and waits until their clients have noticed.
+
+        As in a power failure, the other servers get no goodbye, and find no closed port. Clients
+        are disconnected, as by `kill`. A `restart` or an `add` on that host powers it on again.
+
+        Args:
+            host: The name of the host.
+
+        Raises:
+            ClusterError: If a server does not end in time.
+            ValueError: If there is no such host, or the cluster was started without `hosts`.
+
+        Example:
+            ```python
+            cluster.power_off("a")
+            ```
+        """
+        block_on(self._inner.power_off(host))
+
     def shut_down(self, server: int) -> None:
         """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended.
 
@@ -399,8 +425,9 @@ class Cluster:
     def restart(self, server: int) -> None:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
-        If the server is still running, it is killed first. While any server is cut off or frozen,
-        this waits only for the start, because the restarted server may not become ready.
+        If the server is still running, it is killed first. If its host is off, it is powered on.
+        While any server is cut off or frozen, this waits only for the start, because the restarted
+        server may not become ready.
 
         Args:
             server: The number of the server.
@@ -415,6 +442,29 @@ class Cluster:
             ```
         """
         block_on(self._inner.restart(server))
+
+    def add(self, host: str) -> int:
+        """Starts a further server on a host, and waits for it as `restart` does.
+
+        Earlier network faults do not apply to it.
+
+        Args:
+            host: The name of the host, which may be new or powered off.
+
+        Returns:
+            The number of the server.
+
+        Raises:
+            ClusterError: If it ends, or does not become ready in time, or the system lacks a
+                loopback address for the host.
+            ValueError: If the name is invalid, or the cluster was started without `hosts`.
+
+        Example:
+            ```python
+            server = cluster.add("d")
+            ```
+        """
+        return block_on(self._inner.add(host))
 
     def converged(self) -> None:
         """Waits until the servers are ready, linked, and list exactly each other as live.

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any
 
 from ._client import AsyncClient, Connection
+from ._hosts import DOMAIN_VARIABLE, Hosts
 from ._launch import Launch
 from ._relay import Relay, Rule
 from ._server import OWN_SETTINGS, Server
@@ -52,12 +53,23 @@ class AsyncCluster:
     """
 
     def __init__(
-        self, count: int, launch: Launch, socketio_path: str, timeout: float, is_blocking: bool
+        self,
+        count: int,
+        launch: Launch,
+        socketio_path: str,
+        timeout: float,
+        hosts: Sequence[str] | None,
+        is_blocking: bool,
     ) -> None:
         if sys.platform == "win32":
             raise NotImplementedError("roomcast.testing needs Linux or macOS")
         if type(count) is not int or count < 1:
             raise ValueError(f"invalid argument count: expected a number of servers, not {count!r}")
+        if hosts is not None and launch.sets(DOMAIN_VARIABLE):
+            raise ValueError(
+                f"invalid argument env: with `hosts`, the cluster sets {DOMAIN_VARIABLE}"
+            )
+        self._hosts = None if hosts is None else Hosts(hosts, count)
         self._waiter = Waiter(
             _number("timeout", timeout), is_blocking, self._find_problem, self.trace
         )
@@ -85,6 +97,7 @@ class AsyncCluster:
         env: Mapping[str, str] | None = None,
         socketio_path: str = "socket.io",
         timeout: float = 10,
+        hosts: Sequence[str] | None = None,
     ) -> "AsyncCluster":
         """Starts the servers, and waits until they are linked.
 
@@ -102,15 +115,20 @@ class AsyncCluster:
             socketio_path: The path at which the servers serve Socket.IO.
             timeout: How many seconds each wait of the cluster and its clients may take. A server
                 gets at least 60 s to start or to end.
+            hosts: The host of each server, in order, such as `["a", "a", "b", "c"]`. A host's name
+                is the failure domain of its servers, so do not pass them a `failure_domain`. Each
+                host needs its own loopback address, from 127.0.0.2 on. By default, all servers
+                share one address, and the cluster names no failure domain.
 
         Returns:
             The running cluster.
 
         Raises:
-            ClusterError: If a server ends, does not become ready, or does not use roomcast.
-            ValueError: If `count`, `cwd` or `timeout` is invalid, or `env` has a variable that the
-                cluster sets.
-            TypeError: If `server` or `env` has the wrong type.
+            ClusterError: If a server ends, does not become ready, or does not use roomcast, or the
+                system lacks a loopback address for a host.
+            ValueError: If `count`, `cwd`, `timeout` or `hosts` is invalid, or `env` has a variable
+                that the cluster sets.
+            TypeError: If `server`, `env` or `hosts` has the wrong type.
             NotImplementedError: On Windows.
 
         Example:
@@ -120,7 +138,7 @@ class AsyncCluster:
             ```
         """
         cluster = cls(
-            count, Launch(server, cwd, env or {}), socketio_path, timeout, is_blocking=False
+            count, Launch(server, cwd, env or {}), socketio_path, timeout, hosts, is_blocking=False
         )
         await cluster._start()
         return cluster
@@ -358,6 +376,35 @@ class AsyncCluster:
         killed.kill()
         await self._wait_for_end(killed, "SIGKILL")
 
+    async def power_off(self, host: str) -> None:
+        """Ends all servers of a host at once, and waits until their clients have noticed.
+
+        As in a power failure, the other servers get no goodbye, and find no closed port. Clients
+        are disconnected, as by `kill`. A `restart` or an `add` on that host powers it on again.
+
+        Args:
+            host: The name of the host.
+
+        Raises:
+            ClusterError: If a server does not end in time.
+            ValueError: If there is no such host, or the cluster was started without `hosts`.
+
+        Example:
+            ```python
+            await cluster.power_off("a")
+            ```
+        """
+        failed = self._require_hosts().find(host)
+        self._trace.add("*", f"the host {host} is powered off")
+        self._relay.power_off(failed.ip)
+        leaving = [it for it in self._ended if it.host is failed and it.program.exit_code is None]
+        numbers = [number for number, it in self._running.items() if it.host is failed]
+        servers = leaving + [self._take(number, "loses power") for number in numbers]
+        for server in servers:
+            server.kill()
+        for server in servers:
+            await self._wait_for_end(server, "SIGKILL")
+
     async def shut_down(self, server: int) -> None:
         """Sends SIGTERM to a server, as in a rolling update, and waits until it has ended.
 
@@ -384,8 +431,9 @@ class AsyncCluster:
     async def restart(self, server: int) -> None:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
-        If the server is still running, it is killed first. While any server is cut off or frozen,
-        this waits only for the start, because the restarted server may not become ready.
+        If the server is still running, it is killed first. If its host is off, it is powered on.
+        While any server is cut off or frozen, this waits only for the start, because the restarted
+        server may not become ready.
 
         Args:
             server: The number of the server.
@@ -402,13 +450,34 @@ class AsyncCluster:
         self._check(server)
         if server in self._running:
             await self.kill(server)
-        started = self._spawn(server)
-        is_split = any(rule.cut or rule.loss == 1 for rule in self._relay.rules.values())
-        is_hindered = is_split or any(other.is_frozen for other in self._running.values())
-        await self._until_no(
-            lambda: None if is_hindered and started.report else started.why_not_ready(),
-            self._process_timeout,
-        )
+        await self._start_one(server)
+
+    async def add(self, host: str) -> int:
+        """Starts a further server on a host, and waits for it as `restart` does.
+
+        Earlier network faults do not apply to it.
+
+        Args:
+            host: The name of the host, which may be new or powered off.
+
+        Returns:
+            The number of the server.
+
+        Raises:
+            ClusterError: If it ends, or does not become ready in time, or the system lacks a
+                loopback address for the host.
+            ValueError: If the name is invalid, or the cluster was started without `hosts`.
+
+        Example:
+            ```python
+            server = await cluster.add("d")
+            ```
+        """
+        self._require_hosts().place(host)
+        server = self._count
+        self._count += 1
+        await self._start_one(server)
+        return server
 
     async def converged(self) -> None:
         """Waits until the servers are ready, linked, and list exactly each other as live.
@@ -537,6 +606,15 @@ class AsyncCluster:
             self._close()
             raise
 
+    async def _start_one(self, server: int) -> None:
+        started = self._spawn(server)
+        is_split = any(rule.cut or rule.loss == 1 for rule in self._relay.rules.values())
+        is_hindered = is_split or any(other.is_frozen for other in self._running.values())
+        await self._until_no(
+            lambda: None if is_hindered and started.report else started.why_not_ready(),
+            self._process_timeout,
+        )
+
     def _close(self) -> None:
         if self._is_closed:
             return
@@ -561,8 +639,9 @@ class AsyncCluster:
         os.makedirs(folder, exist_ok=True)
         seeds = [server.address for server in self._running.values()]
         env = {"ROOMCAST_SECRET": self._secret, "TMPDIR": folder}
+        host = self._hosts.by_server[number] if self._hosts else None
         server = self._running[number] = Server(
-            number, self._launch, self._path, self._relay, self._trace, seeds, env
+            number, host, self._launch, self._path, self._relay, self._trace, seeds, env
         )
         return server
 
@@ -659,6 +738,14 @@ class AsyncCluster:
         if number not in self._running:
             raise ValueError(f"s{number} does not run: restart it first")
         return self._running[number]
+
+    def _require_hosts(self) -> Hosts:
+        self._check()
+        if self._hosts is None:
+            raise ValueError(
+                'the cluster has no hosts: start it with an argument like hosts=["a", "a", "b"]'
+            )
+        return self._hosts
 
     def _check(self, *numbers: int) -> None:
         if self._is_closed:

@@ -58,6 +58,10 @@ class Launch:
         else:
             self._words = _words(server)
 
+    def sets(self, variable: str) -> bool:
+        """Whether the test has passed this variable in `env`."""
+        return variable in self._env
+
     def command(self, own: Mapping[str, str]) -> list[str]:
         return [
             ADDRESS_VARIABLE.sub(lambda match: own[match[1] or match[2]], word)

@@ -15,6 +15,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ._hosts import DOMAIN_VARIABLE, Host
 from ._launch import Launch
 from ._program import Program
 from ._relay import HOST, Relay
@@ -50,6 +51,7 @@ class Server:
     def __init__(
         self,
         number: int,
+        host: Host | None,
         launch: Launch,
         path: str,
         relay: Relay,
@@ -58,6 +60,7 @@ class Server:
         env: Mapping[str, str],
     ):
         self.id = f"s{number}"
+        self.host = host
         self.is_frozen = False
         # Whether the test has ended it, or is about to.
         self.is_ending = False
@@ -76,7 +79,7 @@ class Server:
             self._status_port = self._reserve_two_tcp_ports()
             self._inside = self._free_udp_port()
             self.url = f"http://{HOST}:{self._port}"
-            self.address = relay.attach(number, self._inside)
+            self.address = relay.attach(number, self._inside, host.ip if host else HOST)
             undo.callback(relay.detach, self._inside)
             own = {
                 **env,
@@ -89,9 +92,11 @@ class Server:
                 "ROOMCAST_LISTEN": f"{HOST}:{self._inside}-{self._inside + 1}",
                 "ROOMCAST_STATUS": f"{HOST}:{self._status_port}-{self._status_port + 1}",
             }
+            if host:
+                own[DOMAIN_VARIABLE] = host.name
             self.program = Program(launch.command(own), launch.cwd, launch.env(own))
             undo.pop_all()
-        trace.add(self.id, f"starts at {self.url}")
+        trace.add(self.id, f"starts at {self.url}" + (f", on the host {host.name}" if host else ""))
         for target in (self._knock, self._watch):
             threading.Thread(target=target, name=f"roomcast {self.id}", daemon=True).start()
 
