@@ -21,7 +21,7 @@ async function comeBack(cluster, { socket, verdicts }) {
   return verdicts[count];
 }
 
-describe("three failure domains", { concurrency: true, skip: process.platform !== "linux" && "the loopback addresses of Linux" }, () => {
+describe("three failure domains", { skip: process.platform !== "linux" && "the loopback addresses of Linux" }, () => {
   test("a power-off of two servers loses no flushed message, and nobody is told to reload", () =>
     Cluster.run(4, serve, async (cluster) => {
       const [ann, bob, away] = [await join(cluster, 0), await join(cluster, 1), await join(cluster, 1)];
@@ -57,9 +57,7 @@ describe("three failure domains", { concurrency: true, skip: process.platform !=
       await cluster.sleep(GIVE_UP_MS);
       await cluster.eventually(() => ann.verdicts.includes("lost"));
 
-      // The first flush may also report the messages that were dropped.
-      await ann.emitWithAck("say", "cut off");
-      const { message, missing } = await ann.emitWithAck("say", "still cut off");
+      const { message, missing } = await ann.emitWithAck("say", "cut off");
       assert.match(message, /fenced/);
       assert.deepEqual(missing, ["s0"]);
       const cy = await join(cluster, 0);

@@ -199,9 +199,7 @@ def test_a_host_that_stays_cut_off_from_two_others_is_fenced_until_the_network_h
         cluster.sleep(GIVE_UP_SECONDS)
         cluster.eventually(lambda: "lost" in ann.verdicts)
 
-        # The first flush may also report the messages that were dropped.
-        ann.emit_with_ack("say", "cut off")
-        error = ann.emit_with_ack("say", "still cut off")
+        error = ann.emit_with_ack("say", "cut off")
         assert "fenced" in error["message"]
         assert error["missing"] == ["s0"]
         cy = join(cluster, 0)

@@ -59,6 +59,7 @@ export class Cluster<T extends Served = Served> {
   private readonly events = new Trace();
   private readonly relay = new Relay();
   private readonly secret = randomBytes(32).toString("hex");
+  private hasLostPower = false;
   private closing: Promise<void> | undefined;
 
   private constructor(
@@ -183,6 +184,7 @@ export class Cluster<T extends Served = Served> {
     const { ip } = this.hosts.find(host);
     const isThere = (server: number): boolean => this.placement[server].ip === ip;
     this.events.add("*", `the host ${host} is powered off`);
+    this.hasLostPower = true;
     const running = [...this.addresses.keys()].filter(isThere).map((server) => this.take(server, "loses power"));
     const leaving = [...this.leaving].filter(([, server]) => isThere(server)).map(([incarnation]) => incarnation);
     // The end of their shutdown must not close the port of a successor.
@@ -271,7 +273,9 @@ export class Cluster<T extends Served = Served> {
       // Servers that cannot drain would warn about messages that only wait for their acknowledgement.
       await this.relay.execute({ type: "heal" });
     } finally {
-      await Promise.all(this.servers.splice(0).map((incarnation) => incarnation?.close())).finally(() => this.relay.close());
+      // After a power-off, a drain would wait for the silent servers until its timeout.
+      const ends = this.servers.splice(0).map((incarnation) => (this.hasLostPower ? incarnation?.kill() : incarnation?.close()));
+      await Promise.all(ends).finally(() => this.relay.close());
     }
   }
 
