@@ -39,6 +39,12 @@ fn read_bytes(text: &str) -> Option<usize> {
     parse::bytes(text)
 }
 
+/// The seconds of a value of `ROOMCAST_DRAIN_TIMEOUT`. An invalid one gives the default, because the start of a server reports it.
+#[pyfunction]
+fn read_drain_seconds(text: &str) -> f64 {
+    parse::duration(text).unwrap_or_else(|| roomcast::Config::default().drain_timeout).as_secs_f64()
+}
+
 /// Fails for a reserved event name.
 #[pyfunction]
 fn check_event(name: &str) -> PyResult<()> {
@@ -89,6 +95,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(check_event, module)?)?;
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;
+    module.add_function(wrap_pyfunction!(read_drain_seconds, module)?)?;
     module.add_function(wrap_pyfunction!(run_command, module)?)?;
     module.add_function(wrap_pyfunction!(sleep, module)?)?;
     #[cfg(unix)]

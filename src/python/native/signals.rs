@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicU32, Ordering::SeqCst};
 use libc::{c_int, sigaction};
 use pyo3::prelude::*;
 
-/// Enough to close all clients and to drain.
-const MAX_DELAY_S: u32 = 25;
+/// Enough to close all clients, to finish requests and to drain.
+static MAX_DELAY_S: AtomicU32 = AtomicU32::new(25);
 
 /// The signals that can be held, each with the action that [`handle`] replaces. That is never freed.
 static PREVIOUS: [(c_int, AtomicPtr<sigaction>); 3] = [
@@ -50,6 +50,12 @@ impl Signals {
         }
     }
 
+    /// Raises the longest time for which a signal is held back.
+    #[staticmethod]
+    fn allow_delay(seconds: f64) {
+        MAX_DELAY_S.fetch_max(seconds.ceil() as u32, SeqCst);
+    }
+
     #[staticmethod]
     fn is_pending() -> bool {
         PENDING.load(SeqCst) != 0 && PROCESS.load(SeqCst) == std::process::id()
@@ -77,7 +83,7 @@ pub(crate) async fn limit_delay() {
     loop {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         delay_s = if Signals::is_pending() { delay_s + 1 } else { 0 };
-        if delay_s >= MAX_DELAY_S {
+        if delay_s >= MAX_DELAY_S.load(SeqCst) {
             Signals::release();
         }
     }

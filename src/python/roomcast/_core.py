@@ -433,8 +433,10 @@ class Core:
 
     async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
-        # A signal is held back only for a limited time, and the drain needs the rest of it.
-        requests_deadline = time.monotonic() + CLIENTS_SECONDS + _web.drain_seconds()
+        drain_seconds = _web.drain_seconds()
+        _process.allow_signal_delay(self, CLIENTS_SECONDS + 2 * drain_seconds)
+        # The drain needs the rest of that time.
+        requests_deadline = time.monotonic() + CLIENTS_SECONDS + drain_seconds
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):

@@ -72,6 +72,11 @@ def is_told_to_end(manager: object) -> bool:
     return _web.is_ending() or (manager in _holding and _native.Signals.is_pending())
 
 
+def allow_signal_delay(manager: object, seconds: float) -> None:
+    if manager in _holding:
+        _native.Signals.allow_delay(seconds)
+
+
 def is_signal_fatal(manager: object) -> bool:
     """Whether a pending signal will end the process without its exit handlers."""
     if manager not in _holding or not _native.Signals.is_pending():

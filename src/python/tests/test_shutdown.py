@@ -132,13 +132,24 @@ def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "ending"), ABRUPT)
 def test_an_endless_request_is_reported_and_does_not_prevent_the_drain(witness, name, ending):
-    server = start_joined(name, ending, {})
+    server = start_joined(name, ending, {"ROOMCAST_DRAIN_TIMEOUT": "4s"})
     begin_request(server, server.pids[0])
     server.signal()
     server.wait()
     assert "while HTTP requests are still running" in server.output
     until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1)
     assert complaints(witness) == []
+
+
+@pytest.mark.slow
+def test_a_longer_drain_timeout_holds_the_signal_beyond_its_usual_25_seconds():
+    server = start_joined("aiohttp", "unhandled", PATIENT)
+    request, link = begin_request(server, server.pids[0])
+    server.signal()
+    time.sleep(27)
+    finish_request(request)
+    assert link.getresponse().status == 200
+    server.wait()
 
 
 @pytest.mark.parametrize("mode", ["threading", *slow("gevent", "asgi")])

@@ -2,18 +2,19 @@
 
 import asyncio
 import math
+import os
 import time
 from collections.abc import Callable
 
 from .. import _native
 from .._errors import warn_once
 
-DRAIN_SECONDS = 5
 STEP_SECONDS = 0.02
 
 
 def drain_seconds() -> float:
-    return DRAIN_SECONDS
+    """A worker that has never joined the cluster has no engine to ask."""
+    return _native.read_drain_seconds(os.environ.get("ROOMCAST_DRAIN_TIMEOUT", ""))
 
 
 async def finish_requests(is_busy: Callable[[], bool], deadline: float = math.inf) -> None:
