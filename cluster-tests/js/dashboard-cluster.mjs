@@ -22,6 +22,7 @@ async function checkClusterViews() {
     // The first check needs an event log without trouble.
     aRestartShowsNothingRed, aLinkBetweenOtherServersIsShownAsBroken, aSplitHasTwoSides, accessible, aRolloutIsHealthy, markupIsShownAsText,
     aStaleReportIsNotHealthy, aServerHasOneState, lossesCountOnceBesideVerdicts, onlyRecentTroubleIsRed, problemsFitAPhone, alternatingServersRepeatNoEvents,
+    serversAreGroupedByDomain,
   ];
   for (const [index, check] of checks.entries()) {
     await check(page);
@@ -78,6 +79,24 @@ async function markupIsShownAsText(page) {
   await drawn(page.locator("#picture title").filter({ hasText: MARKUP }));
   await event(page, MARKUP).first().waitFor();
   assert.equal(await page.locator("img, b:not([id])").count(), 0);
+}
+
+/** @param {Page} page */
+async function serversAreGroupedByDomain(page) {
+  const near = { failure_domain: MARKUP };
+  const far = { failure_domain: "node2", state: "unreachable", metrics: null };
+  const domains = [{ name: MARKUP, servers: ["n1", "n3"] }, { name: "node2", servers: ["n2"] }];
+  await serve(page, [{ ...cluster(["n1", "n2", "n3"], { n1: near, n2: far, n3: near }, [problem("fenced", ["n1", "n3"], "n1 and n3 are fenced")]), domains }]);
+  await banner(page, "bad", "n1 and n3 are fenced");
+  await shows(page, "#domains .bad", `${MARKUP}2 servers, 2 fenced, 20 clientsn1, n3`);
+  await shows(page, "#domains .bad", "node21 server, 1 unreachable");
+  await shows(page, "#members [data-row=n2]", "in node2");
+  await accessible(page);
+  await serve(page, [{ ...cluster(["n1", "n3"], { n1: near, n3: near }), domains: domains.slice(0, 1), notes: [`all share ${MARKUP}`] }]);
+  await shows(page, "#notes", `all share ${MARKUP}`);
+  await banner(page, "good", "Healthy");
+  await serve(page, [cluster(IDS)]);
+  await page.locator("#domains-part").waitFor({ state: "hidden" });
 }
 
 /** @param {Page} page */

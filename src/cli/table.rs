@@ -72,10 +72,15 @@ pub(super) fn own_table(report: &Report, cluster: Option<&ClusterReport>) -> Str
     printable(&lines)
 }
 
-/// Each server's own report, and the cluster's problems.
+/// Each server's own report, and the cluster's problems. Failure domains appear only if one has a name.
 pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
+    let has_domains = cluster.servers.iter().any(|server| server.failure_domain.is_some());
+    let mut servers: Vec<_> = cluster.servers.iter().collect();
+    if has_domains {
+        servers.sort_by_cached_key(|server| domain(cluster, server));
+    }
     let rows: Vec<_> =
-        std::iter::once(COLUMNS.map(str::to_owned)).chain(cluster.servers.iter().map(cells)).collect();
+        std::iter::once(COLUMNS.map(str::to_owned)).chain(servers.iter().copied().map(cells)).collect();
     let widths: [usize; COLUMNS.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let align = |(column, cell): (usize, &String)| {
@@ -83,7 +88,14 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
         if NUMBERS.contains(&column) { format!("{cell:>width$}") } else { format!("{cell:width$}") }
     };
     let mut lines = vec![String::new(), "as each server reports it:".to_owned(), String::new()];
-    lines.extend(rows.iter().map(|row| row.iter().enumerate().map(align).collect::<Vec<_>>().join("  ")));
+    let domains = std::iter::once("DOMAIN").chain(servers.iter().map(|server| domain(cluster, server)));
+    for (row, domain) in rows.iter().zip(domains) {
+        let cells = row.iter().enumerate().map(align).chain(has_domains.then(|| domain.to_owned()));
+        lines.push(cells.collect::<Vec<_>>().join("  "));
+    }
+    if has_domains {
+        lines.extend(cluster.notes.iter().flat_map(|note| [String::new(), format!("note: {note}")]));
+    }
     let age = |unix_ms: u64| cluster.time_unix_ms.saturating_sub(unix_ms) / 1000;
     let Outcomes { lost, replays, .. } = &cluster.outcomes;
     if *lost > 0 || !replays.is_empty() {
@@ -105,6 +117,11 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
         lines.push(format!("- {} (for {} s)", problem.message, age(problem.since_unix_ms)));
     }
     printable(&lines)
+}
+
+fn domain<'a>(cluster: &'a ClusterReport, server: &'a ServerReport) -> &'a str {
+    let group = || cluster.domains.iter().find(|domain| domain.servers.contains(&server.id));
+    server.failure_domain.as_deref().or_else(|| Some(group()?.name.as_str())).unwrap_or("-")
 }
 
 fn printable(lines: &[String]) -> String {
@@ -136,6 +153,8 @@ fn cells(server: &ServerReport) -> [String; COLUMNS.len()] {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -146,6 +165,25 @@ mod tests {
         report.members[0].address = "\u{202e}\n".into();
         let text = own_table(&report, None);
         assert!(text.is_ascii() && !text.contains('\x1b') && text.lines().count() == lines, "{text}");
+    }
+
+    #[test]
+    fn servers_are_grouped_only_by_named_failure_domains() {
+        let table = |domains: [Option<&str>; 3]| {
+            let server = |(id, domain)| json!({ "id": id, "failure_domain": domain, "address": "", "state": "ready", "clients": 0, "rooms": 0, "links": [] });
+            let servers: Vec<_> = ["a", "b", "c"].into_iter().zip(domains).map(server).collect();
+            let report = json!({
+                "cluster": "chat", "node": "a", "time_unix_ms": 0, "healthy": true, "problems": [], "servers": servers, "notes": ["a risk"],
+            });
+            cluster_table(&serde_json::from_value(report).unwrap())
+        };
+        let named = table([Some("one"), Some("two\x1b"), Some("one")]);
+        let rows = named.lines().skip(3).take(4);
+        let ends: Vec<_> = rows.filter_map(|row| row.split(' ').next().zip(row.rsplit(' ').next())).collect();
+        assert_eq!(ends, [("SERVER", "DOMAIN"), ("a", "one"), ("c", "one"), ("b", "two\\u001b")]);
+        assert!(named.ends_with("note: a risk\n\nthe cluster is healthy\n"), "{named}");
+        let unnamed = table([None; 3]);
+        assert!(unnamed.contains("NO LINK TO\n") && !unnamed.contains("note"), "{unnamed}");
     }
 
     #[test]

@@ -46,6 +46,7 @@ struct Record {
     heard_ms: u64,
     restarted_ms: Option<u64>,
     address_taken_ms: Option<u64>,
+    domain: Option<String>,
 }
 
 impl Departures {
@@ -82,8 +83,26 @@ impl Departures {
                 self.records.remove(older.iter().position(|it| it.end == End::Drained).unwrap_or(0));
             }
             let instance = instance.clone();
-            self.records.push(Record { instance, end, heard_ms, restarted_ms: None, address_taken_ms: None });
+            self.records.push(Record {
+                instance,
+                end,
+                heard_ms,
+                restarted_ms: None,
+                address_taken_ms: None,
+                domain: None,
+            });
         }
+    }
+
+    /// Keeps the failure domain of a departed server for longer than its peer exists.
+    pub(super) fn set_domain(&mut self, instance: &Instance, domain: &str) {
+        if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
+            record.domain = Some(domain.to_owned());
+        }
+    }
+
+    pub(super) fn domain(&self, id: &str) -> Option<String> {
+        self.records.iter().rfind(|record| record.instance.id.as_str() == id)?.domain.clone()
     }
 
     /// `unlinked` has the member table's evidence of whether a silent server may still be running.

@@ -138,6 +138,10 @@ pub(crate) struct Seed {
     lookup: Option<AbortHandle>,
     /// Whether a lookup has ended, with any result.
     was_looked_up: bool,
+    /// When the lookup began that has ended last.
+    began: Option<Instant>,
+    /// Whether the DNS has said that there is no such name, and has given no address since.
+    is_withdrawn: bool,
 }
 
 impl Seed {
@@ -191,11 +195,27 @@ impl Seed {
             answer,
             lookup: None,
             was_looked_up: false,
+            began: None,
+            is_withdrawn: false,
         }
     }
 
+    /// Whether the seed is from the settings, and not from [`Discovery::add`].
+    pub(super) fn is_configured(&self) -> bool {
+        self.query.is_some() || self.is_fixed()
+    }
+
+    /// The DNS name, without the port.
+    pub(super) fn name(&self) -> Option<&str> {
+        if let Some(Query::Name(name, _)) = &self.query { Some(name) } else { None }
+    }
+
     fn is_name(&self) -> bool {
-        matches!(self.query, Some(Query::Name(..)))
+        self.name().is_some()
+    }
+
+    fn lists(&self, host: IpAddr) -> bool {
+        self.addresses.iter().any(|addr| addr.ip() == host)
     }
 
     /// Records a lookup result. Addresses that this server cannot dial are ignored. Each change is logged once.
@@ -211,6 +231,7 @@ impl Seed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Answer::Unknown,
             Err(_) => Answer::None,
         };
+        self.is_withdrawn |= self.is_name() && self.answer == Answer::Unknown;
         let error = match found {
             Ok(found) if found.is_empty() && matches!(self.query, Some(Query::Function(_))) => {
                 "it lists no servers".to_owned()
@@ -224,6 +245,7 @@ impl Seed {
                     tracing::info!(%node, seed = self.source, addresses = ?found, ignored, "seed resolved");
                 }
                 (self.addresses, self.has_ignored) = (found, ignored > 0 && listen.is_ipv4());
+                self.is_withdrawn = false;
                 return;
             }
             Err(error) => error.to_string(),
@@ -311,7 +333,12 @@ impl Discovery {
             let Some(query) = seed.query.clone().filter(|_| is_idle) else { continue };
             let own = Arc::clone(self);
             let lookup = tasks::spawn_on(runtime, async move {
-                let take = |found| own.seeds.lock()[index].take(found, &own.node, own.listen);
+                let began = Instant::now();
+                let take = |found| {
+                    let seed = &mut own.seeds.lock()[index];
+                    seed.take(found, &own.node, own.listen);
+                    seed.began = Some(began);
+                };
                 let late = |time| Err(io::Error::other(format!("no answer within {time:?}")));
                 let mut looking = pin!(async {
                     match &query {
@@ -401,13 +428,46 @@ impl Discovery {
         self.seeds.lock().iter().flat_map(|seed| &seed.addresses).copied().collect()
     }
 
+    /// The addresses to dial: those of names that no longer exist are omitted. If such a name has listed the host `own`, which still
+    /// exists, the DNS is at fault.
+    pub(super) fn current_addresses(&self, own: IpAddr) -> Vec<SocketAddr> {
+        let seeds = self.seeds.lock();
+        let current = seeds.iter().filter(|seed| !seed.is_withdrawn || seed.lists(own));
+        current.flat_map(|seed| &seed.addresses).copied().collect()
+    }
+
+    /// The addresses of the names that follow the running servers: all names in a pod, and elsewhere those that list the host `own`. The
+    /// name of another machine also exists while that is switched off. With dual stack, only the family of `own` counts.
+    pub(super) fn service_addresses(&self, own: IpAddr) -> Vec<SocketAddr> {
+        let seeds = self.seeds.lock();
+        let is_service =
+            |seed: &&Seed| seed.is_name() && (seed.lists(own) || self.lists_own && !seed.is_withdrawn);
+        let addresses = seeds.iter().filter(is_service).flat_map(|seed| &seed.addresses);
+        let (same, other): (Vec<SocketAddr>, _) = addresses.partition(|addr| addr.is_ipv4() == own.is_ipv4());
+        if same.is_empty() { other } else { same }
+    }
+
+    /// When the oldest of the latest lookups began, and their addresses. `None` unless all configured seeds are names, and each lookup has
+    /// succeeded with fewer than [`MAX_ADDRESSES`].
+    pub(super) fn complete_answer(&self) -> Option<(Instant, Vec<SocketAddr>)> {
+        let seeds = self.seeds.lock();
+        let configured = || seeds.iter().filter(|seed| seed.is_configured());
+        let is_complete =
+            |seed: &Seed| seed.is_name() && seed.last_error.is_none() && seed.addresses.len() < MAX_ADDRESSES;
+        // `None` is less than any time.
+        let began = configured().map(|seed| seed.began.filter(|_| is_complete(seed))).min()??;
+        Some((began, configured().flat_map(|seed| &seed.addresses).copied().collect()))
+    }
+
+    /// Whether a name lists this host.
+    pub(super) fn lists(&self, host: IpAddr) -> bool {
+        self.seeds.lock().iter().any(|seed| seed.is_name() && seed.lists(host))
+    }
+
     /// Whether the DNS results predate this server: they should list it, but do not. DNS may serve a stale response, NXDOMAIN included, for
     /// half a minute.
     pub(crate) fn is_behind(&self, own: IpAddr) -> bool {
-        let seeds = self.seeds.lock();
-        let names = || seeds.iter().filter(|seed| seed.is_name());
-        let is_listed = names().flat_map(|seed| &seed.addresses).any(|addr| addr.ip() == own);
-        self.lists_own && names().next().is_some() && !is_listed
+        self.lists_own && !self.lists(own) && self.seeds.lock().iter().any(Seed::is_name)
     }
 
     /// Whether the DNS has answered for every seed. NXDOMAIN counts as an answer.
@@ -596,6 +656,26 @@ mod tests {
             Discovery::new(NodeId::new("own").unwrap(), Arc::new(Slow), seeds, [0; 4].into(), false);
         assert_eq!(discovery.first_addresses(Duration::from_secs(10)).await, [addr(1)]);
         assert_eq!(discovery.seeds()[0].last_error, None);
+        assert_eq!(discovery.complete_answer(), Some((discovery.started, vec![addr(1)])));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_is_complete_only_if_all_seeds_are_names_and_have_resolved() {
+        let many = (1..=1_000).map(addr).collect();
+        for (other, answer, is_complete) in [
+            ("other:1", Some(Ok(vec![addr(2)])), true),
+            ("other:1", Some(Ok(many)), false),
+            ("other:1", Some(Err("no answer")), false),
+            ("other:1", None, false),
+            ("10.0.0.1:2", None, false),
+        ] {
+            let names =
+                [("peers", VecDeque::from([Ok(vec![addr(1)])])), ("other", answer.into_iter().collect())];
+            let discovery = discovery(&["peers:1", other], names);
+            discovery.add("the other workers", vec![addr(3)]);
+            round(&discovery).await;
+            assert_eq!(discovery.complete_answer().is_some(), is_complete, "{:?}", discovery.seeds());
+        }
     }
 
     #[tokio::test(start_paused = true)]

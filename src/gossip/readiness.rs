@@ -13,6 +13,8 @@ pub(crate) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 10
 const SILENCE_MS: u64 = 120_000;
 /// The same in a pod. Kubernetes reports a rolling update as failed after 10 minutes, and replaces the pods of a machine that has gone.
 const POD_SILENCE_MS: u64 = 900_000;
+/// How long new servers that reach only each other wait for silent hosts that the DNS lists.
+pub(super) const ISLAND_MS: u64 = 30_000;
 
 /// A new server's progress towards readiness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -251,6 +251,13 @@ impl NodeBuilder {
         self
     }
 
+    /// For simulations: whether the server runs in a pod, as if `POD_IP` were set.
+    #[doc(hidden)]
+    pub fn pod(mut self, is_pod: bool) -> Self {
+        self.is_pod = is_pod;
+        self
+    }
+
     /// For simulations: replaces the operating system.
     #[doc(hidden)]
     pub fn platform(mut self, platform: Arc<dyn Platform>) -> Self {

@@ -154,7 +154,8 @@ impl Node {
     /// Readiness: whether clients may be routed to this server. It is not ready while it is leaving, while a newer process uses its id, or
     /// until it is linked to every server that the others know. If it finds no other server, it becomes ready after 10 s, or after 40 s in
     /// a pod that DNS does not list yet. If other servers may be running but do not respond, it becomes ready after 2 minutes, or 15
-    /// minutes in a pod. It does not become ready if all other servers refuse it or cannot dial it.
+    /// minutes in a pod. New servers that reach only each other wait up to 30 s for silent hosts that DNS lists. It does not become ready
+    /// if all other servers refuse it or cannot dial it.
     ///
     /// `/readyz` also waits until the application listens.
     pub fn is_ready(&self) -> bool {

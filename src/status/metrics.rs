@@ -18,6 +18,8 @@ const SERVER: &[Plain<Report>] = &[
     ("ready", "1 while the server is ready for clients", |r| flag(r.why_not_ready.is_none())),
     ("draining", "1 once the server has started to drain", |r| flag(r.draining)),
     ("conflict", "1 while a newer process uses this server's id", |r| flag(r.conflict)),
+    ("fenced", "1 while this server's failure domain is cut off from all others, so that its flushes fail", |r| flag(r.fenced)),
+    ("failure_domains", "Failure domains among this server and its linked peers", |r| r.failure_domains as f64),
     ("certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in seconds since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
     ("clients", "Clients connected to this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
     ("rooms", "Rooms that have clients on this server", |r| r.own().map_or(0.0, |own| own.rooms as f64)),

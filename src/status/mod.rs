@@ -38,7 +38,7 @@ pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedRepor
 use crate::base::tasks;
 use crate::node::Node;
 pub use crate::node::survey::{
-    BrokenLink, ClusterReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
+    BrokenLink, ClusterReport, DomainReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
 };
 
 const HTML: &str = include_str!("page/page.html");
@@ -60,6 +60,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/mesh.js"),
     include_str!("page/labels.js"),
     include_str!("page/sides.js"),
+    include_str!("page/domains.js"),
     include_str!("page/servers.js"),
     include_str!("page/charts.js"),
     include_str!("page/overview.js"),

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use crate::base::event::{DropReason, MemberState};
-use crate::engine::Engine;
 use crate::engine::router::Router;
 use crate::engine::router::counters::{Counters, REPLAY_VERDICTS};
 use crate::gossip::actor::own_facts;
 use crate::gossip::discovery::Seed;
 use crate::gossip::member::Member;
 use crate::node::Node;
+use crate::node::survey::{DomainReport, Placement, group_by_domain};
 use crate::peers::peer::{LinkState, Peer, counters};
 use crate::quic::wire::Kind;
 
@@ -39,6 +39,18 @@ pub struct Report {
     pub draining: bool,
     /// Whether a newer process uses this server's id, so that the cluster accepts only that process.
     pub conflict: bool,
+    /// Whether this server's failure domain is cut off from all others, so that its flushes fail and its replays are incomplete.
+    #[serde(default)]
+    pub fenced: bool,
+    /// The number of failure domains among this server and its linked peers.
+    #[serde(default)]
+    pub failure_domains: u64,
+    /// The members that are not dead, by failure domain.
+    #[serde(default)]
+    pub domains: Vec<DomainReport>,
+    /// Sentences about risks, such as all of these members sharing one failure domain.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The cluster members, including this server, sorted by id.
     pub members: Vec<MemberReport>,
     /// The link and queue state for each peer, sorted by id.
@@ -72,6 +84,9 @@ pub struct MemberReport {
     pub incarnation: u64,
     /// The UDP address at which other servers dial it.
     pub address: String,
+    /// The failure domain that it names, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_domain: Option<String>,
     /// `live`, `suspect`, `unreachable`, `leaving` or `dead`; see [`MemberState`](crate::MemberState).
     pub state: String,
     /// How long the server has been in this state.
@@ -224,6 +239,14 @@ impl Report {
             .zip(counters.replays.iter().map(get));
         let changes =
             MemberState::ALL.map(MemberState::name).into_iter().chain(["joined", "restarted", "left"]);
+        let reports = member_reports(&members, node);
+        let running = reports.iter().filter(|member| member.state != MemberState::Dead.name());
+        let placements = running.map(|it| Placement {
+            id: &it.id,
+            address: &it.address,
+            domain: it.failure_domain.as_deref(),
+        });
+        let (domains, note) = group_by_domain(&placements.collect::<Vec<_>>());
         Self {
             cluster: node.cluster().to_owned(),
             node: router.id.to_string(),
@@ -234,7 +257,11 @@ impl Report {
             why_not_ready: node.why_not_serving(),
             draining: node.is_draining(),
             conflict: members.iter().any(|member| member.conflict.is_some()),
-            members: member_reports(&members, node.engine()),
+            fenced: router.is_fenced(),
+            failure_domains: router.failure_domains() as u64,
+            domains,
+            notes: note.into_iter().collect(),
+            members: reports,
             links: link_reports(router),
             emitters: get(&counters.emitters),
             seeds: node.inner.discovery.seeds().into_iter().map(SeedReport::new).collect(),
@@ -271,7 +298,9 @@ impl Report {
     }
 }
 
-fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
+fn member_reports(members: &[Member], node: &Node) -> Vec<MemberReport> {
+    let engine = node.engine();
+    let domains = node.named_domains();
     let router = &engine.router;
     let now_ms = router.clock.now_ms();
     let report = |member: &Member| {
@@ -281,6 +310,7 @@ fn member_reports(members: &[Member], engine: &Engine) -> Vec<MemberReport> {
             id: member.id.to_string(),
             incarnation: member.incarnation.0,
             address: member.addr.to_string(),
+            failure_domain: domains.get(member.id.as_str()).cloned(),
             state: member.state.name().to_owned(),
             since_ms_ago: if member.id == router.id {
                 router.clock.uptime_ms()

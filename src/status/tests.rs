@@ -83,6 +83,8 @@ async fn status_and_metrics_report_this_server_and_its_peers() {
         "roomcast_emits_total 1",
         "roomcast_clients 0",
         "roomcast_live 1",
+        "roomcast_fenced 0",
+        "roomcast_failure_domains 1",
     ] {
         assert!(metrics.lines().any(|other| other == line), "{line} is not in\n{metrics}");
     }

@@ -140,10 +140,21 @@ impl Simulation {
 
     /// Starts or restarts a server. Its seeds are the first `servers` servers.
     pub fn start(&mut self, server: usize, servers: usize) {
+        self.start_with(server, servers, |builder| builder);
+    }
+
+    /// Like [`start`](Self::start), with changed settings, such as other seeds and another resolver.
+    pub fn start_with(
+        &mut self,
+        server: usize,
+        servers: usize,
+        change: impl FnOnce(NodeBuilder) -> NodeBuilder + Send + 'static,
+    ) {
         assert!(!self.host(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
         self.names.addresses.lock().insert(id(server), addr);
         let builder = self.builder(server, incarnation, servers);
+        let builder = move |socket| change(builder(socket));
         let entries = Arc::clone(&self.entries);
         let recorder = move |now| {
             let add = Arc::new(move |entry| entries.lock().push(entry));
@@ -416,7 +427,8 @@ impl Simulation {
         host.incarnation
     }
 
-    fn address(&mut self, server: usize) -> SocketAddr {
+    /// The address of a server, also before its start.
+    pub fn address(&mut self, server: usize) -> SocketAddr {
         let [high, low] = u16::try_from(server + 1).expect("a simulation has fewer servers").to_be_bytes();
         if let Some(other) = self.host(server).beside {
             return SocketAddr::new(self.address(other).ip(), PORT + u16::from(low));

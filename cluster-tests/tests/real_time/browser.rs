@@ -96,7 +96,7 @@ async fn the_dashboard_shows_partitions_splits_and_rollouts() {
     let _browser = BROWSER.lock().await;
     let [a] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
-    for check in 0..12 {
+    for check in 0..13 {
         script.line(&format!("passed {check}")).await;
     }
     let status = script.end().await;

@@ -9,5 +9,6 @@ mod reports;
 mod scenarios;
 mod seed_lists;
 mod seeded;
+mod services;
 mod status;
 mod timeline;

@@ -25,13 +25,13 @@ fn start(seed: u64, servers: usize, seeds: usize) -> Simulation {
     simulation
 }
 
-fn collect_report(simulation: &mut Simulation, server: usize) -> Arc<ClusterReport> {
+pub(crate) fn collect_report(simulation: &mut Simulation, server: usize) -> Arc<ClusterReport> {
     simulation
         .on(server, 3 * SECOND, async |node| ClusterReport::collect(&node).await)
         .expect("it answers in time")
 }
 
-fn set_between(simulation: &mut Simulation, side: &[usize], other_side: &[usize], rule: &Rule) {
+pub(crate) fn set_between(simulation: &mut Simulation, side: &[usize], other_side: &[usize], rule: &Rule) {
     for (one, other) in side.iter().flat_map(|one| other_side.iter().map(move |other| (*one, *other))) {
         simulation.rule(one, other, rule);
         simulation.rule(other, one, rule);

@@ -67,12 +67,14 @@ pub(super) async fn dial(
     Ok(Instance { id, incarnation, addr: advertise })
 }
 
-/// Awaits a dial. If it gets no response and a port probe finds the port closed, the error is [`LinkError::Deserted`].
+/// Awaits a dial. If it gets no response and a port probe finds the port closed, `on_closed` is called at once, and the error is
+/// [`LinkError::Deserted`].
 pub(super) async fn dial_and_probe(
     dial: impl Future<Output = Result<Instance, LinkError>>,
     platform: &dyn Platform,
     probes: &Semaphore,
     addr: SocketAddr,
+    on_closed: impl FnOnce(),
 ) -> Result<Instance, LinkError> {
     let mut dial = pin!(dial);
     let probing = async {
@@ -84,6 +86,9 @@ pub(super) async fn dial_and_probe(
         dialled = &mut dial => return dialled,
         is_refused = probing => is_refused,
     };
+    if is_refused {
+        on_closed();
+    }
     dial.await.map_err(|error| match error {
         LinkError::Lost(_) if is_refused => LinkError::Deserted,
         error => error,
@@ -233,7 +238,7 @@ mod tests {
                 Err(LinkError::Lost("no answer".into()))
             };
             let addr = SocketAddr::from(([10, 0, 0, 1], 1));
-            dials.spawn(async move { dial_and_probe(dial, &*platform, &probes, addr).await.err() });
+            dials.spawn(async move { dial_and_probe(dial, &*platform, &probes, addr, || ()).await.err() });
         }
         sleep(PROBE_AFTER + Duration::from_millis(10)).await;
         assert_eq!(platform.opened.load(Ordering::Relaxed), MAX_PROBES);

@@ -1,5 +1,7 @@
 //! The messages that `Membership` handles, and their translation into member table inputs.
 
+use std::net::SocketAddr;
+
 use actix::{Addr, AsyncContext, Context, Handler, Message, MessageResult};
 
 use super::entry::Entry;
@@ -100,6 +102,17 @@ impl Handler<LinkChange> for Membership {
 }
 
 impl Membership {
+    pub(super) fn unlinked(&self) -> Vec<Unlinked> {
+        let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
+        self.servers.unlinked(
+            &self.deps.discovery.seeds(),
+            self.deps.identity.advertise,
+            self.misses_hosts,
+            &is_linked,
+            self.now_ms(),
+        )
+    }
+
     fn note_departure(&mut self, peer: &Peer, instance: &Instance, end: End) {
         let silence_ms = if end > End::Vanished { 0 } else { self.now_ms().saturating_sub(peer.heard_ms()) };
         // A peer that never had a link was never heard.
@@ -109,6 +122,9 @@ impl Membership {
                 end,
                 self.deps.engine.router.clock.uptime_ms().saturating_sub(silence_ms),
             );
+        }
+        if let Some(domain) = peer.domain() {
+            self.departures.set_domain(instance, domain.as_str());
         }
     }
 
@@ -168,6 +184,21 @@ impl Handler<MemberList> for Membership {
     }
 }
 
+/// A probe has found the port of a dial in progress closed.
+pub(super) struct PortClosed(pub(super) SocketAddr);
+
+impl Message for PortClosed {
+    type Result = ();
+}
+
+impl Handler<PortClosed> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, PortClosed(addr): PortClosed, ctx: &mut Self::Context) {
+        self.apply(Input::PortClosed(addr), ctx);
+    }
+}
+
 /// Requests the seeds that could not be reached, with the reasons.
 pub(crate) struct Tried;
 
@@ -186,23 +217,29 @@ impl Handler<Tried> for Membership {
 /// Requests the servers without a working link, and those whose link has ended recently.
 pub(crate) struct ListUnlinked;
 
+#[derive(Default)]
+#[cfg_attr(not(feature = "status"), expect(dead_code, reason = "only surveys read it"))]
+pub(crate) struct Absences {
+    pub(crate) unlinked: Vec<Unlinked>,
+    pub(crate) departures: Vec<Departure>,
+    /// Why the seeds cannot lead to the cluster.
+    pub(crate) seed_error: Option<String>,
+}
+
 impl Message for ListUnlinked {
-    type Result = (Vec<Unlinked>, Vec<Departure>);
+    type Result = Absences;
 }
 
 impl Handler<ListUnlinked> for Membership {
     type Result = MessageResult<ListUnlinked>;
 
     fn handle(&mut self, _: ListUnlinked, _: &mut Self::Context) -> Self::Result {
-        let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
-        let unlinked = self.servers.unlinked(
-            &self.deps.discovery.seeds(),
-            self.deps.identity.advertise,
-            &is_linked,
-            self.now_ms(),
-        );
+        let mut unlinked = self.unlinked();
+        for server in &mut unlinked {
+            server.failure_domain = server.id.as_deref().and_then(|id| self.departures.domain(id));
+        }
         let departures = self.departures.list(&unlinked, self.router().clock.uptime_ms());
-        MessageResult((unlinked, departures))
+        MessageResult(Absences { unlinked, departures, seed_error: self.seed_error() })
     }
 }
 

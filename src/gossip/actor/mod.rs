@@ -3,6 +3,7 @@
 pub(crate) mod connect;
 mod emitter;
 mod entry;
+mod listing;
 mod messages;
 mod peers;
 mod ready;
@@ -19,8 +20,9 @@ use tokio::sync::{Semaphore, watch};
 
 use self::emitter::EmitterView;
 use self::entry::Entry;
+use self::messages::PortClosed;
 #[cfg(feature = "status")]
-pub(crate) use self::messages::ListUnlinked;
+pub(crate) use self::messages::{Absences, ListUnlinked};
 pub(crate) use self::messages::{MemberList, Offer, Tried};
 use self::peers::Peers;
 use self::ready::ALONE_MS;
@@ -89,13 +91,16 @@ pub(crate) struct Membership {
     /// Unused on a server.
     emitter: EmitterView,
     sweep: Sweep,
+    /// Whether silent hosts that the DNS lists are reported at once, because this server or a peer has waited for one. It lasts while any
+    /// is silent.
+    misses_hosts: bool,
     /// One permit for each port probe that dials may run at once.
     probes: Arc<Semaphore>,
     /// When to warn that this server is alone.
     warn_ms: u64,
     ticks: u64,
     /// Which of the internal server rooms this server is in: see [`update_rooms`](Self::update_rooms).
-    in_rooms: [bool; 2],
+    in_rooms: [bool; 3],
     /// How many gossip exchanges this server has started since the first of several new links came up. `None` once it has read gossip,
     /// which happens within [`GOSSIP_READ_DELAY`].
     exchanges: Option<usize>,
@@ -130,10 +135,11 @@ impl Membership {
             departures: Departures::default(),
             emitter: EmitterView::default(),
             sweep: Sweep::default(),
+            misses_hosts: false,
             probes: Arc::new(Semaphore::new(MAX_PROBES)),
             warn_ms: ALONE_MS,
             ticks: 0,
-            in_rooms: [false; 2],
+            in_rooms: [false; 3],
             exchanges: None,
         };
         new.set_directory();
@@ -190,7 +196,7 @@ impl Membership {
         let probes = Arc::clone(&self.probes);
         let dialling = self.deps.runtime.spawn(async move {
             let dial = dial(&endpoint, addr, &identity, &router, limit, &membership);
-            dial_and_probe(dial, &*platform, &probes, addr).await
+            dial_and_probe(dial, &*platform, &probes, addr, || membership.do_send(PortClosed(addr))).await
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));

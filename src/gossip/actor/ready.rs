@@ -74,7 +74,11 @@ impl Membership {
             is_pod,
             is_alone.then_some(alone),
         );
-        let node = &identity.id;
+        let has_joined = is_bootstrapped && readiness == Readiness::Ready && before != Readiness::Ready;
+        let island = if has_joined { self.check_island(now_ms) } else { None };
+        let is_bootstrapped = is_bootstrapped && island.is_none();
+        let readiness = island.map_or(readiness, Readiness::Unanswered);
+        let node = &self.deps.identity.id;
         if readiness != before {
             match (&before, &readiness) {
                 (_, Readiness::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
@@ -85,6 +89,9 @@ impl Membership {
                     tracing::error!(%node, "starts without having tried all seeds, so it may miss other servers: list fewer addresses");
                 }
                 (_, Readiness::Unlisted) => tracing::info!(%node, "not ready: {}", Readiness::UNLISTED),
+                (_, Readiness::Unanswered(reason)) if has_joined => {
+                    tracing::info!(%node, "not ready: {reason}")
+                }
                 _ => {}
             }
             if readiness == Readiness::Ready {

@@ -36,7 +36,7 @@ impl Membership {
         let discovery = &self.deps.discovery;
         if !discovery.is_swept()
             || discovery.awaits_first_lookup()
-            || self.servers.has_undialled(&discovery.addresses(), self.deps.identity.advertise)
+            || self.servers.has_undialled(&self.seed_addresses(), self.deps.identity.advertise)
         {
             self.sweep.is_scheduled = true;
             ctx.run_later(Duration::from_millis(WAVE_MS), Self::next_wave);
@@ -49,7 +49,7 @@ impl Membership {
         let own = self.deps.identity.advertise;
         let awaits_lookups = now_ms < BRIEF_TRY_MS || !self.servers.has_met_established();
         !(awaits_lookups && discovery.awaits_first_lookup())
-            && self.servers.has_tried(&discovery.addresses(), own, self.servers.try_ms(), now_ms)
+            && self.servers.has_tried(&self.seed_addresses(), own, self.servers.try_ms(), now_ms)
     }
 
     /// Lets the start of the application go on once each seed address has had a brief try. Call it after publishing the readiness, because
@@ -59,7 +59,7 @@ impl Membership {
         let own = self.deps.identity.advertise;
         let has_tried = || {
             !discovery.is_resolving()
-                && self.servers.has_tried(&discovery.addresses(), own, BRIEF_TRY_MS, now_ms)
+                && self.servers.has_tried(&self.seed_addresses(), own, BRIEF_TRY_MS, now_ms)
         };
         if !discovery.is_swept() && (!self.is_sweeping() || has_tried()) {
             discovery.set_swept();
@@ -79,7 +79,7 @@ impl Membership {
 
     fn next_wave(&mut self, ctx: &mut Context<Self>) {
         self.dial(ctx);
-        let seeds = self.deps.discovery.addresses();
+        let seeds = self.seed_addresses();
         if self.is_sweeping() && self.servers.has_undialled(&seeds, self.deps.identity.advertise) {
             let free_packets = self.deps.send_buffer.as_ref().map_or(usize::MAX, SendBuffer::free_packets);
             self.apply(Input::Sweep { seeds, free_packets }, ctx);

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use actix::{ActorContext, AsyncContext, Context};
 
+use super::listing::MISSES_HOSTS;
 use super::{Deps, Membership, Stage, TICK, own_facts};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
@@ -30,9 +31,9 @@ const STABLE_TICKS: u64 = 10;
 const SILENT_MS: u64 = 1_800;
 /// How long a client takes to reconnect elsewhere after its server has terminated. The official client waits up to 1.5 s.
 const RECONNECT_MS: u64 = 1_500;
-/// Two internal rooms whose members are servers: servers with clients, and servers without connection state recovery. All other rooms in
-/// the server namespace are named after a Socket.IO server, whose id is longer.
-const ROOMS: [&str; 2] = ["clients", "no-recovery"];
+/// Internal rooms whose members are servers: those with clients, those without connection state recovery, and [`MISSES_HOSTS`]. All other
+/// rooms in the server namespace are named after a Socket.IO server, whose id is longer.
+const ROOMS: [&str; 3] = ["clients", "no-recovery", MISSES_HOSTS];
 /// After this process has stalled, gossip sees the other servers again within this many gossip intervals.
 const WAKING_INTERVALS: u32 = 5;
 
@@ -43,7 +44,7 @@ impl Membership {
         }
         self.follow_addr();
         let now_ms = self.now_ms();
-        let [with_clients, without_recovery] = self.update_rooms();
+        let [with_clients, without_recovery, _] = self.update_rooms();
         #[cfg(feature = "events")]
         self.deps.engine.recovery_offsets.set_needed(self.may_any_server_recover());
         let mut silent = Vec::new();
@@ -74,13 +75,15 @@ impl Membership {
         if self.deps.identity.is_emitter {
             self.follow_lists(ctx);
             self.search_servers(now_ms, ctx);
+        } else {
+            self.follow_listing();
         }
         self.note_seeded();
         self.expire(now_ms);
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.needs_seeds() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
         if self.ticks.is_multiple_of(lookup_ticks) {
-            let unlisted = self.lacks_cluster().then(|| self.deps.identity.advertise.ip());
+            let unlisted = self.needs_seeds().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
         self.router()
@@ -97,7 +100,9 @@ impl Membership {
     }
 
     pub(super) fn needs_seeds(&self) -> bool {
-        self.lacks_cluster() || self.emitter.is_searching
+        self.lacks_cluster()
+            || self.emitter.is_searching
+            || matches!(*self.deps.readiness.borrow(), Readiness::Unanswered(_))
     }
 
     /// Detects a change of this machine's address, for example after a start without a network.
@@ -116,12 +121,12 @@ impl Membership {
     }
 
     /// Joins or leaves the [`ROOMS`], which other servers learn within milliseconds. Returns the other servers in each room. A server whose
-    /// rooms are not known yet counts as being in both.
-    fn update_rooms(&mut self) -> [PeerSet; 2] {
+    /// rooms are not known yet counts as being in all.
+    fn update_rooms(&mut self) -> [PeerSet; 3] {
         let engine = &self.deps.engine;
         // Counting the clients takes time, so only every 25th tick checks whether the last one has gone.
         let has_clients = self.in_rooms[0] && !self.ticks.is_multiple_of(FACTS_TICKS) || engine.clients() > 0;
-        let is_in = [has_clients, !engine.recovers()];
+        let is_in = [has_clients, !engine.recovers(), self.misses_hosts];
         let was_in = std::mem::replace(&mut self.in_rooms, is_in);
         std::array::from_fn(|which| {
             let room = servers().room(ROOMS[which]);
@@ -135,8 +140,8 @@ impl Membership {
     /// Whether a server may have connection state recovery. Emitters do not learn that, and a lone server may meet one before its next tick.
     #[cfg(feature = "events")]
     fn may_any_server_recover(&self) -> bool {
-        let [_, no_recovery] = ROOMS;
-        let [_, lacks_recovery] = self.in_rooms;
+        let [_, no_recovery, _] = ROOMS;
+        let [_, lacks_recovery, _] = self.in_rooms;
         let without_recovery = self.router().rooms.routes.peers_with(servers().room(no_recovery));
         self.deps.gossip.is_none() || !lacks_recovery || without_recovery < self.router().peers().len().max(1)
     }
@@ -180,9 +185,13 @@ impl Membership {
             return;
         }
         let checks_seeds = self.needs_seeds() || self.is_sweeping() || self.ticks.is_multiple_of(SEED_TICKS);
-        let seeds = (checks_seeds && self.stage() == Stage::Running).then(|| {
+        let seeds = checks_seeds.then(|| self.seed_addresses());
+        if let Some(seeds) = &seeds {
+            self.apply(Input::Listing(self.listing(seeds)), ctx);
+        }
+        let seeds = seeds.filter(|_| self.stage() == Stage::Running).map(|seeds| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());
-            (self.deps.discovery.addresses(), links.map(|link| link.remote()).collect())
+            (seeds, links.map(|link| link.remote()).collect())
         });
         self.apply(Input::MayDial(seeds), ctx);
         self.schedule_sweep(ctx);

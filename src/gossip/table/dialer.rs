@@ -1,7 +1,7 @@
 //! Schedules dials: per-address backoff, and a concurrency limit that adapts to load (pure).
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::base::hash::HashMap;
 use crate::base::ids::NodeId;
@@ -72,6 +72,8 @@ struct Address {
     /// Whether a [sweep](Dialer::sweep) began that dial.
     is_swept: bool,
     first_try: Try,
+    /// Whether a probe has found the port closed since the last link came up. That is known seconds before the dial ends.
+    was_closed: bool,
     /// The server that was last found at the address.
     reached: Option<NodeId>,
     /// When the last link to that server came up.
@@ -191,6 +193,20 @@ impl Dialer {
         })
     }
 
+    pub(super) fn port_closed(&mut self, addr: SocketAddr) {
+        self.at(addr).was_closed = true;
+    }
+
+    /// Whether a server or its machine has responded at the address, and no link to it has been lost since.
+    pub(super) fn has_responded(&self, addr: &SocketAddr) -> bool {
+        self.addresses.get(addr).is_some_and(|address| match address.failed {
+            _ if address.was_closed => true,
+            None => address.reached.is_some() && address.down_ms.is_none(),
+            Some(LinkError::Lost(_)) => false,
+            Some(_) => true,
+        })
+    }
+
     /// Records the outcome of a dial: the server that responded, or an error. Returns whether the error differs from the previous one.
     pub(crate) fn ended(
         &mut self,
@@ -256,6 +272,7 @@ impl Dialer {
         let address = self.at(addr);
         (address.up_ms, address.down_ms, address.reached) = (now_ms, None, Some(id.clone()));
         (address.failed, address.has_ended) = (None, false);
+        address.was_closed = false;
     }
 
     /// Whether a link to a server at this address has come up after a time.
@@ -273,6 +290,11 @@ impl Dialer {
         for addr in seeds {
             self.addresses.get_mut(addr).into_iter().for_each(|address| address.was_seed = true);
         }
+    }
+
+    /// The hosts that the seeds have ever listed, with repetitions.
+    pub(super) fn ever_listed(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.iter().filter(|(_, address)| address.was_seed).map(|(addr, _)| addr.ip())
     }
 
     /// The addresses whose link has ended, or whose last dial has failed.

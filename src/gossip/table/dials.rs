@@ -22,9 +22,11 @@ impl MemberTable {
         let is_busy = self.dialer.is_busy(now.ms);
         // Nobody dials an emitter.
         let yield_ms = if self.own.is_emitter { 0 } else { [YIELD_MS, BUSY_YIELD_MS][usize::from(is_busy)] };
-        let servers = self.to_dial(now.ms, yield_ms).into_iter();
-        let servers = servers.filter(|(id, _)| !(now.is_linked)(id)).map(|(_, addr)| addr);
-        let servers: Vec<_> = servers.filter(now.can_dial).collect();
+        let mut servers = self.to_dial(now.ms, yield_ms);
+        servers.retain(|(id, addr)| !(now.is_linked)(id) && (now.can_dial)(addr));
+        let dropped = self.dropped_hosts(servers.iter().map(|(_, addr)| *addr), now.addr.ip());
+        servers.retain(|(id, addr)| !dropped.contains(&addr.ip()) || self.is_still_expected(id, now));
+        let servers: Vec<_> = servers.into_iter().map(|(_, addr)| addr).collect();
         let mut wanted = servers.clone();
         if let Some((seeds, linked)) = seeds {
             self.dialer.seeds(&seeds);
@@ -34,7 +36,10 @@ impl MemberTable {
             let is_reached = |addr: &SocketAddr| {
                 is_own(addr) || self.dialer.reached(*addr).is_some_and(now.is_linked) || linked.contains(addr)
             };
-            let hints = seeds.into_iter().chain(self.dialer.remembered(now.ms));
+            let mut remembered = self.dialer.remembered(now.ms);
+            let dropped = self.dropped_hosts(remembered.iter().copied(), now.addr.ip());
+            remembered.retain(|addr| !dropped.contains(&addr.ip()));
+            let hints = seeds.into_iter().chain(remembered);
             let (reached, unreached): (Vec<_>, Vec<_>) = hints.partition(is_reached);
             reached.into_iter().for_each(|addr| self.dialer.begin_try(addr, now.ms));
             wanted.extend(unreached.into_iter().filter(now.can_dial));

@@ -6,6 +6,7 @@ mod bootstrap;
 mod conflict;
 mod dials;
 mod entry;
+mod listing;
 pub(crate) mod sweep;
 mod unlinked;
 
@@ -18,6 +19,7 @@ use rand::rngs::StdRng;
 pub(crate) use self::conflict::LocalNode;
 pub(crate) use self::entry::End;
 use self::entry::{Detector, LinkSignal, MemberEntry};
+pub(crate) use self::listing::Listing;
 pub(crate) use self::unlinked::{Absence, Unlinked};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
@@ -63,12 +65,16 @@ pub(crate) enum Input {
     Bootstrapped,
     /// The servers may have been replaced, so earlier failures of dials mean nothing.
     Redial,
+    /// The hosts that the seeds list now.
+    Listing(Listing),
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
     /// More of these seed addresses may get their first dial. The UDP send buffer has room for `free_packets` unanswered dials.
     Sweep { seeds: Vec<SocketAddr>, free_packets: usize },
     /// This process has stalled, so the dials in progress have not had their time.
     Stalled,
+    /// A probe has found the port of a dial in progress closed.
+    PortClosed(SocketAddr),
     /// A dial has found a server, or has failed.
     Dialled { addr: SocketAddr, begun_ms: u64, result: Result<Instance, LinkError> },
     /// A handshake or a refusal has revealed a newer incarnation of the local id.
@@ -187,6 +193,7 @@ pub(crate) struct MemberTable {
     servers: BTreeMap<NodeId, MemberEntry>,
     /// Addresses have their own table, because a seed has no id.
     dialer: Dialer,
+    listing: Option<Listing>,
     conflict: Option<Conflict>,
     /// The longest time that a server took to send its member list.
     slowest_ms: u64,
@@ -206,7 +213,7 @@ impl MemberTable {
         let (servers, dialer, conflict, slowest_ms, out) = Default::default();
         let stall_ms = STALL_MS.max(gossip_interval_ms.saturating_mul(4));
         let rng = StdRng::seed_from_u64(random_seed);
-        Self { own, config, stall_ms, servers, dialer, conflict, slowest_ms, rng, out }
+        Self { own, config, stall_ms, servers, dialer, listing: None, conflict, slowest_ms, rng, out }
     }
 
     /// Processes an input, and returns the outputs to execute, in order. Membership events are sorted by id. A dead server stays listed,
@@ -258,9 +265,11 @@ impl MemberTable {
             }
             Input::Bootstrapped => self.end_bootstrap(),
             Input::Redial => self.dialer.start_all_anew(),
+            Input::Listing(listing) => self.listing = Some(listing),
             Input::MayDial(seeds) => self.begin_dials(seeds, now),
             Input::Sweep { seeds, free_packets } => self.sweep(&seeds, free_packets, now),
             Input::Stalled => self.dialer.stalled(now.ms),
+            Input::PortClosed(addr) => self.dialer.port_closed(addr),
             Input::Dialled { addr, begun_ms, result } => self.end_dial(addr, begun_ms, result, now),
             Input::IdConflict(incarnation, addr) => _ = self.handle_conflict(incarnation, addr, now),
         }

@@ -6,8 +6,7 @@
 use std::net::SocketAddr;
 
 use super::bootstrap::STARTS_US;
-use super::entry::BootstrapState;
-use super::{MemberEntry, MemberTable, Now, Output};
+use super::{MemberTable, Now, Output};
 use crate::base::hash::HashSet;
 
 /// How long to wait for the response of a seed address if it is unlikely to add anything. Most servers respond within milliseconds.
@@ -41,11 +40,7 @@ impl MemberTable {
 
     /// Whether a server that started well before this one has sent its member list. It has had the time to find all others.
     pub(crate) fn has_met_established(&self) -> bool {
-        let is_established = |server: &MemberEntry| {
-            server.bootstrap.is_some_and(|bootstrap| bootstrap.contact == BootstrapState::Listed)
-                && self.own.incarnation.0.saturating_sub(server.incarnation.0) >= STARTS_US
-        };
-        self.servers.values().any(is_established)
+        self.head_start_ms() >= STARTS_US / 1000
     }
 
     /// Whether the sweep has reached its time limit.

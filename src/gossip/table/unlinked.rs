@@ -45,14 +45,18 @@ pub(crate) struct Unlinked {
     pub(crate) age_ms: u64,
     /// Why the last dial failed.
     pub(crate) error: Option<String>,
+    /// Servers of 0.5.0 do not send this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure_domain: Option<String>,
 }
 
 impl MemberTable {
-    /// `own` is the address of this server.
+    /// `own` is the address of this server. With `misses_hosts`, a failing address from the DNS is listed at once.
     pub(crate) fn unlinked(
         &self,
         seeds: &[Seed],
         own: SocketAddr,
+        misses_hosts: bool,
         is_linked: &dyn Fn(&NodeId) -> bool,
         now_ms: u64,
     ) -> Vec<Unlinked> {
@@ -72,6 +76,7 @@ impl MemberTable {
                 absence,
                 age_ms: now_ms.saturating_sub(since_ms),
                 error: vacancy.and_then(|vacancy| vacancy.failed).map(|(error, _)| error.to_string()),
+                failure_domain: None,
             };
         let mut unlinked = Vec::new();
         for (id, server) in self.servers.iter().filter(|(_, server)| server.member.is_some()) {
@@ -100,7 +105,7 @@ impl MemberTable {
                 // Possibly an unused port in a range, whose ICMP error is filtered. The servers on that machine can judge better.
                 (None, Some((LinkError::Lost(_), _))) if is_reachable(addr.ip()) => {}
                 (None, Some((_, since_ms)))
-                    if is_fixed(addr) || is_seed && now_ms >= since_ms + STALE_SEED_MS =>
+                    if is_fixed(addr) || is_seed && (misses_hosts || now_ms >= since_ms + STALE_SEED_MS) =>
                 {
                     unlinked.push(entry(None, *addr, Absence::Down, since_ms, Some(vacancy)));
                 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use super::domains::{Placement, group_by_domain};
 use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
@@ -18,6 +19,8 @@ pub(super) struct Responses {
     pub(super) by_server: BTreeMap<String, Response>,
     /// The requester's latest figures from gossip.
     pub(super) gossiped: BTreeMap<String, Facts>,
+    /// The failure domains that the requester's peers name.
+    pub(super) domains: BTreeMap<String, String>,
 }
 
 impl Responses {
@@ -149,16 +152,26 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
     let links: Vec<_> = servers.values().map(|it| responses.broken_links(it, &servers, now_ms)).collect();
     servers.values_mut().zip(links).for_each(|(server, links)| server.links = links);
     let problems = problems::find(&responses.requester, &servers, &departures, now_ms);
-    let report = |(id, server): (&str, _)| server_report(id, server, responses.gossiped.get(id), now_ms);
+    let report = |(id, server): (&str, _)| server_report(id, server, responses, now_ms);
+    let servers: Vec<ServerReport> = servers.into_iter().map(report).collect();
+    let running = servers.iter().filter(|server| server.state != State::Ended.name());
+    let placements = running.map(|it| Placement {
+        id: &it.id,
+        address: &it.address,
+        domain: it.failure_domain.as_deref(),
+    });
+    let (domains, note) = group_by_domain(&placements.collect::<Vec<_>>());
     ClusterReport {
         cluster: cluster.to_owned(),
         node: responses.requester.clone(),
         time_unix_ms: now_ms,
         healthy: problems.is_empty(),
         problems,
-        servers: servers.into_iter().map(report).collect(),
+        servers,
         incidents: incidents::list(&departures, &responses.by_server, now_ms),
         outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
+        domains,
+        notes: note.into_iter().collect(),
     }
 }
 
@@ -200,7 +213,7 @@ fn total<'a>(summaries: impl Iterator<Item = &'a Summary>, now_ms: u64) -> Outco
 fn server_report(
     id: &str,
     Server { state, evidence, links }: Server<'_>,
-    gossiped: Option<&Facts>,
+    responses: &Responses,
     now_ms: u64,
 ) -> ServerReport {
     let (summary, linked) = (evidence.response.map(|response| &response.summary), evidence.linked);
@@ -210,12 +223,19 @@ fn server_report(
     let (clients, rooms) = summary
         .map(|it| (it.clients, it.rooms))
         .or(linked.map(|it| (it.clients, it.rooms)))
-        .or(gossiped.map(|it| (it.clients, it.rooms)))
+        .or(responses.gossiped.get(id).map(|it| (it.clients, it.rooms)))
         .filter(|_| state != State::Ended)
         .unwrap_or_default();
+    let last_domain = || {
+        responses
+            .domains
+            .get(id)
+            .or_else(|| evidence.unlinked.iter().find_map(|it| it.failure_domain.as_ref()))
+    };
     ServerReport {
         id: id.to_owned(),
         address: address.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
+        failure_domain: summary.map_or_else(last_domain, |it| it.failure_domain.as_ref()).cloned(),
         state: state.name().to_owned(),
         version: summary.map(|it| &it.version).or(linked.map(|it| &it.version)).cloned(),
         why_not_ready: summary.and_then(|it| it.not_ready.clone()).map(|(why, _)| why),

@@ -4,6 +4,7 @@
 //! without a direct link is queried through a relay that has a link to it.
 
 mod assemble;
+mod domains;
 mod evidence;
 mod exchange;
 mod incidents;
@@ -23,9 +24,12 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use self::assemble::{Responses, assemble};
+pub(crate) use self::domains::{Placement, group_by_domain};
 use self::evidence::Response;
 use self::exchange::Exchange;
-pub use self::report::{BrokenLink, ClusterReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport};
+pub use self::report::{
+    BrokenLink, ClusterReport, DomainReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
+};
 use self::summary::{Phase, Summary};
 use super::Node;
 use super::start::wall_clock;
@@ -143,8 +147,12 @@ impl Node {
         let own = Summary { linked: Some(linked), ..self.summary().await };
         let own = Response { summary: own, relayed_by: None };
         let gossiped = self.members().iter().map(|member| (member.id.to_string(), member.facts)).collect();
-        let mut responses =
-            Responses { requester: self.id().to_string(), by_server: BTreeMap::new(), gossiped };
+        let mut responses = Responses {
+            requester: self.id().to_string(),
+            by_server: BTreeMap::new(),
+            gossiped,
+            domains: self.named_domains(),
+        };
         responses.by_server.insert(responses.requester.clone(), own);
         let mut relayed = BTreeSet::new();
         let mut is_relaying = false;
@@ -209,5 +217,21 @@ impl Node {
                 summary.phase = phase;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_fenced_server_is_ready_and_its_problem_has_the_remedy() {
+        let node = Node::builder().id("a").listen("127.0.0.1:0").start().await.unwrap();
+        let mut responses = node.survey().await;
+        responses.by_server.get_mut("a").unwrap().summary.is_fenced = true;
+        let report = assemble(node.cluster(), &responses, 0);
+        let [problem] = &report.problems[..] else { panic!("{report:?}") };
+        assert_eq!((problem.kind.as_str(), report.servers[0].state.as_str()), ("fenced", "ready"));
+        assert!(problem.message.contains("start a server in another domain"), "{problem:?}");
     }
 }

@@ -60,10 +60,12 @@ pub(super) fn find(
         );
         return found.problems;
     }
+    fenced(&responders, &mut found);
     crashed(departures, &mut found);
     unreachable(servers, &mut found);
     links_down(servers, &mut found);
     no_answer(servers, &mut found);
+    wrong_seeds(&responders, &mut found);
     seeds(servers, &responders, departures, &mut found);
     for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::NotReady) {
         if let Some((why, age_ms)) = &summary.not_ready {
@@ -90,6 +92,19 @@ pub(super) fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
         {
             problem.since_unix_ms = same.since_unix_ms;
         }
+    }
+}
+
+fn fenced(responders: &[(&str, &Summary)], found: &mut Found) {
+    let ids: Vec<&str> = responders.iter().filter(|(_, it)| it.is_fenced).map(|(id, _)| *id).collect();
+    if !ids.is_empty() {
+        let message = format!(
+            "the failure domain of {} is cut off from all others and fenced, so flushes fail and returning clients are told `lost`: \
+             restore the network or, if the others are really gone, start a server in another domain, or stop all servers of this one \
+             and then start them",
+            list(&ids)
+        );
+        found.add("fenced", &ids, 0, message);
     }
 }
 
@@ -159,6 +174,22 @@ fn no_answer(servers: &Servers<'_>, found: &mut Found) {
     }
 }
 
+/// Reports seeds with which each new server forms its own cluster.
+fn wrong_seeds(responders: &[(&str, &Summary)], found: &mut Found) {
+    let (ids, errors): (Vec<&str>, Vec<_>) = responders
+        .iter()
+        .filter_map(|(id, it)| Some((*id, (it.metrics.uptime_ms, it.seed_error.as_deref()?))))
+        .unzip();
+    if let Some((age_ms, error)) = errors.into_iter().max() {
+        let message = format!(
+            "{} cannot discover other servers, because {error}: check ROOMCAST_SEEDS, which on Kubernetes must name a headless Service \
+             that selects these pods",
+            list(&ids)
+        );
+        found.add("seed", &ids, age_ms, message);
+    }
+}
+
 /// Reports seeds that may lead to another partition of the cluster.
 fn seeds(
     servers: &Servers<'_>,
@@ -191,8 +222,10 @@ fn seeds(
     }
     if let Some((age_ms, error)) = oldest {
         let (ids, addresses) = (Vec::from_iter(ids), Vec::from_iter(addresses.iter().map(String::as_str)));
+        let cause =
+            if is_silence(error) { ", behind a firewall or network policy that drops UDP" } else { "" };
         let message = format!(
-            "{} cannot link to the seeds at {} ({error}): another part of the cluster may run there",
+            "{} cannot link to the seeds at {} ({error}): another part of the cluster may run there{cause}",
             list(&ids),
             list(&addresses)
         );

@@ -110,6 +110,7 @@ fn summary() -> Summary {
             absence: Absence::Silent,
             age_ms: 20,
             error: Some("timed out".into()),
+            failure_domain: None,
         }],
         linked: Some(linked()),
         incarnation: None,
@@ -118,6 +119,9 @@ fn summary() -> Summary {
         departures: Vec::new(),
         refusals: Vec::new(),
         delivery: Delivery::default(),
+        failure_domain: None,
+        is_fenced: false,
+        seed_error: None,
     }
 }
 

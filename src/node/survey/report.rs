@@ -28,6 +28,22 @@ pub struct ClusterReport {
     /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it.
     #[serde(default)]
     pub outcomes: Outcomes,
+    /// The servers that have not ended, by failure domain.
+    #[serde(default)]
+    pub domains: Vec<DomainReport>,
+    /// Sentences about risks that are not problems, such as all servers sharing one failure domain.
+    #[serde(default)]
+    pub notes: Vec<String>,
+}
+
+/// A failure domain and its servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DomainReport {
+    /// The name of the domain, or the IP address of servers that name none.
+    pub name: String,
+    /// The ids of its servers, sorted.
+    pub servers: Vec<String>,
 }
 
 /// A past event that concerns one server.
@@ -67,7 +83,7 @@ pub struct Outcomes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `losses`, `drops`, `backlog` or `memory`.
+    /// `fenced`, `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `losses`, `drops`, `backlog` or `memory`.
     pub kind: String,
     /// The servers concerned. For `link_down`, the first one has no link to the others.
     pub servers: Vec<String>,
@@ -85,6 +101,9 @@ pub struct ServerReport {
     pub id: String,
     /// The UDP address at which other servers dial it.
     pub address: String,
+    /// The failure domain that it names, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_domain: Option<String>,
     /// | state | meaning |
     /// |---|---|
     /// | `ready`, `not_ready` | as reported by the server itself |

@@ -12,7 +12,7 @@ use super::ServerMetrics;
 use crate::base::event::MemberState;
 use crate::engine::router::counters::REPLAY_VERDICTS;
 use crate::engine::router::rejections::Rejection;
-use crate::gossip::actor::{ListUnlinked, Stage, own_facts};
+use crate::gossip::actor::{Absences, ListUnlinked, Stage, own_facts};
 use crate::gossip::departures::{Departure, REMEMBERED_MS};
 use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
@@ -60,6 +60,14 @@ pub(super) struct Summary {
     pub(super) refusals: Vec<Rejection>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) delivery: Delivery,
+    // Servers of 0.5.0 send none of the following fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) failure_domain: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_fenced: bool,
+    /// Why its seeds cannot lead to the cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) seed_error: Option<String>,
 }
 
 /// Details of the losses in [`ServerMetrics`], and what clients were told.
@@ -195,7 +203,7 @@ impl Node {
         let current = losses.map(|series| series.filter(|it| it.goes_on(uptime_ms)));
         let [losses, drops, _] =
             current.map(|series| series.map(|it| (it.frames, uptime_ms.saturating_sub(it.first_ms))));
-        let (unlinked, departures) = absent.unwrap_or_default();
+        let Absences { unlinked, departures, seed_error } = absent.unwrap_or_default();
         let refusals = router.counters.rejections.lock().newest(uptime_ms, REMEMBERED_MS);
         let facts = own_facts(self.engine());
         Summary {
@@ -217,7 +225,23 @@ impl Node {
             departures,
             refusals,
             delivery: self.delivery(ages_ms),
+            failure_domain: router.config.domain.as_ref().map(|domain| domain.as_str().to_owned()),
+            is_fenced: router.is_fenced(),
+            seed_error,
         }
+    }
+
+    /// The failure domains that this server and its peers name, by server id.
+    pub(crate) fn named_domains(&self) -> BTreeMap<String, String> {
+        let router = &self.engine().router;
+        let mut peers = router.peers();
+        // After a restart, the peer of the previous incarnation lingers briefly.
+        peers.sort_by_key(|peer| peer.incarnation);
+        let all = peers
+            .iter()
+            .map(|peer| (&peer.id, peer.domain()))
+            .chain([(&router.id, router.config.domain.as_ref())]);
+        all.filter_map(|(id, domain)| Some((id.to_string(), domain?.as_str().to_owned()))).collect()
     }
 
     fn delivery(&self, ages_ms: [Option<u64>; 3]) -> Delivery {

@@ -2,7 +2,7 @@
 
 // Further problems are collapsed.
 const SHOWN_PROBLEMS = 3;
-const SEVERE_PROBLEMS = ["crashed", "unreachable", "link_down", "losses", "drops"];
+const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "losses", "drops"];
 
 /** @param {Problem} problem @returns {Grade} */
 const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn";

@@ -74,6 +74,7 @@ class Overview {
     showTiles(topology);
     showIncidents(topology);
     showOutcomes(topology);
+    showDomains(topology);
     this.#sides.show(topology);
     this.#table.show(topology);
   }

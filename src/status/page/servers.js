@@ -9,7 +9,7 @@ class ServerTable {
   #now = 0;
   /** @type {Table<Server>} */
   #table = new Table($("members"), "As each server reports itself; servers with problems first. Both ends of a link list its losses.", [
-    { name: "Server", head: true, cell: server => [server.id, server.own ? "this server" : ""] },
+    { name: "Server", head: true, cell: server => [server.id, [server.domain && `in ${server.domain}`, server.own && "this server"].filter(Boolean).join(", ")] },
     { name: "State", cell: server => [stateOf(server.label, server.grade), this.#stateNote(server)] },
     { name: "Version", cell: server => server.version ?? none },
     { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
@@ -32,9 +32,10 @@ class ServerTable {
   }
 
   /** @param {Server} server */
-  #stateNote({ label, why_not_ready, isBlocked, relayed_by, metrics, crashedAt }) {
+  #stateNote({ label, why_not_ready, isBlocked, isFenced, relayed_by, metrics, crashedAt }) {
     const notes = [
       why_not_ready ?? (metrics && `up ${duration(metrics.uptime_ms)}`),
+      isFenced && "fenced",
       isBlocked && "event loop blocked",
       relayed_by && `answers via ${this.#shortNames.get(relayed_by) ?? relayed_by}`,
       crashedAt && `${label === "crashed" ? "" : "last crash "}${timeAgo(crashedAt, this.#now)}`,

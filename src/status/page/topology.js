@@ -7,7 +7,8 @@
  * @returns {Topology}
  */
 function topologyOf(report, status, now) {
-  const { problems, incidents = [], outcomes } = report;
+  const { problems, incidents = [], outcomes, notes = [] } = report;
+  const domains = domainsOf(report);
   const newest = versionsOf(report.servers)[0]?.[0];
   // Behind a load balancer, the two reports can come from different sides of a split.
   const local = report.servers.some(server => server.id === status?.node && isUnreachable(server)) ? null : status;
@@ -15,10 +16,11 @@ function topologyOf(report, status, now) {
     const member = local?.members.find(({ id }) => id === server.id);
     const link = local?.links.find(({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation);
     const outdated = server.version !== null && server.version !== newest;
-    const isBlocked = problems?.some(({ kind, servers }) => kind === "blocked" && servers.includes(server.id)) ?? false;
+    const [isBlocked, isFenced] = ["blocked", "fenced"].map(wanted => problems?.some(({ kind, servers }) => kind === wanted && servers.includes(server.id)) ?? false);
+    const domain = server.failure_domain ?? domains.get(server.id) ?? "";
     const condition = conditionOf(server, incidents, now);
-    return { ...server, ...condition, own: server.id === local?.node, outdated, isBlocked, member, link, cutFrom: /** @type {string[]} */ ([]) };
-  });
+    return { ...server, ...condition, own: server.id === local?.node, outdated, isBlocked, isFenced, domain, member, link, cutFrom: /** @type {string[]} */ ([]) };
+  }).sort(byDomain);
   const running = servers.filter(isRunning);
   const listed = new Map(running.map(server => [server, new Map(server.links.map(link => [link.peer, link.state]))]));
   /** @type {Link[]} */
@@ -36,7 +38,7 @@ function topologyOf(report, status, now) {
       to.cutFrom.push(from.id);
     }
   });
-  return { servers, links, incidents, outcomes, now };
+  return { servers, links, incidents, outcomes, notes, now };
 }
 
 /**
@@ -58,13 +60,13 @@ function linkState(ends, reported, isKnown) {
  * @param {StatusReport} status
  * @returns {View}
  */
-function localReport({ node, version, draining, why_not_ready, members, links }) {
+function localReport({ node, version, draining, why_not_ready, members, links, domains, notes }) {
   const ownState = draining ? "leaving" : why_not_ready ? "not_ready" : "ready";
   const notUp = links
     .filter(link => link.state !== "up" && members.some(({ id, incarnation }) => id === link.peer && incarnation === link.incarnation))
     .map(({ peer, state, links }) => ({ peer, state: state === "syncing" || !links ? "connecting" : state, error: null }));
-  const servers = members.map(({ id, address, state, clients, rooms }) => ({
-    id, address, clients, rooms,
+  const servers = members.map(({ id, address, failure_domain, state, clients, rooms }) => ({
+    id, address, failure_domain, clients, rooms,
     state: id === node ? ownState : state === "dead" ? "ended" : state,
     version: id === node ? version : links.find(link => link.peer === id)?.version ?? null,
     why_not_ready: id === node ? why_not_ready : null,
@@ -72,7 +74,7 @@ function localReport({ node, version, draining, why_not_ready, members, links })
     metrics: null,
     links: id === node ? notUp : [],
   }));
-  return { node, servers };
+  return { node, servers, domains, notes };
 }
 
 /**

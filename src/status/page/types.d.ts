@@ -7,9 +7,16 @@ interface ClusterReport {
   healthy: boolean;
   problems: Problem[];
   servers: ServerReport[];
-  /** Behind a load balancer, the report can come from an older server, which sends neither this nor `outcomes`. */
+  /** Behind a load balancer, the report can come from an older server, which sends neither this nor the following fields. */
   incidents?: Incident[];
   outcomes?: Outcomes;
+  domains?: DomainReport[];
+  notes?: string[];
+}
+
+interface DomainReport {
+  name: string;
+  servers: string[];
 }
 
 /** A cluster report, or the part of one that `/status` can replace. */
@@ -41,6 +48,7 @@ interface Problem {
 interface ServerReport {
   id: string;
   address: string;
+  failure_domain?: string;
   state: string;
   version: string | null;
   why_not_ready: string | null;
@@ -75,6 +83,8 @@ interface StatusReport {
   why_not_ready: string | null;
   members: MemberReport[];
   links: LinkReport[];
+  domains?: DomainReport[];
+  notes?: string[];
 }
 
 interface LinkReport {
@@ -94,6 +104,7 @@ interface MemberReport {
   id: string;
   incarnation: number;
   address: string;
+  failure_domain?: string;
   state: string;
   since_ms_ago: number;
   clients: number;
@@ -109,6 +120,10 @@ interface Server extends ServerReport {
   crashedAt?: number;
   /** Whether it has the problem `blocked`. */
   isBlocked: boolean;
+  /** Whether it has the problem `fenced`. */
+  isFenced: boolean;
+  /** Its failure domain. Empty if no server names one. */
+  domain: string;
   /** Whether `/status` comes from this server. */
   own: boolean;
   /** Whether another server runs a newer version. */
@@ -136,6 +151,7 @@ interface Side {
 /** The whole cluster as the page shows it. */
 interface Topology extends Side {
   incidents: Incident[];
+  notes: string[];
   outcomes?: Outcomes;
   /** On the clock of the reporting server. */
   now: number;

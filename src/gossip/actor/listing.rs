@@ -1,0 +1,149 @@
+//! What `Membership` concludes from the hosts that the DNS lists: whether it may be on an island, has wrong seeds, or has links to all.
+//!
+//! An *island* is a group of new servers that reach only each other while listed hosts are silent.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
+
+use super::{Deps, Membership, Stage};
+use crate::engine::servers;
+use crate::gossip::discovery::{Answer, Seed};
+use crate::gossip::readiness::{ISLAND_MS, UNLISTED_MS};
+use crate::gossip::table::{Absence, Listing, Unlinked};
+
+/// The internal room of the servers that report a silent, listed host.
+pub(super) const MISSES_HOSTS: &str = "misses-hosts";
+
+impl Membership {
+    /// The seed addresses to dial.
+    pub(super) fn seed_addresses(&self) -> Vec<SocketAddr> {
+        self.deps.discovery.current_addresses(self.deps.identity.advertise.ip())
+    }
+
+    pub(super) fn listing(&self, seeds: &[SocketAddr]) -> Listing {
+        let Deps { identity, discovery, .. } = &self.deps;
+        let is_listed = !identity.is_emitter && discovery.lists(identity.advertise.ip());
+        Listing {
+            hosts: seeds.iter().map(SocketAddr::ip).collect(),
+            is_exhaustive: is_listed && discovery.lists_own,
+            expects_dials: is_listed && self.stage() == Stage::Running,
+        }
+    }
+
+    /// Call it when a new server has linked to all servers that it has found. Returns why it still waits, if it is on an island.
+    ///
+    /// The wait counts from the start of the island's oldest server. So a server that reaches an established one does not wait for the
+    /// pods of a failed node, which the DNS keeps listing.
+    pub(super) fn check_island(&mut self, now_ms: u64) -> Option<String> {
+        let head_start_ms = self.servers.head_start_ms();
+        let mut silent = self.silent_hosts();
+        // Bootstrap has waited for known servers, and messages are queued for them.
+        silent.retain(|host| !self.servers.knows_host(*host));
+        let first = silent.first().filter(|_| head_start_ms < ISLAND_MS)?;
+        let more = if silent.len() > 1 { format!(" and {} more", silent.len() - 1) } else { String::new() };
+        let reason = format!(
+            "it reaches only other new servers, and gets no answer from {first}{more}, which the DNS lists: check that no firewall or \
+             network policy drops UDP between the servers"
+        );
+        if now_ms + head_start_ms < ISLAND_MS {
+            return Some(format!("{reason}; it waits for up to {} s", ISLAND_MS / 1000));
+        }
+        self.misses_hosts = true;
+        tracing::error!(node = %self.router().id, reason, "starts without some listed servers: the cluster may be split");
+        None
+    }
+
+    /// Call it on every tick of a server.
+    pub(super) fn follow_listing(&mut self) {
+        let silent = self.silent_hosts();
+        let is_missed = |it: &Unlinked| it.absence == Absence::Down && silent.contains(&it.address.ip());
+        // A rollout replaces the servers that know of a split sooner than their successors could rule out a cached answer.
+        let is_inherited = || self.router().rooms.routes.is_open(servers().room(MISSES_HOSTS));
+        self.misses_hosts = !silent.is_empty()
+            && (self.misses_hosts || is_inherited() || self.unlinked().iter().any(is_missed));
+        self.router().all_listed_linked_ms.store(self.all_listed_linked_ms().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Why the seeds cannot lead to the cluster, once cached answers no longer explain that.
+    pub(super) fn seed_error(&self) -> Option<String> {
+        let Deps { identity, discovery, .. } = &self.deps;
+        if self.now_ms() < UNLISTED_MS || self.stage() != Stage::Running || !discovery.has_answers() {
+            return None;
+        }
+        let own = identity.advertise.ip();
+        let mut seeds = discovery.seeds();
+        seeds.retain(Seed::is_configured);
+        let name = seeds.iter().find_map(Seed::name)?;
+        let mut linked = self.peers.servers.values().filter(|entry| entry.is_linked());
+        let is_alone = linked.all(|entry| entry.peer.advertise.ip() == own);
+        let is_unknown = seeds.iter().all(|seed| seed.answer == Answer::Unknown && seed.addresses.is_empty());
+        if is_unknown && (is_alone || discovery.lists_own) {
+            return Some(format!("the DNS does not know {name}"));
+        }
+        // A Service with a cluster IP lists no pod, but leads to one.
+        let dialer = self.servers.dialer();
+        let leads_to_server =
+            |addr: &SocketAddr| addr.ip() == own || dialer.is_own(addr) || dialer.reached(*addr).is_some();
+        let is_useful = seeds.iter().flat_map(|seed| &seed.addresses).any(leads_to_server);
+        (discovery.lists_own && is_alone && !is_useful)
+            .then(|| format!("{name} leads to no server of this cluster"))
+    }
+
+    fn silent_hosts(&self) -> BTreeSet<IpAddr> {
+        let own = self.deps.identity.advertise.ip();
+        self.servers.silent_hosts(&self.deps.discovery.service_addresses(own), own)
+    }
+
+    /// When the oldest of the latest lookups began, if they list only this server's host and those of linked servers.
+    fn all_listed_linked_ms(&self) -> Option<u64> {
+        let (began, seeds) = self.deps.discovery.complete_answer()?;
+        let peers = self.peers.servers.iter();
+        let links: Vec<_> = peers.filter_map(|(id, entry)| Some((id, entry.peer.link()?.remote()))).collect();
+        let clock = &self.router().clock;
+        let began_us = clock.now_us().checked_sub(u64::try_from(began.elapsed().as_micros()).ok()?)?;
+        let own = self.deps.identity.advertise.ip();
+        self.servers.has_linked_all(&seeds, own, &links).then(|| clock.to_ms(began_us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use parking_lot::Mutex;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::{ClusterSecret, Node, Resolver};
+
+    /// Fails while it has no address.
+    #[derive(Default)]
+    struct Dns(Mutex<Option<SocketAddr>>);
+
+    #[async_trait::async_trait]
+    impl Resolver for Dns {
+        async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+            self.0.lock().map(|addr| vec![addr]).ok_or_else(|| io::Error::other("no answer"))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_router_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
+        let dns = Arc::new(Dns::default());
+        let builder = Node::builder().listen("127.0.0.1:0").secret(ClusterSecret::generate().unwrap());
+        let builder = builder.seeds(["peers:1"]).resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
+        let node = builder.start().await.unwrap();
+        let router = &node.engine().router;
+        let began_ms = || router.all_listed_linked_ms.load(Ordering::Relaxed);
+        for answer in [Some(node.local_addr()), None] {
+            *dns.0.lock() = answer;
+            while (began_ms() > 0) != answer.is_some() {
+                sleep(Duration::from_millis(20)).await;
+            }
+            assert!(began_ms() <= router.clock.now_ms());
+        }
+    }
+}
