@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
 use roomcast::status::{ClusterReport, DomainReport, Report};
 use roomcast::{Node, NodeBuilder, Resolver};
 use roomcast_testing::Rule;
 use roomcast_testing::backend::Backend;
 use roomcast_testing::simulation::Simulation;
+use socketioxide::SocketIo;
 
 use crate::reports::problems;
 use crate::seeded;
@@ -392,5 +394,33 @@ fn reports_group_servers_by_failure_domain_and_note_a_single_one() {
             assert_eq!(groups(&report.domains), expected, "after {seconds} s");
             assert_eq!(report.notes, [""; 0]);
         }
+    });
+}
+
+#[test]
+fn a_fence_is_reported_until_the_dns_lists_only_linked_pods() {
+    seeded::play([1], |seed| {
+        let mut pods = Deployment::new(seed);
+        pods.list(&[0, 1, 2]);
+        for server in 0..3 {
+            pods.start_with(server, move |builder| builder.failure_domain(format!("node{server}")));
+            pods.simulation.on(server, SECOND, async |node| {
+                let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
+                let (layer, io) =
+                    SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
+                io.ns("/", async || ()).await.unwrap();
+                std::mem::forget((layer, io));
+            });
+        }
+        pods.run(5);
+        pods.vanish(1);
+        pods.vanish(2);
+        pods.run(30);
+        let own = pods.read(0, Report::collect);
+        assert_eq!((own.fenced, own.why_not_ready, own.failure_domains), (true, None, 1));
+        assert_eq!(problems(&pods.report(0))[0], "fenced s0");
+        pods.unlist(&[1, 2]);
+        pods.run(20);
+        assert!(!pods.read(0, Report::collect).fenced);
     });
 }
