@@ -140,7 +140,7 @@ impl Check<'_> {
             "link_down" => named[1..]
                 .iter()
                 .all(|other| recent(&|it| is_failure(it) && (it.touches(named[0]) || it.touches(*other)))),
-            "seed" | "not_ready" => recent(&is_failure),
+            "seed" | "not_ready" | "fenced" => recent(&is_failure),
             "losses" => self.faults.any(&self.time, LOSSES_END, |it| {
                 is_failure(it) && named.iter().any(|server| it.touches(*server))
             }),

@@ -13,6 +13,7 @@ const PAGE: &str = "docs/reference.md";
 #[rustfmt::skip]
 const CONSTANTS: &[(&str, &str, &str)] = &[
     ("It finds no server", "gossip/readiness.rs", "LONELY_MS"),
+    ("New servers reach only", "gossip/readiness.rs", "ISLAND_MS"),
     ("It is a pod that the DNS", "gossip/discovery.rs", "CACHED_TIME"),
     ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
     ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),

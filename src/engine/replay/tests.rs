@@ -280,3 +280,36 @@ fn a_join_in_the_instant_after_a_message_does_not_hide_it_from_the_replay_of_its
     server.step(&mut session, &[]);
     assert_eq!(server.sent(), json!([10, "complete"]));
 }
+
+#[test]
+fn each_incomplete_verdict_is_counted_once() {
+    let server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    session.report_gap(Incomplete::Lost, &server.cx());
+    server.step(&mut session, &[]);
+    server.buffer.lock().free = 0;
+    (0..2).for_each(|_| session.report_gap(Incomplete::Lost, &server.cx()));
+    server.buffer.lock().free = usize::MAX;
+    session.step(&server.cx());
+    assert_eq!(server.sent(), json!(["lost", "lost"]));
+    let counts = server.verdicts.map(AtomicU64::into_inner);
+    assert_eq!([counts[Incomplete::Lost as usize + 1], counts.iter().sum()], [2, 2]);
+}
+
+#[test]
+fn a_replay_of_few_large_messages_reports_its_progress() {
+    let mut server = Server::new();
+    let first = server.emit(OWN, 2);
+    for number in (1..10).map(|step| first.offset.number + step) {
+        let payload = json!(["x".repeat(100_000)]).to_string().into();
+        server
+            .log
+            .add(Message { offset: offset::Offset { number, ..first.offset }, payload, ..first.clone() }, 2);
+    }
+    let mut session = server.reconnect(json!({}));
+    for free in [5, 1] {
+        server.buffer.lock().free = free;
+        assert_eq!(server.step(&mut session, &[]), Next::Retry);
+    }
+    assert!(server.buffer.lock().events.last().unwrap()[1].get("progress").is_some());
+}

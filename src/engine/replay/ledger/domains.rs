@@ -10,8 +10,6 @@ use super::{End, Instance, Ledger, Status};
 use crate::base::domain::{DomainId, Place, Standing};
 use crate::base::ids::InstanceId;
 
-/// For this time after a server's first link, in microseconds, a cached DNS answer may not list it yet.
-const CACHED_US: u64 = 40_000_000;
 /// Within this time after a link has ended, in microseconds, the other servers have said whether they still have one.
 const SIGHTED_US: u64 = 1_000_000;
 
@@ -26,6 +24,8 @@ pub(in crate::engine::replay) struct Site {
     pub(super) single_domain_until: Option<Stamp>,
     /// Whether it is lost, and no longer counts for the standing.
     pub(super) is_written_off: bool,
+    /// See [`Observation`].
+    pub(super) was_listed: bool,
 }
 
 /// What the links of this server show of an instance.
@@ -101,7 +101,9 @@ impl Ledger {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let Observation { place, standing, seems_closed, was_listed } = observation;
         instance.seems_closed = seems_closed;
-        instance.was_listed |= was_listed;
+        if let Some(site) = &mut instance.site {
+            site.was_listed |= was_listed;
+        }
         let is_pledged = standing >= Standing::Pledged;
         if instance.site.is_some_and(|site| site.is_pledged == is_pledged) {
             return;
@@ -111,6 +113,7 @@ impl Ledger {
             is_pledged,
             single_domain_until: None,
             is_written_off: false,
+            was_listed,
         });
         site.is_pledged = is_pledged;
         site.single_domain_until.take_if(|_| !is_pledged);
@@ -236,10 +239,10 @@ impl Instance {
         self.status == Status::Alive && self.has_replay != Some(false) && !self.is_in(own)
     }
 
-    /// Whether its absence from the answer to a lookup at this stamp shows that the DNS has dropped it.
+    /// Whether its absence from the answer to a lookup at this stamp shows that the DNS has dropped it. An answer may be from a cache, or
+    /// cover only some servers.
     fn was_dropped_by(&self, lookup: Stamp) -> bool {
-        let was_due = self.was_listed || self.first_link.is_none_or(|at| at.plus_us(CACHED_US) <= lookup);
-        was_due && self.gone <= lookup
+        self.site.is_some_and(|site| site.was_listed) && self.gone <= lookup
     }
 }
 
@@ -313,9 +316,7 @@ mod tests {
 
     #[test]
     fn a_stale_dns_answer_lifts_no_fence() {
-        for (was_listed, lookup, is_fenced) in
-            [(true, 9, true), (true, 10, false), (false, CACHED_US, true), (false, CACHED_US + 1, false)]
-        {
+        for (was_listed, lookup, is_fenced) in [(true, 9, true), (true, 10, false), (false, 10, true)] {
             let mut ledger = cut_off(ledger(&[1, 2]), &[1, 2]);
             ledger.observe(id(1), Observation { was_listed, ..observation(1, 1) });
             ledger.update_standing(None, Stamp(30));

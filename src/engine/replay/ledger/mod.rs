@@ -102,7 +102,6 @@ struct Instance {
     site: Option<Site>,
     /// See [`Observation`].
     seems_closed: bool,
-    was_listed: bool,
     backup: Option<Backup>,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
