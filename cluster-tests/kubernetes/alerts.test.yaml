@@ -616,3 +616,151 @@ tests:
               instance: a
             exp_annotations:
               summary: 'The certificate of a ends in 5h 50m 0s'
+  - name: a node is down for an hour, a machine for ten minutes, and a pod restarts
+    interval: 15s
+    input_series:
+      - series: 'up{namespace="default", pod="a", instance="a", job="eu-roomcast-peers"}'
+        values: '1x3 0x240 1x20'
+      - series: 'up{namespace="default", pod="b", instance="b", job="roomcast"}'
+        values: '1x3 0x40 1x220'
+      - series: 'up{namespace="default", pod="c", instance="c", job="eu-roomcast-peers"}'
+        values: '1x13 0x4 1x250'
+      - series: 'up{namespace="default", pod="d", instance="d", job="database"}'
+        values: '0x270'
+    alert_rule_test:
+      - alertname: RoomcastServerDown
+        eval_time: 2m
+        exp_alerts: []
+      - alertname: RoomcastServerDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              pod: a
+              instance: a
+              job: eu-roomcast-peers
+            exp_annotations:
+              summary: 'a does not respond to Prometheus'
+              description: 'Its node may be down or cut off.'
+          - exp_labels:
+              severity: warning
+              namespace: default
+              pod: b
+              instance: b
+              job: roomcast
+            exp_annotations:
+              summary: 'b does not respond to Prometheus'
+              description: 'Its node may be down or cut off.'
+      - alertname: RoomcastServerDown
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              pod: a
+              instance: a
+              job: eu-roomcast-peers
+            exp_annotations:
+              summary: 'a does not respond to Prometheus'
+              description: 'Its node may be down or cut off.'
+      - alertname: RoomcastServerDown
+        eval_time: 62m
+        exp_alerts: []
+  - name: a server is fenced until a link returns
+    interval: 15s
+    input_series:
+      - series: 'roomcast_fenced{namespace="default", pod="a", instance="a"}'
+        values: '0x4 1x20 0x20'
+      - series: 'roomcast_fenced{namespace="default", pod="b", instance="b"}'
+        values: '0x46'
+    alert_rule_test:
+      - alertname: RoomcastFenced
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: RoomcastFenced
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              namespace: default
+              pod: a
+              instance: a
+            exp_annotations:
+              summary: 'a is cut off from all other failure domains'
+              description: 'Its flushes fail, and its clients are told to reload.'
+      - alertname: RoomcastFenced
+        eval_time: 7m
+        exp_alerts: []
+  - name: losses on two servers are one alert
+    interval: 15s
+    input_series:
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="lost"}'
+        values: '3x8 4x40'
+      - series: 'roomcast_replays_total{namespace="default", pod="b", instance="b", verdict="lost"}'
+        values: '0x8 1x40'
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="complete"}'
+        values: '0+100x48'
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="pending"}'
+        values: '0+100x48'
+      - series: 'roomcast_start_time_seconds{namespace="default", pod="a", instance="a"}'
+        values: '-3600x48'
+    alert_rule_test:
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              verdict: lost
+            exp_annotations:
+              summary: 'Clients were told to reload, with the reason lost'
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 9m
+        exp_alerts: []
+  - name: a loss before the first scrape of a new server
+    interval: 15s
+    input_series:
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="lost"}'
+        values: '_x8 7x40'
+      - series: 'roomcast_start_time_seconds{namespace="default", pod="a", instance="a"}'
+        values: '_x8 110x40'
+    alert_rule_test:
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              verdict: lost
+            exp_annotations:
+              summary: 'Clients were told to reload, with the reason lost'
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 9m
+        exp_alerts: []
+  - name: expired replays count only when they are many, and a large share
+    interval: 15s
+    input_series:
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="expired"}'
+        values: '0x8 5x30 5+5x80'
+      - series: 'roomcast_replays_total{namespace="default", pod="a", instance="a", verdict="complete"}'
+        values: '0x39 0+100x40 4000x40'
+    alert_rule_test:
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 19m
+        exp_alerts: []
+      - alertname: RoomcastReplaysIncomplete
+        eval_time: 28m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              verdict: expired
+            exp_annotations:
+              summary: 'Clients were told to reload, with the reason expired'

@@ -44,6 +44,24 @@ spec:
           annotations:
             summary: A server of cluster {{ $labels.cluster }} is dead
             description: It crashed, was killed or stands still. Its clients miss messages until they are on other servers.
+        # The servers forget a dead one, which ends the alert above. The headless Service lists the pods of a failed node until the node returns
+        # or they are removed, so they stay targets.
+        - alert: RoomcastServerDown
+          expr: up{job=~"roomcast|.*roomcast-peers.*"} == 0
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ $labels.pod }} does not respond to Prometheus"
+            description: Its node may be down or cut off.
+        - alert: RoomcastFenced
+          expr: roomcast_fenced == 1
+          for: 15s
+          labels:
+            severity: critical
+          annotations:
+            summary: "{{ $labels.pod }} is cut off from all other failure domains"
+            description: Its flushes fail, and its clients are told to reload.
         - alert: RoomcastAlone
           expr: >-
             (sum by (namespace, pod, instance, worker) (roomcast_members{state=~"live|leaving"}) == 1)
@@ -82,6 +100,21 @@ spec:
             severity: warning
           annotations:
             summary: Clients of {{ $labels.pod }} did not get messages because their buffers were full
+        # A new server counts with its whole value, because `increase` misses the verdicts before the first scrape. Single clients cause
+        # `expired` and `invalid` in a healthy cluster, for example by sleeping, so these count only above 20, and a tenth of all verdicts.
+        - alert: RoomcastReplaysIncomplete
+          expr: >-
+            sum by (namespace, job, verdict) (
+            roomcast_replays_total{verdict=~"lost|evicted|unkept"} and ignoring (verdict) time() - roomcast_start_time_seconds < 300
+            or increase(roomcast_replays_total{verdict=~"lost|evicted|unkept"}[5m])
+            ) > 0
+            or
+            sum by (namespace, job, verdict) (increase(roomcast_replays_total{verdict=~"expired|invalid"}[5m])) > 20
+            > on (namespace, job) group_left () 0.1 * sum by (namespace, job) (increase(roomcast_replays_total[5m]))
+          labels:
+            severity: warning
+          annotations:
+            summary: Clients were told to reload, with the reason {{ $labels.verdict }}
         - alert: RoomcastMemoryNearLimit
           expr: roomcast_outbox_memory_bytes > 0.8 * roomcast_outbox_limit_bytes
           for: 30s
