@@ -27,6 +27,7 @@ if has kubectl "the manifests"; then
     kubectl kustomize examples/kubernetes >"$out/chat.yaml"
     kubectl kustomize cluster-tests/kubernetes >"$out/all.yaml"
     grep -A 1 backendRefs: "$out/all.yaml" | grep -q 'name: eu-chat'
+    grep -A 2 preStop: "$out/all.yaml" | grep -q 'seconds: 5$'
     cluster-tests/scripts/prepare.sh manifest-tools
     validate "$out/chat.yaml"
     kubectl kustomize examples/nodejs/kubernetes >"$out/nodejs.yaml"
@@ -44,6 +45,9 @@ if has kubectl "the manifests"; then
 
     echo "a server's own readiness probe becomes its startup probe"
     "$venv/bin/python" cluster-tests/kubernetes/probes.py "$out/plain"
+
+    echo "pods name their node and are spread, and a server's own settings stay"
+    "$venv/bin/python" cluster-tests/kubernetes/domains.py "$out/plain"
 fi
 
 # The block of docs/kubernetes.md in which a text stands.

@@ -6,6 +6,7 @@ resources:
   - ../../examples/kubernetes/base
 components:
   - ../../examples/kubernetes/components/roomcast
+  - ../../examples/kubernetes/components/short-notice
   - ../../examples/kubernetes/components/network-policy
   - ../../examples/kubernetes/components/gateway
   - ../../examples/kubernetes/components/prometheus

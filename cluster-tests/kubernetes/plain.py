@@ -27,7 +27,7 @@ def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
     }
     (folder / "workload.yaml").write_text(json.dumps(bare))
     (folder / "kustomization.yaml").write_text("resources: [workload.yaml]\ncomponents: [components/roomcast]\n")
-    service, full = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
+    defaults, service, full = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
 
     # These only let Kustomize find the workload and rename the Service.
     del full["metadata"]["labels"]
@@ -35,6 +35,9 @@ def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
     container = full["spec"]["template"]["spec"]["containers"][0]
     env = json.dumps([each for each in container["env"] if each["name"] != "ROOMCAST_PEERS"])
     container["env"] = json.loads(env.replace("$(ROOMCAST_PEERS)", peers))
+    # Plain YAML is edited in place, so it has the defaults as variables.
+    assert container.pop("envFrom") == [{"configMapRef": {"name": defaults["metadata"]["name"], "optional": True}}]
+    container["env"] += [{"name": name, "value": value} for name, value in defaults["data"].items()]
     return service, full
 
 

@@ -44,6 +44,24 @@ spec:
     spec:
       # The pause below, at most 120 s, and up to 26 s in which the server drains.
       terminationGracePeriodSeconds: 150
+      # Spreads the pods of each revision over nodes and zones. As a preference, it never keeps a pod from starting.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    roomcast: server
+                matchLabelKeys: [pod-template-hash]
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    roomcast: server
+                matchLabelKeys: [pod-template-hash]
       containers:
         - name: server
           image: my-server
@@ -80,9 +98,17 @@ spec:
                   name: roomcast
                   key: also-accept
                   optional: true
+            # Replay keeps the second copy of a message on another node. docs/kubernetes.md shows how to name the zone instead.
+            - name: ROOMCAST_FAILURE_DOMAIN
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            # The clients of a failed node need about 55 s to return, and with long-polling up to twice as long. The default is 60 s.
+            - name: ROOMCAST_MISSED_TIME
+              value: 3m
           lifecycle:
             preStop:
-              # New clients are still sent here until the load balancer knows that the pod ends.
+              # New clients are still sent here until the load balancer knows that the pod ends. On nodes with a short notice, set 5.
               sleep:
                 seconds: 40
           # Your server serves its status on this port, for example with ROOMCAST_STATUS=0.0.0.0:9001.

@@ -14,7 +14,7 @@
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
-import { closeOnSignal, createAdapter, rejoin } from "roomcast";
+import { closeOnSignal, createAdapter, flush, rejoin } from "roomcast";
 import { Server } from "socket.io";
 
 const PAGE = `<!doctype html><meta charset="utf-8"><title>Chat</title>
@@ -45,6 +45,12 @@ io.on("connection", async (socket) => {
     // To the members of the room on every server.
     io.to("lobby").emit("said", typeof text === "string" ? text.slice(0, 1000) : "");
     if (typeof ack === "function") ack();
+  });
+  // Like `say`, but the answer `true` means that the message survives the failure of this server's machine.
+  socket.on("post", async (text, ack) => {
+    if (typeof text !== "string" || typeof ack !== "function") return;
+    io.to("lobby").emit("said", text.slice(0, 1000));
+    ack(await flush(io).then(() => true, () => false));
   });
   // Joins, and replays what the page has missed while it reconnected.
   await rejoin(socket, "lobby");

@@ -52,6 +52,17 @@ async def say(sid: str, text: object = None, *_: object) -> None:
         await sio.emit("said", text[:MAX_TEXT_LENGTH], to=ROOM)
 
 
+@sio.event
+async def post(sid: str, text: object = None, *_: object) -> bool:
+    """Like `say`, but the answer `True` means that the message survives the failure of this worker's machine."""
+    await say(sid, text)
+    try:
+        await manager.flush(timeout=5)
+    except roomcast.LostError:
+        return False
+    return isinstance(text, str)
+
+
 @api.post("/messages", status_code=204)
 async def post_message(text: Annotated[str, Body(embed=True, max_length=MAX_TEXT_LENGTH)]) -> None:
     """Sends a message to the room. Like the chat itself, it is open to everyone."""

@@ -2,6 +2,7 @@
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
+  - defaults.yaml
   - server.yaml
   - service.yaml
 configurations:
@@ -57,6 +58,42 @@ patches:
       - { op: add, path: /spec/template/spec/containers/0/startupProbe/periodSeconds, value: 1 }
       - { op: add, path: /spec/template/spec/containers/0/startupProbe/failureThreshold, value: 600 }
       - { op: add, path: /spec/template/spec/containers/0/startupProbe/successThreshold, value: 1 }
+  # In the same way, these create `envFrom` and `affinity` where they are missing. A server's own `envFrom` stays as it is: at its end, the
+  # defaults would override it, and at its start, they would shift the indexes that patches use.
+  - target:
+      group: apps
+      labelSelector: roomcast=server
+    patch: |-
+      - { op: copy, from: /spec/template/spec/containers/0/envFrom, path: /metadata/labels/roomcast-env }
+      - { op: copy, from: /spec/template/spec/affinity, path: /metadata/labels/roomcast-affinity }
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-env=null
+    patch: |-
+      - { op: add, path: /spec/template/spec/containers/0/envFrom, value: [{ configMapRef: { name: roomcast-defaults, optional: true } }] }
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-affinity=null
+    patch: |-
+      - { op: add, path: /spec/template/spec/affinity, value: {} }
+  - target:
+      group: apps
+      labelSelector: roomcast=server
+    patch: |-
+      - { op: remove, path: /metadata/labels/roomcast-env }
+      - { op: copy, from: /spec/template/spec/affinity/podAntiAffinity, path: /metadata/labels/roomcast-affinity }
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-affinity=null
+    patch: |-
+      - { op: remove, path: /metadata/labels/roomcast-affinity }
+      - { op: add, path: /spec/template/spec/affinity/podAntiAffinity, value: {} }
+  # A server's own anti-affinity stays.
+  - target:
+      group: apps
+      labelSelector: roomcast=server, roomcast-affinity
+    patch: |-
+      - { op: replace, path: /metadata/labels/roomcast-affinity, value: own }
 # Copies these fields of server.yaml, and replaces what a server has there.
 replacements:
   - source: &from { kind: PodTemplate, name: roomcast, fieldPath: template.metadata.labels.roomcast }
@@ -86,6 +123,13 @@ replacements:
     targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=ROOMCAST_SECRET]"] }]
   - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=ROOMCAST_ALSO_ACCEPT]" }
     targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=ROOMCAST_ALSO_ACCEPT]"] }]
+  - source: { <<: *from, fieldPath: "template.spec.containers.0.env.[name=ROOMCAST_FAILURE_DOMAIN]" }
+    targets: [{ <<: *to, fieldPaths: ["spec.template.spec.containers.0.env.[name=ROOMCAST_FAILURE_DOMAIN]"] }]
+  - source: { <<: *from, fieldPath: template.spec.affinity.podAntiAffinity }
+    targets:
+      - <<: *to
+        select: { group: apps, labelSelector: "roomcast=server, !roomcast-affinity" }
+        fieldPaths: [spec.template.spec.affinity.podAntiAffinity]
   - source: { <<: *from, fieldPath: template.spec.containers.0.lifecycle.preStop }
     targets: [{ <<: *to, fieldPaths: [spec.template.spec.containers.0.lifecycle.preStop] }]
   - source: { <<: *from, fieldPath: template.spec.containers.0.startupProbe }

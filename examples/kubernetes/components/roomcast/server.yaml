@@ -14,6 +14,25 @@ template:
       # The name of the service. With `namePrefix` or `nameSuffix` it becomes the new one, because of names.yaml.
       roomcast-peers: roomcast-peers
   spec:
+    # Spreads the pods of each revision over nodes and zones. As a preference, it never keeps a pod from starting.
+    # Only for a server without a podAntiAffinity of its own. Unlike topologySpreadConstraints, it also works on nodes without a zone.
+    affinity:
+      podAntiAffinity:
+        preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  roomcast: server
+              matchLabelKeys: [pod-template-hash]
+          - weight: 50
+            podAffinityTerm:
+              topologyKey: topology.kubernetes.io/zone
+              labelSelector:
+                matchLabels:
+                  roomcast: server
+              matchLabelKeys: [pod-template-hash]
     containers:
       - name: server
         env:
@@ -51,6 +70,11 @@ template:
                 name: roomcast
                 key: also-accept
                 optional: true
+          # Replay keeps the second copy of a message on another node. docs/kubernetes.md shows how to name the zone instead.
+          - name: ROOMCAST_FAILURE_DOMAIN
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
         lifecycle:
           preStop:
             # New clients are still sent here until the load balancer knows that the pod ends. docs/load-balancers.md says how long yours takes.
