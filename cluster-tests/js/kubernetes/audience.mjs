@@ -2,16 +2,18 @@
 
 import { io } from "socket.io-client";
 import { keepUp, listPresence } from "../../../src/nodejs/dist/client.js";
-import { until } from "./site.mjs";
+import { NODES, until } from "./site.mjs";
 
 const TRANSPORTS = [["websocket"], ["polling"], ["polling", "websocket"]];
 const CLIENTS = 12;
-/** The interval between a client's messages, in milliseconds. */
-const PAUSE_MS = 600;
+/** The interval between a client's messages, in milliseconds. Worker nodes and their six pods leave less CPU time. */
+const PAUSE_MS = NODES.length > 0 ? 2000 : 600;
 /** A killed server may not have sent the messages that it acknowledged this shortly before its death, in milliseconds. */
 const UNSENT_MS = 300;
+/** How long a message may take, in milliseconds. A client of a failed node first has to reach its ping timeout. */
+const ARRIVAL_MS = 90_000;
 
-/** The events of the examples. `presence` is the event with the list of the clients' names. */
+/** The events of the examples. `presence` is the event with the list of the clients' names. `post` flushes before it acknowledges. */
 const PROTOCOLS = {
   rust: {
     join: (socket) => socket.emit("join", "lobby"),
@@ -21,12 +23,16 @@ const PROTOCOLS = {
   nodejs: {
     join: () => {},
     say: (socket, text, ack) => socket.emit("say", text, ack),
+    post: (socket, text, ack) => socket.emit("post", text, ack),
     listen: (socket, hear) => socket.on("said", hear),
   },
 };
 PROTOCOLS.python = { ...PROTOCOLS.nodejs, presence: "people" };
 
 export class Audience {
+  /** Whether the authors flush. No failure and no verdict excuses the loss of a flushed message. */
+  flushes = false;
+  #failedFlushes = 0;
   #clients = [];
   /** Acknowledged messages whose delivery has not been verified yet. */
   #accepted = [];
@@ -57,7 +63,9 @@ export class Audience {
       const { connection } = client;
       const sentAt = Date.now();
       const text = `${number}.${connection} ${count++} ${sentAt}`;
-      if (client.isLive) protocol.say(socket, text, () => this.#accepted.push({ text, sentAt, at: Date.now(), client, connection }));
+      if (!client.isLive) return;
+      if (this.flushes) protocol.post(socket, text, (isFlushed) => (isFlushed ? this.#accepted.push({ text, isFlushed }) : this.#failedFlushes++));
+      else protocol.say(socket, text, () => this.#accepted.push({ text, sentAt, at: Date.now(), client, connection }));
     };
     protocol.listen(socket, (text) => {
       const [sender, sequence, sentAt] = text.split(" ");
@@ -83,6 +91,14 @@ export class Audience {
     });
     socket.connect();
     return client;
+  }
+
+  /** Returns a message for another author to send. The next judgement expects it like an acknowledged one. */
+  expectFrom(author) {
+    const sentAt = Date.now();
+    const text = `${author} 0 ${sentAt}`;
+    this.#accepted.push({ text, sentAt });
+    return text;
   }
 
   /** Each presence list must have every client, with one connection. */
@@ -112,15 +128,18 @@ export class Audience {
     /** When each client was last told of a loss. */
     const told = new Map(losses.map(({ name, at }) => [name, Date.parse(at)]));
     const deliveries = this.#clients.flatMap(({ name, got }) =>
-      owed.filter(({ sentAt }) => sentAt > (told.get(name) ?? 0)).map(({ text }) => ({ name, got, text })),
+      owed.filter(({ sentAt, isFlushed }) => isFlushed || sentAt > (told.get(name) ?? 0)).map(({ text }) => ({ name, got, text })),
     );
     if (deliveries.length === 0) this.#faults.push("no client was owed a message");
     const missed = () => deliveries.filter(({ got, text }) => !got.has(text)).map(({ name, text }) => `${name} missed "${text}"`);
-    await until("all messages have arrived", () => missed().length === 0, 200, 30_000).catch(() => {});
+    await until("all messages have arrived", () => missed().length === 0, 200, ARRIVAL_MS).catch(() => {});
+    // A client that has only now returned gets its verdict after its messages.
+    await this.#allLive();
     await until("all lists are right", () => this.#wrongLists().length === 0, 200, 60_000).catch(() => {});
     const lost = told.size > 0 ? `${told.size} clients told of a loss, ` : "";
-    const figures = `${deliveries.length} deliveries, ${lost}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
-    [this.#reconnects, this.#longestDelayMs] = [0, 0];
+    const failed = this.#failedFlushes > 0 ? `${this.#failedFlushes} failed flushes, ` : "";
+    const figures = `${deliveries.length} deliveries, ${lost}${failed}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
+    [this.#reconnects, this.#longestDelayMs, this.#failedFlushes] = [0, 0, 0];
     const reloads = this.#reloads.splice(0).filter((reload) => !isAllowed(reload));
     const verdicts = reloads.map(({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`);
     return { faults: [...this.#faults.splice(0), ...verdicts, ...missed(), ...this.#wrongLists()], figures };

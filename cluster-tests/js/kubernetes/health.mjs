@@ -31,7 +31,7 @@ export class HealthLoop {
     this.#loop = this.#run();
   }
 
-  /** Ends the loop with a check for three ready pods, and returns the faults and figures. */
+  /** Ends the loop with a check that all pods are ready, and returns the faults and figures. */
   async finish() {
     this.#isFinished = true;
     await this.#loop;
@@ -80,11 +80,11 @@ export class HealthLoop {
   }
 }
 
-/** The result of `--check` on each pod, expecting the servers of three pods. */
+/** The result of `--check` on each pod, expecting the servers of all replicas. */
 export async function checkAll(site) {
-  const flags = ["--expect", String(3 * site.workers)];
+  const flags = ["--expect", String(site.replicas * site.workers)];
   const pods = await site.pods();
-  if (pods.length < 3) throw new Error(`expected three pods to check, but found ${pods.length}`);
+  if (pods.length < site.replicas) throw new Error(`expected ${site.replicas} pods to check, but found ${pods.length}`);
   return Promise.all(pods.map(({ metadata, status }) => check(metadata.name, status.podIP, flags)));
 }
 
@@ -93,7 +93,8 @@ export function untilHealthy(site) {
   return until("the cluster is healthy again", async () => (await checkAll(site)).every(({ error }) => !error), 2000);
 }
 
-async function check(name, ip, flags, signal) {
+/** The result of `--check` on one pod. */
+export async function check(name, ip, flags = [], signal) {
   const at = new Date().toISOString();
   try {
     const output = await run(process.execPath, [process.env.CLI, "status", `${ip}:9001`, "--json", "--check", ...flags], { signal });

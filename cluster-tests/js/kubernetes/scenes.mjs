@@ -14,9 +14,9 @@ export const CRASH = [
   /messages to another server were lost: its clients have missed them, unless/,
 ];
 /** After a server exits, clients get their next position within this time, in milliseconds. An earlier crash correctly yields `lost`. */
-const POSITION_MS = 2000;
+export const POSITION_MS = 2000;
 /** Clients get their verdict within this time after a server has fallen silent, in milliseconds. */
-const SILENCE_MS = 30_000;
+export const SILENCE_MS = 30_000;
 /** For this long, a crash fails the health check, in milliseconds. */
 const CRASH_PROBLEM_MS = 60_000;
 /** How long linked pods are kept from listening, in milliseconds: two periods of the readiness probe. */
@@ -28,7 +28,7 @@ const OTHER_PORT = {
   python: { name: "UVICORN_PORT", value: "3001" },
 };
 
-async function seconds(action) {
+export async function seconds(action) {
   const began = performance.now();
   await action();
   return `${((performance.now() - began) / 1000).toFixed(1)} s`;
@@ -44,7 +44,7 @@ async function processId(status) {
 }
 
 /** The pod with the most clients. */
-async function busiest(site) {
+export async function busiest(site) {
   const [pods, clients] = [await site.pods(), await site.metric("clients")];
   assert.ok(Math.max(...clients) > 0, "no pod has a client");
   return pods[clients.indexOf(Math.max(...clients))];
@@ -112,9 +112,9 @@ async function listenLate(site, { hasRollouts }, { env = [], ...server } = {}) {
 }
 
 /** The first scene, which runs before any client connects. */
-export async function firstStart(site, { isShort }) {
+export async function firstStart(site, { isShort, isReleased }) {
   const time = await seconds(async () => {
-    await site.apply(isShort ? { pause: SHORT_PAUSE } : {});
+    await (isReleased ? site.applyReleased() : site.apply(isShort ? { pause: SHORT_PAUSE } : {}));
     await site.kubectl("rollout", "status", site.workload, "--timeout=120s");
   });
   if (site.workers > 1) await site.workersReady();

@@ -7,15 +7,20 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const OUT = "target/kubernetes-e2e";
-/** Where the kubelet keeps the logs, until it removes a pod. */
-const LOGS = "/var/log/pods";
+/** The names of the worker nodes. Without any, the pods run on the node of the control plane. */
+export const NODES = Array.from({ length: Number(process.env.WORKER_NODES ?? 0) }, (_, index) => `node${index + 1}`);
+/** For each node with pods, the socket of its containerd, and where its kubelet keeps the logs until it removes a pod. */
+const HOSTS = (NODES.length > 0 ? NODES.map((node) => `${process.env.STATE}/${node}`) : ["/var"]).map((folder) => ({
+  socket: `${folder}/run/containerd/containerd.sock`,
+  logs: `${folder}/log/pods`,
+}));
 const RUNTIME_LOG = "/var/log/containerd";
 const COMPONENTS = "../../../../examples/kubernetes/components";
 /** `workers` is the number of servers in each pod. */
 const EXAMPLES = {
-  rust: { manifests: "examples/kubernetes", workers: 1 },
-  nodejs: { manifests: "examples/nodejs/kubernetes", workers: 1 },
-  python: { manifests: "examples/python/kubernetes", workers: 2 },
+  rust: { manifests: "examples/kubernetes", image: "roomcast-chat", workers: 1 },
+  nodejs: { manifests: "examples/nodejs/kubernetes", image: "roomcast-nodejs", workers: 1 },
+  python: { manifests: "examples/python/kubernetes", image: "roomcast-python", workers: 2 },
 };
 /** python-engineio logs the first request for a session that has just been closed as an error. Its client reconnects. */
 const LATE_REQUEST = /engineio\.server: ('Session is disconnected'|Invalid session) /;
@@ -42,6 +47,7 @@ export class Site {
     this.workers = EXAMPLES[language].workers;
     this.folder = `${OUT}/${language}`;
     this.kind = "Deployment";
+    this.replicas = 3;
     mkdirSync(this.folder, { recursive: true });
     setInterval(() => this.#readLogs(), 300).unref();
   }
@@ -57,7 +63,7 @@ export class Site {
   }
 
   /** Applies the shipped manifests, overriding `pause` and `limits` if they are given. `server` is merged into the container. */
-  async apply({ pause, limits, server, kind = this.kind } = {}) {
+  async apply({ pause, limits, server, component, kind = this.kind } = {}) {
     const container = "/spec/template/spec/containers/0";
     const changes = Object.entries(limits ?? {}).map(([name, value]) => ({ op: "add", path: `${container}/resources/limits/${name}`, value }));
     if (limits?.cpu) changes.push({ op: "add", path: `${container}/resources/requests/cpu`, value: limits.cpu });
@@ -69,9 +75,25 @@ export class Site {
       const spec = { template: { spec: { containers: [{ name: "chat", ...server }] } } };
       patches.push({ patch: JSON.stringify({ apiVersion: "apps/v1", kind, metadata: { name: "chat" }, spec }) });
     }
-    writeFileSync(`${this.folder}/kustomization.yaml`, JSON.stringify({ resources, patches }));
     this.kind = kind;
+    const components = component ? [`../../../examples/kubernetes/components/${component}`] : [];
+    await this.#kustomize({ resources, components, patches, replicas: [{ name: "chat", count: this.replicas }] });
+  }
+
+  /** Applies the unchanged manifests of the last release, with its image. */
+  applyReleased() {
+    const { manifests, image } = EXAMPLES[this.language];
+    return this.#kustomize({ resources: [`../released/${manifests}`], images: [{ name: image, newName: `${image}-released` }] });
+  }
+
+  async #kustomize(kustomization) {
+    writeFileSync(`${this.folder}/kustomization.yaml`, JSON.stringify(kustomization));
     await this.kubectl("apply", "--kustomize", this.folder);
+  }
+
+  async scale(replicas) {
+    this.replicas = replicas;
+    await this.kubectl("scale", this.workload, `--replicas=${replicas}`);
   }
 
   /** The same server as a StatefulSet, to which the component is applied. */
@@ -100,7 +122,7 @@ export class Site {
 
   /** The ids of the running server containers, including those of force-deleted pods. */
   async containers() {
-    const ctr = (...args) => run("ctr", ["--namespace", "k8s.io", ...args]);
+    const ctr = async (...args) => (await Promise.all(HOSTS.map(({ socket }) => run("ctr", ["--address", socket, "--namespace", "k8s.io", ...args])))).join("\n");
     const filter = `labels."io.kubernetes.pod.namespace"==${this.namespace},labels."io.kubernetes.container.name"==chat`;
     const [own, tasks] = await Promise.all([ctr("containers", "list", "--quiet", filter), ctr("tasks", "list")]);
     return own.split("\n").filter((id) => id && new RegExp(`^${id} .*RUNNING`, "m").test(tasks));
@@ -113,7 +135,7 @@ export class Site {
   }
 
   /** Waits until exactly `count` pods are running, and all are ready and up to date. */
-  async settled(count = 3) {
+  async settled(count = this.replicas) {
     await this.kubectl("rollout", "status", this.workload, "--timeout=400s");
     const isReady = ({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses?.[0].ready;
     const holds = async () => {
@@ -170,9 +192,11 @@ export class Site {
   }
 
   #readLogs() {
-    for (const pod of listed(LOGS).filter((name) => name.startsWith(`${this.namespace}_`))) {
-      for (const path of listed(`${LOGS}/${pod}/chat`).map((file) => `${LOGS}/${pod}/chat/${file}`)) {
-        if (!this.#logs.has(path)) this.#logs.set(path, { name: pod.split("_")[1], file: openSync(path), rest: "" });
+    for (const { logs } of HOSTS) {
+      for (const pod of listed(logs).filter((name) => name.startsWith(`${this.namespace}_`))) {
+        for (const path of listed(`${logs}/${pod}/chat`).map((file) => `${logs}/${pod}/chat/${file}`)) {
+          if (!this.#logs.has(path)) this.#logs.set(path, { name: pod.split("_")[1], file: openSync(path), rest: "" });
+        }
       }
     }
     for (const log of this.#logs.values()) {
