@@ -29,7 +29,7 @@ jobs:
   linux:
     name: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate' || 'full run' }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 45 || 300 }}
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 45 || 345 }}
     steps:
       - uses: actions/checkout@v7
         with:

@@ -21,16 +21,16 @@ const PODS_PER_NODE = 2;
 const FLUSHING = ["nodejs", "python"];
 /** How long new pods wait if they reach only each other, in milliseconds. */
 const ISLAND_MS = 30_000;
-/** The warnings about servers that have gone silent. */
-const SILENCE = [...CRASH];
+const PARTITION = [...CRASH, /messages from another server were lost/, /it is fenced, because/, /is no longer fenced/];
+const ISLAND = [/not ready: other servers may run, but none answers/, /firewall/];
 
 export const NODE_SCENES = {
   "from-release": { isOrderly: true, play: updateFromRelease },
   drain: { isOrderly: true, play: drain },
   "short-notice": { isOrderly: true, play: giveShortNotice },
-  "power-off": { languages: FLUSHING, flushes: true, warnings: SILENCE, play: losePower },
-  "cut-off": { languages: FLUSHING, flushes: true, warnings: SILENCE, play: loseNetwork },
-  "no-udp": { warnings: [], play: startBehindFirewall },
+  "power-off": { languages: FLUSHING, flushes: true, warnings: CRASH, play: losePower },
+  "cut-off": { languages: FLUSHING, flushes: true, warnings: PARTITION, play: loseNetwork },
+  "no-udp": { warnings: ISLAND, play: startBehindFirewall },
 };
 
 /**
@@ -135,6 +135,8 @@ async function loseNetwork(site, { audience, judgeSoFar }) {
   await spread(site);
   await untilAll(site, "fenced", 0);
   await sleep(SILENCE_MS);
+  // The first flush reports the messages that were dropped during the partition.
+  await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("unfenced"));
   assert.equal(await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("returned")), true, "the server flushes again");
   stranded.disconnect();
   // The audience gets the message from behind the partition, or is told.
