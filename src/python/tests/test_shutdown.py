@@ -116,6 +116,18 @@ def test_a_running_request_finishes_and_an_idle_connection_keeps_no_worker(witne
 
 
 @pytest.mark.slow
+def test_an_upload_to_aiohttp_finishes():
+    server = start_joined("aiohttp", "handler", PATIENT)
+    link = link_to(server, server.pids[0])
+    link.request("POST", "/echo", b"a", {"Content-Length": "2"})
+    until(lambda: "the upload has begun" in server.output, "the upload")
+    outlast_idle_connections(server)
+    link.send(b"b")
+    assert link.getresponse().read() == b"ab"
+    server.wait()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "ending"), ABRUPT)
 def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
     size = 20 << 20

@@ -5,7 +5,6 @@ import contextlib
 import weakref
 from typing import Any
 
-from .. import _native
 from .._private import Environ
 from . import supervisor
 from .accept_queue import adopt
@@ -35,8 +34,9 @@ class Aiohttp(WebServer):
             _runners.pop(runner, None)
             await _stop_sites(runner)
             if _connections_of(runner):
-                # Requests may be on their way. aiohttp itself waits for those that have begun.
-                await asyncio.sleep(_native.REQUEST_SECONDS)
+                # Requests may be on their way. aiohttp itself waits for those that have begun, but
+                # stops reading their bodies.
+                await finish_requests(lambda: any(map(_is_uploading, _connections_of(runner))))
             await cleanup(runner)
 
         async def on_stop(site: Any) -> None:
@@ -95,6 +95,11 @@ def _is_busy(connection: Any) -> bool:
     is_writing = connection.transport and connection.transport.get_write_buffer_size() > 0
     # This future waits for the next request.
     return bool(is_writing or connection._waiter is None or connection._waiter.done())
+
+
+def _is_uploading(connection: Any) -> bool:
+    request = getattr(connection, "_current_request", None)
+    return request is not None and not request.content.is_eof()
 
 
 def _close_after_responses() -> None:

@@ -10,9 +10,15 @@ async def handle(request):
     return web.Response(text=await route(**request.match_info))
 
 
+async def echo(request):
+    print("the upload has begun", flush=True)
+    return web.Response(body=await request.read())
+
+
 sio, route = chat.create("aiohttp")
 app = web.Application()
 app.router.add_get("/app/{action}/{text}", handle)
+app.router.add_post("/echo", echo)
 sio.attach(app)
 
 
