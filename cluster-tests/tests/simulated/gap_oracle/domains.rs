@@ -66,6 +66,7 @@ fn nodes_with_two_pods_fail_one_after_the_other() {
             world.run(GIVEN_UP).await;
             assert_nobody_reloads(world).await;
         }
+        assert_eq!(world.flushes.iter().find(|it| it.is_err()), None);
     });
 }
 
@@ -172,6 +173,7 @@ async fn assert_goes_on_alone(world: &mut World<'_>) {
 
 #[test]
 fn closed_ports_fence_nobody() {
+    let Some(()) = support::slow() else { return };
     directed(NODES, async |world| {
         world.kill(1).await;
         world.kill(2).await;
@@ -181,6 +183,7 @@ fn closed_ports_fence_nobody() {
 
 #[test]
 fn one_of_two_domains_goes_on_alone() {
+    let Some(()) = support::slow() else { return };
     directed(&["a", "b", "b", "a", "b", "b"], async |world| {
         assert!(is_complete_on(world, 1, 0).await);
         world.power_off("b").await;

@@ -185,7 +185,8 @@ impl World<'_> {
             if let Some(error) = report.error.take() {
                 assert!(
                     self.history.is_cut(&(job.started..now))
-                        || self.history.has_forgotten_crash(&(job.started..now)),
+                        || self.history.has_forgotten_crash(&(job.started..now))
+                        || self.history.lists_unconfirmed_crash(&(job.started..now)),
                     "emitter {host} reports without a cause: {error}"
                 );
                 self.emitter_errors.push(error);

@@ -23,6 +23,8 @@ const MOMENT: Duration = Duration::from_millis(150);
 const NOTICED: Duration = Duration::from_secs(5);
 /// Peers give up on a server that is unresponsive for about this long. Links need a moment to recover.
 const GIVEN_UP: Duration = Duration::from_secs(12);
+/// How long a drain waits for acknowledgements.
+const DRAIN_WAIT: Duration = Duration::from_millis(4_500);
 /// The room whose messages exceed the replay log's memory limit.
 pub(super) const BUSY: &str = "busy";
 
@@ -346,11 +348,20 @@ impl History {
     /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case, unless it was flushed.
     fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
         let is_cut_off = |silence: &Range<Duration>| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED);
-        let outlasts = |end: &Duration| {
-            self.silences.iter().any(|it| is_cut_off(it) && overlaps(&(*end..*end), it, SECOND))
+        // A drain that has used up its time has not got its links back, even if the network has healed meanwhile.
+        let outlasts = |drain: &&Range<Duration>| {
+            let has_timed_out = drain.end - drain.start >= DRAIN_WAIT;
+            let mut silences = self.silences.iter().filter(|it| is_cut_off(it));
+            silences.any(|it| {
+                overlaps(&(drain.end..drain.end), it, SECOND) || (has_timed_out && it.contains(&drain.start))
+            })
         };
-        let drained =
-            self.drained.get(&said.process).map(|drain| &self.drains[*drain].end).filter(|end| outlasts(end));
+        let drained = self
+            .drained
+            .get(&said.process)
+            .map(|drain| &self.drains[*drain])
+            .filter(outlasts)
+            .map(|drain| &drain.end);
         let crash = self.crashes.get(&said.process).or(drained).filter(|_| said.flushed.is_none())?;
         let is_cut_off = self.silences.iter().any(is_cut_off);
         tally::first([
@@ -403,6 +414,15 @@ impl History {
                 || self.clock_jumps.iter().any(|jump| (crash.start..crash.end + NOTICED).contains(jump));
             is_unseen && overlaps(during, &crash, NOTICED)
         })
+    }
+
+    /// Whether a server has crashed while it was silent, and may still be listed. An emitter can then need it for a second copy.
+    pub(super) fn lists_unconfirmed_crash(&self, during: &Range<Duration>) -> bool {
+        let mut unconfirmed = self
+            .crashes
+            .values()
+            .filter(|at| self.silences.iter().any(|it| (it.start..=it.end).contains(*at)));
+        unconfirmed.any(|at| overlaps(during, &(*at..*at + GIVEN_UP), 2 * NOTICED))
     }
 
     /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap.
