@@ -409,7 +409,14 @@ impl Router {
             numbers.end > peer.flushed_until.load(Ordering::Relaxed) + 1
                 && self.counters.messages() > self.unflushed.lock().flushed_messages
         };
-        if outgoing && !peer.has_ended() && is_unflushed() {
+        // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
+        let is_dispensable = || {
+            peer.standing.get() >= Standing::Pledged
+                && peer.is_dead()
+                && self.standing.get() > Standing::Independent
+                && self.best_replica() == Replica::OtherDomain
+        };
+        if outgoing && !peer.has_ended() && is_unflushed() && !is_dispensable() {
             self.fail_flushes(&peer.id);
         }
         if clients != Some(0) {

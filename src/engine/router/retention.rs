@@ -97,6 +97,8 @@ impl Retention {
         let mut state = self.state.lock();
         let mut recipient =
             Recipient { peer: Arc::clone(peer), runs: VecDeque::new(), acked: Seq(0), given_up: Seq(0) };
+        // A silent server keeps messages unsettled until they are about to expire, and its replacement needs time to link.
+        peer.begin_window(router.clock.now_ms());
         // A server that returns after its eviction may have some of them, and has a gap for the others.
         let has_returned = peer.last() > Seq(0);
         let skipped = if has_returned { state.last } else { state.dropped() };
@@ -391,6 +393,16 @@ mod tests {
         assert_eq!([first.0, gap.messages], [21, 20]);
         emitter.acknowledge(&server);
         assert!(emitter.is_flushed() && emitter.lost() == 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_server_has_a_whole_window_to_get_old_messages() {
+        let emitter = Emitter::new();
+        emitter.emit(1);
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        let server = emitter.meet();
+        let met_ms = emitter.0.clock.now_ms();
+        assert_eq!([999, 1_000].map(|ms| server.expire(met_ms + ms, 1_000).frames), [0, 1]);
     }
 
     #[test]

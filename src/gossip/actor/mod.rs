@@ -186,7 +186,10 @@ impl Membership {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "each dial sends at most one message, and dials are limited")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "each dial sends at most one message, and dials are limited"
+    )]
     fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
         tracing::debug!(node = %self.router().id, %addr, "dialling");
         self.deps.identity.nonce += 1;

@@ -316,6 +316,11 @@ impl Outbox {
         }
     }
 
+    /// Counts the time without a link from now on.
+    pub(crate) fn begin_window(&mut self, now_ms: u64) {
+        self.ended_ms = now_ms;
+    }
+
     /// After `window_ms` without a link, evicts the frames that were queued more than `window_ms` ago. Shorter outages cost no frames, even
     /// if there are many. Returns only frames that were never sent: the peer may have the others, as the next [`resume`](Self::resume) will
     /// show.

@@ -450,6 +450,11 @@ impl Peer {
         gap
     }
 
+    /// As [`Outbox::begin_window`].
+    pub(crate) fn begin_window(&self, now_ms: u64) {
+        self.outbox.lock().begin_window(now_ms);
+    }
+
     /// As [`Outbox::give_up`].
     pub(crate) fn give_up(&self) -> (Seq, Gap) {
         self.outbox.lock().give_up()

@@ -136,11 +136,12 @@ impl Ledger {
         }
     }
 
-    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost.
+    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and a pledge may end.
     pub(in crate::engine::replay) fn confirm_lost(&mut self, by: InstanceId) {
         let is_elsewhere = |own| self.instances.get(&by).is_some_and(|it| it.is_replica_outside(own));
         if self.own.is_none_or(is_elsewhere) {
             self.write_off(|_| true);
+            self.is_pledged &= self.other_domains() == 2;
         }
     }
 
@@ -154,12 +155,15 @@ impl Ledger {
         self.write_off(|instance| {
             instance.seems_closed || lookup.is_some_and(|at| instance.was_dropped_by(at))
         });
-        let others = self.instances.values().filter_map(Instance::counted_place);
-        let mut others = others.filter(|place| !place.shares_domain(own));
-        let is_pledged = others.next().is_some_and(|first| others.any(|place| !place.shares_domain(first)));
+        // With one other domain left, the pledge lasts until that has responded. This server may be cut off, and not see the third one restart.
+        self.is_pledged = match self.other_domains() {
+            0 => false,
+            1 => self.is_pledged,
+            _ => true,
+        };
         let has_replica = self.instances.values().any(|instance| instance.is_replica_outside(own));
         let was_fenced = self.is_fenced();
-        self.standing = match (is_pledged, has_replica) {
+        self.standing = match (self.is_pledged, has_replica) {
             (false, false) => Standing::Independent,
             (false, true) => Standing::Replicated,
             (true, true) => Standing::Pledged,
@@ -207,6 +211,14 @@ impl Ledger {
             Status::Ended(..) | Status::Lost(_) => other.gone <= *began,
         };
         until < *began && !omitted.iter().filter_map(|other| self.instances.get(other)).any(relied_on_it)
+    }
+
+    /// The number of other named domains that count, up to two.
+    fn other_domains(&self) -> usize {
+        let Some(own) = self.own else { return 0 };
+        let others = self.instances.values().filter_map(Instance::counted_place);
+        let mut others = others.filter(|place| !place.shares_domain(own));
+        others.next().map_or(0, |first| 1 + usize::from(others.any(|place| !place.shares_domain(first))))
     }
 
     fn cannot_flush(&self, id: InstanceId) -> bool {
@@ -315,10 +327,25 @@ mod tests {
     }
 
     #[test]
+    fn a_pledge_outlasts_the_third_domain_until_the_second_has_responded() {
+        for (has_responded, standing) in [(false, Standing::Fenced), (true, Standing::Independent)] {
+            let mut ledger = ledger(&[1, 2]);
+            ledger.update_standing(None, Stamp(2));
+            end(&mut ledger, 1, End::Crashed, 5);
+            if has_responded {
+                ledger.confirm_lost(id(2));
+            }
+            assert_eq!(cut_off(ledger, &[2]).update_standing(None, Stamp(30)), standing);
+        }
+    }
+
+    #[test]
     fn a_stale_dns_answer_lifts_no_fence() {
         for (was_listed, lookup, is_fenced) in [(true, 9, true), (true, 10, false), (false, 10, true)] {
             let mut ledger = cut_off(ledger(&[1, 2]), &[1, 2]);
-            ledger.observe(id(1), Observation { was_listed, ..observation(1, 1) });
+            for server in [1, 2] {
+                ledger.observe(id(server), Observation { was_listed, ..observation(server, server.into()) });
+            }
             ledger.update_standing(None, Stamp(30));
             ledger.update_standing(Some(Stamp(lookup)), Stamp(40));
             assert_eq!(

@@ -174,6 +174,7 @@ pub(super) struct Ledger {
     domain_ends: Option<DomainEnds>,
     /// The place of this server, if its domain is named.
     own: Option<Place>,
+    is_pledged: bool,
     standing: Standing,
 }
 
