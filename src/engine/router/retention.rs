@@ -227,10 +227,20 @@ impl State {
     /// The last message that is safe with the listed servers. A fenced one does not count, and one that needs a second domain counts only with that.
     fn acknowledged(&self) -> Option<u64> {
         let acked = |it: &Recipient| it.last_message(it.acked).unwrap_or(self.last);
-        let unfenced = || self.listed().filter(|it| it.peer.standing.get() != Standing::Fenced);
+        // A server without replay has no standing of its own.
+        let highest = |peer: &Peer| {
+            let neighbours = self.listed().filter(|it| it.peer.place().shares_domain(peer.place()));
+            neighbours.map(|it| it.peer.standing.get()).max().unwrap_or_default()
+        };
+        let is_named = self.listed().any(|it| it.peer.standing.get() > Standing::Independent);
+        let standing = |peer: &Peer| match peer.standing.get() {
+            Standing::Independent if is_named => highest(peer),
+            standing => standing,
+        };
+        let unfenced = || self.listed().filter(|it| standing(&it.peer) != Standing::Fenced);
         let first = unfenced().max_by_key(|it| acked(it))?.peer.place();
         let suffices =
-            |peer: &Peer| peer.standing.get() == Standing::Independent || !peer.place().shares_domain(first);
+            |peer: &Peer| standing(peer) == Standing::Independent || !peer.place().shares_domain(first);
         unfenced().filter(|it| suffices(&it.peer)).map(acked).max()
     }
 
@@ -403,6 +413,18 @@ mod tests {
         let server = emitter.meet();
         let met_ms = emitter.0.clock.now_ms();
         assert_eq!([999, 1_000].map(|ms| server.expire(met_ms + ms, 1_000).frames), [0, 1]);
+    }
+
+    #[test]
+    fn a_server_without_replay_has_the_standing_of_its_neighbours() {
+        for standing in [Standing::Independent, Standing::Replicated, Standing::Pledged, Standing::Fenced] {
+            let emitter = Emitter::new();
+            let servers = [emitter.meet(), emitter.meet()];
+            servers[0].standing.set(standing);
+            emitter.emit(1);
+            servers.iter().for_each(|server| emitter.acknowledge(server));
+            assert_eq!(emitter.is_flushed(), standing == Standing::Independent);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use actix::Addr;
 use tokio::runtime::Handle;
@@ -21,6 +22,8 @@ use crate::platform::port_probe::is_refused;
 
 /// After this many ticks without a response, this server probes the peer's port.
 const UNANSWERED_TICKS: u32 = 2;
+/// The pause after a repeated probe. A host refuses only one packet a second, for all its ports together.
+const REPROBE_PAUSE: Duration = Duration::from_secs(3);
 
 /// The actor of one incarnation of another server.
 pub(super) struct Entry {
@@ -101,6 +104,22 @@ impl Entry {
             self.has_crashed.store(false, Ordering::Release);
             self.is_firewalled = true;
         }
+    }
+
+    /// Keeps probing a closed port that has no witness. A successor may open it, and be unable to link to this server.
+    pub(super) fn reprobe(&mut self, runtime: &Handle, platform: &Arc<dyn Platform>) {
+        let is_unconfirmed = self.peer.closed_port.lock().is_some() && !self.peer.has_ended();
+        if !is_unconfirmed || self.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
+            return;
+        }
+        let (peer, platform) = (Arc::clone(&self.peer), Arc::clone(platform));
+        self.probe = Some(tasks::spawn_on(runtime, async move {
+            let is_closed = is_refused(&*platform, peer.advertise, || peer.link().is_some()).await;
+            peer.is_still_closed.store(is_closed, Ordering::Relaxed);
+            if is_closed {
+                tokio::time::sleep(REPROBE_PAUSE).await;
+            }
+        }));
     }
 
     /// Starts [`probe_port`] if the server does not respond, or another one has found its port closed. Call on every tick.

@@ -202,6 +202,9 @@ impl Membership {
         let window_ms = self.resume_window_ms();
         let (mut gone, mut has_new_end) = (Vec::new(), false);
         for entry in self.peers.servers.values_mut().chain(self.peers.emitters.values_mut()) {
+            if self.deps.identity.domain.is_some() {
+                entry.reprobe(&self.deps.runtime, &self.deps.platform);
+            }
             let peer = &entry.peer;
             if !entry.is_linked() {
                 let back_ms = peer.heard_ms() + RECONNECT_MS;

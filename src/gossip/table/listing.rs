@@ -56,10 +56,6 @@ impl MemberTable {
     ) -> bool {
         let mut hosts: BTreeSet<IpAddr> = seeds.iter().map(SocketAddr::ip).collect();
         let is_listed = hosts.remove(&own);
-        // A pod in a crash loop is listed, but runs no server.
-        let may_serve =
-            |addr: &&SocketAddr| self.dialer.failed(addr) != Some(&crate::peers::LinkError::Deserted);
-        hosts = &hosts & &seeds.iter().filter(may_serve).map(SocketAddr::ip).collect();
         // With dual stack, each server has a second address. One of the same family may be a load balancer's, or may have been reused.
         for addr in seeds.iter().filter(|addr| addr.is_ipv4() != own.is_ipv4() && self.dialer.is_own(addr)) {
             hosts.remove(&addr.ip());
@@ -143,10 +139,6 @@ mod tests {
         servers.link_down(&peer(), None, 0);
         assert!(!has_linked_all(&servers, &ranges, "10.0.0.2:1"));
         assert!(has_linked_all(&servers, &ranges[..2], "10.0.0.2:1"));
-        for (port, is_last) in [(ranges[2], false), (ranges[3], true)] {
-            dial(&mut servers, port, Err(LinkError::Deserted));
-            assert_eq!(has_linked_all(&servers, &ranges, "10.0.0.2:1"), is_last, "all its ports are closed");
-        }
     }
 
     #[test]

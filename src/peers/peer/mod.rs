@@ -65,6 +65,8 @@ pub(crate) struct Peer {
     has_ended: AtomicBool,
     /// Set from a probe that has found its port closed until its next link.
     pub(crate) closed_port: Mutex<Option<ClosedPort>>,
+    /// Whether the latest probe since then has found it closed too.
+    pub(crate) is_still_closed: AtomicBool,
     /// Whether another server has found its port closed, so that this one has to probe it too.
     wants_probe: AtomicBool,
     /// The last frame that a successful flush of this server has covered.
@@ -164,6 +166,7 @@ impl Peer {
             is_second_copy: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             closed_port: Mutex::default(),
+            is_still_closed: AtomicBool::new(false),
             wants_probe: AtomicBool::new(false),
             flushed_until: AtomicU64::new(0),
             is_asked_to_flush: AtomicBool::new(false),

@@ -182,6 +182,22 @@ fn closed_ports_fence_nobody() {
 }
 
 #[test]
+fn ports_that_do_not_stay_closed_do_not_prevent_the_fence() {
+    let Some(()) = support::slow() else { return };
+    directed(NODES, async |world| {
+        world.kill(1).await;
+        world.kill(2).await;
+        world.run(3 * SECOND).await;
+        let silence = world.isolate(0).await;
+        world.run(GIVEN_UP).await;
+        assert_eq!(post(world, 0).await, Some(MissingReason::Fenced));
+        world.resume(silence).await;
+        world.start(1, 0).await;
+        world.run(SECOND).await;
+    });
+}
+
+#[test]
 fn one_of_two_domains_goes_on_alone() {
     let Some(()) = support::slow() else { return };
     directed(&["a", "b", "b", "a", "b", "b"], async |world| {

@@ -33,7 +33,7 @@ pub(in crate::engine::replay) struct Site {
 pub(in crate::engine::replay) struct Observation {
     pub(in crate::engine::replay) place: Place,
     pub(in crate::engine::replay) standing: Standing,
-    /// Whether its port was found closed since its last link, with or without a witness.
+    /// Whether its port is closed, with or without a witness.
     pub(in crate::engine::replay) seems_closed: bool,
     /// Whether the seeds have ever listed its address.
     pub(in crate::engine::replay) was_listed: bool,
@@ -138,9 +138,12 @@ impl Ledger {
 
     /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and a pledge may end.
     pub(in crate::engine::replay) fn confirm_lost(&mut self, by: InstanceId) {
-        let is_elsewhere = |own| self.instances.get(&by).is_some_and(|it| it.is_replica_outside(own));
+        // A server without a name may be on the same machine.
+        let named = self.instances.get(&by).filter(|it| it.counted_place().is_some());
+        let is_elsewhere = |own| named.is_some_and(|it| it.is_replica_outside(own));
         if self.own.is_none_or(is_elsewhere) {
             self.write_off(|_| true);
+            self.has_heard_outside = true;
             self.is_pledged &= self.other_domains() == 2;
         }
     }
@@ -155,10 +158,16 @@ impl Ledger {
         self.write_off(|instance| {
             instance.seems_closed || lookup.is_some_and(|at| instance.was_dropped_by(at))
         });
+        let is_pledged_neighbour =
+            |it: &Instance| it.is_in(own) && it.site.is_some_and(|site| site.is_pledged);
         // With one other domain left, the pledge lasts until that has responded. This server may be cut off, and not see the third one restart.
+        // A new server inherits such a pledge.
         self.is_pledged = match self.other_domains() {
             0 => false,
-            1 => self.is_pledged,
+            1 => {
+                self.is_pledged
+                    || (!self.has_heard_outside && self.instances.values().any(is_pledged_neighbour))
+            }
             _ => true,
         };
         let has_replica = self.instances.values().any(|instance| instance.is_replica_outside(own));
@@ -301,7 +310,7 @@ mod tests {
     fn the_standing_follows_from_the_other_domains() {
         for (domains, lost, standing) in [
             (&[0, 0][..], &[][..], Standing::Independent),
-            (&[0, 1, 1], &[], Standing::Replicated),
+            (&[1, 1], &[], Standing::Replicated),
             (&[1, 1], &[1, 2], Standing::Independent),
             (&[1, 2], &[], Standing::Pledged),
             (&[1, 2], &[1], Standing::Pledged),
@@ -337,6 +346,14 @@ mod tests {
             }
             assert_eq!(cut_off(ledger, &[2]).update_standing(None, Stamp(30)), standing);
         }
+    }
+
+    #[test]
+    fn a_new_server_inherits_the_pledge_of_a_neighbour() {
+        assert_eq!(cut_off(ledger(&[0, 1]), &[2]).update_standing(None, Stamp(30)), Standing::Fenced);
+        let mut ledger = ledger(&[0, 1]);
+        ledger.confirm_lost(id(2));
+        assert_eq!(ledger.update_standing(None, Stamp(30)), Standing::Replicated);
     }
 
     #[test]

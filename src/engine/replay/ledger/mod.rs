@@ -175,6 +175,8 @@ pub(super) struct Ledger {
     /// The place of this server, if its domain is named.
     own: Option<Place>,
     is_pledged: bool,
+    /// Whether a server in another domain has ever responded.
+    has_heard_outside: bool,
     standing: Standing,
 }
 
