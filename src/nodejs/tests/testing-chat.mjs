@@ -20,6 +20,8 @@ export function serve(options) {
 
 /** Connects a client with replay. Its `verdicts` has "complete" or the reason for each `rejoined` of the lobby. */
 export async function join(cluster, server) {
+  // A replay can include the 50 ms before a join.
+  await cluster.sleep(200);
   const verdicts = [];
   const prepare = (socket) => keepUp(socket).on("rejoined", (room, _ticket, isComplete, reason) => room && verdicts.push(isComplete ? "complete" : reason));
   const client = await cluster.client(server, { prepare });

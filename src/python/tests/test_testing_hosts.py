@@ -48,6 +48,8 @@ def join(cluster, server):
         if room:
             verdicts.append("complete" if is_complete else reason)
 
+    # A replay can include the 50 ms before a join.
+    cluster.sleep(0.2)
     client = cluster.client(server, prepare=lambda socket: roomcast.keep_up(socket).on("rejoined", rejoined))
     cluster.eventually(lambda: verdicts)
     client.verdicts = verdicts
