@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Any
 
 from ._runtime import Runtime
-from ._web.base import stack
+from ._web.base import current_frames, stack
 from ._web.generic import is_request
 
 # The pauses between the checks on middleware that holds a response double from the first to the
@@ -86,7 +86,7 @@ class _Call:
     def is_running(self) -> bool:
         # Only a suspended greenlet has a frame of its own.
         suspended = getattr(self._greenlet, "gr_frame", None)
-        return self._frame in stack(suspended or sys._current_frames().get(self._thread))
+        return self._frame in stack(suspended or current_frames().get(self._thread))
 
 
 def _outermost_request() -> FrameType | None:

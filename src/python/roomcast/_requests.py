@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from types import CoroutineType, FrameType
 from typing import Any
 
-from ._web.base import is_call, stack
+from ._web.base import current_frames, is_call, stack
 from ._web.generic import is_request
 
 # The innermost frame comes first.
@@ -38,7 +38,7 @@ class Origin:
     def stacks(self) -> list[Stack]:
         """Those of all threads and tasks, and of the factory's greenlet."""
         suspended = getattr(self._greenlet, "gr_frame", None)
-        tops = [inspect.currentframe(), suspended, *sys._current_frames().values()]
+        tops = [inspect.currentframe(), suspended, *current_frames().values()]
         tasks = [task for loop in self._loops | _loops() for task in asyncio.all_tasks(loop)]
         return [*(list(stack(top)) for top in tops), *map(_suspended_stack, tasks)]
 
@@ -94,7 +94,7 @@ def _loops() -> set[asyncio.AbstractEventLoop]:
     with contextlib.suppress(RuntimeError):
         return {asyncio.get_running_loop()}
     loops = set()
-    for frame in stack(sys._current_frames().get(threading.main_thread().ident or 0)):
+    for frame in stack(current_frames().get(threading.main_thread().ident or 0)):
         for value in list(frame.f_locals.values()):
             if issubclass(type(value), asyncio.AbstractEventLoop):
                 loops.add(value)

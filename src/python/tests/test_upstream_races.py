@@ -4,6 +4,7 @@ import functools
 import re
 import socket
 import struct
+import subprocess
 import sys
 
 import pytest
@@ -84,3 +85,32 @@ def test_an_ignored_traceback_also_occurs_without_roomcast(index, exception, pro
     assert re.findall(r"roomcast is imported: (\w+)", server.output) == ["False"]
     assert re.search(UPSTREAM_RACES[index], server.output)
     assert server.tracebacks == []
+
+
+def test_reading_the_stacks_does_not_deadlock_with_a_finalizer_and_a_new_thread():
+    source = """
+import gc, threading, time
+from roomcast._web.base import current_frames
+
+class Garbage:
+    def __del__(self):
+        time.sleep(0.0005)
+
+def start_threads():
+    while not is_done:
+        thread = threading.Thread(target=int)
+        thread.start()
+        thread.join()
+
+is_done = False
+threading.Thread(target=start_threads).start()
+for number in range(500):
+    gc.set_threshold(1 + number % 5)
+    garbage = Garbage()
+    garbage.cycle = garbage
+    del garbage
+    (lambda: current_frames())()
+is_done = True
+assert gc.isenabled()
+"""
+    subprocess.run([sys.executable, "-c", source], check=True, timeout=120)

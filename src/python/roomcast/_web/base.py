@@ -131,7 +131,7 @@ class Scene:
     def _frames(self) -> list[FrameType]:
         tops = [
             inspect.currentframe(),
-            sys._current_frames().get(threading.main_thread().ident or 0),
+            current_frames().get(threading.main_thread().ident or 0),
         ]
         if greenlet := sys.modules.get("greenlet"):
             main = greenlet.getcurrent()
@@ -254,3 +254,18 @@ def sigterm_owner(module: str, name: str) -> Any:
     kind = loaded(module, name)
     owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None) if kind else None
     return owner if kind and isinstance(owner, kind) else None
+
+
+def current_frames() -> dict[int, Any]:
+    """Python 3.11 can collect garbage in this call, while it holds the lock of its thread list.
+
+    A thread that starts during a finalizer then deadlocks the process.
+    """
+    pauses = sys.version_info < (3, 12) and gc.isenabled()
+    if pauses:
+        gc.disable()
+    try:
+        return sys._current_frames()
+    finally:
+        if pauses:
+            gc.enable()

@@ -10,7 +10,7 @@ import weakref
 from typing import Any
 
 from .._private import Environ
-from .base import Found, Scene, WebServer, descriptors_of, is_call, leads_to, stack
+from .base import Found, Scene, WebServer, current_frames, descriptors_of, is_call, leads_to, stack
 
 SERVING = "werkzeug.serving"
 
@@ -41,7 +41,7 @@ class Werkzeug(WebServer):
 
     def _on_another_thread(self, scene: Scene) -> Any:
         """Only a server with the manager's application counts: a job may serve metrics so."""
-        frames = (frame for top in sys._current_frames().values() for frame in stack(top))
+        frames = (frame for top in current_frames().values() for frame in stack(top))
         for server in [
             it.f_locals["self"] for it in frames if is_call(it, SERVING, "serve_forever")
         ]:
