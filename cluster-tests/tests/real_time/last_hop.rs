@@ -260,6 +260,8 @@ impl Polling {
         let mut client = Self { addr, query: "EIO=4".to_owned() };
         let open = client.request("GET", "").await;
         client.query += &format!("&sid={}", open.split('"').nth(3).unwrap());
+        // Otherwise the first ping could come at any point of a test.
+        assert_eq!(client.poll().await, ["2"]);
         client.request("POST", &format!("40{auth}")).await;
         while !client.poll().await.iter().any(|packet| packet.starts_with("40")) {}
         client

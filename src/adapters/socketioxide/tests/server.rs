@@ -77,7 +77,9 @@ impl Client {
         let open = client.http("GET", "").await;
         let sid = open.split("\"sid\":\"").nth(1).unwrap().split('"').next().unwrap();
         client.path = format!("{}&sid={sid}", client.path);
-        client.send("40").await;
+        // The first ping comes within a millisecond, and would end a session whose buffer a test has filled by then.
+        assert_eq!(client.receive().await, "2");
+        client.send("3\x1e40").await;
         client
     }
 
@@ -86,7 +88,9 @@ impl Client {
     }
 
     pub(super) async fn receive(&self) -> String {
-        self.http("GET", "").await
+        let packets = self.http("GET", "").await;
+        assert!(packets.starts_with(char::is_numeric), "the session has ended: {packets}");
+        packets
     }
 
     pub(super) async fn http(&self, method: &str, body: &str) -> String {
