@@ -115,10 +115,12 @@ impl Replay {
         }
     }
 
-    /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them.
+    /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them. A room that is
+    /// already marked for that gets its one report when it goes live.
     pub(super) fn report_misdated_joins(&self, state: &mut State, now: Stamp) {
         let is_recent = |_, room: &Room| {
             !room.is_resumed
+                && !room.is_join_misdated
                 && !room.proof.has_holes()
                 && now.us_since(room.joined.max(room.range.since)) < JUMP_NOTICED_US
         };
