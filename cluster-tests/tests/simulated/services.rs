@@ -85,6 +85,19 @@ impl Deployment {
         self.simulation.start_with(server, 0, move |it| change(it.seeds(seeds).resolver(dns).pod(is_pod)));
     }
 
+    fn start_on_three_nodes(&mut self) {
+        for server in 0..3 {
+            self.start_with(server, move |builder| builder.failure_domain(format!("node{server}")));
+            self.simulation.on(server, SECOND, async |node| {
+                let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
+                let (layer, io) =
+                    SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
+                io.ns("/", async || ()).await.unwrap();
+                std::mem::forget((layer, io));
+            });
+        }
+    }
+
     /// Ends a server so that its address is silent.
     fn vanish(&mut self, server: usize) {
         self.simulation.firewall(server);
@@ -402,16 +415,7 @@ fn a_fence_is_reported_until_the_dns_lists_only_linked_pods() {
     seeded::play([1], |seed| {
         let mut pods = Deployment::new(seed);
         pods.list(&[0, 1, 2]);
-        for server in 0..3 {
-            pods.start_with(server, move |builder| builder.failure_domain(format!("node{server}")));
-            pods.simulation.on(server, SECOND, async |node| {
-                let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
-                let (layer, io) =
-                    SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
-                io.ns("/", async || ()).await.unwrap();
-                std::mem::forget((layer, io));
-            });
-        }
+        pods.start_on_three_nodes();
         pods.run(5);
         pods.vanish(1);
         pods.vanish(2);
@@ -422,5 +426,42 @@ fn a_fence_is_reported_until_the_dns_lists_only_linked_pods() {
         pods.unlist(&[1, 2]);
         pods.run(20);
         assert!(!pods.read(0, Report::collect).fenced);
+    });
+}
+
+#[test]
+fn pods_that_a_cache_has_hidden_fence_only_if_they_still_run() {
+    seeded::play([1], |seed| {
+        for still_run in [false, true] {
+            let mut pods = Deployment::new(seed);
+            pods.list(&[0]);
+            pods.start_on_three_nodes();
+            pods.run(5);
+            pods.cut(&[0], &[1, 2]);
+            pods.run(30);
+            assert!(pods.read(0, Report::collect).fenced);
+            if still_run {
+                pods.list(&[1, 2]);
+            }
+            pods.run(30);
+            assert_eq!(pods.read(0, Report::collect).fenced, still_run);
+        }
+    });
+}
+
+#[test]
+fn a_scale_down_that_kills_the_other_pods_fences_nobody() {
+    seeded::play([1], |seed| {
+        let mut pods = Deployment::new(seed);
+        pods.list(&[0, 1, 2]);
+        pods.start_on_three_nodes();
+        pods.run(5);
+        pods.vanish(1);
+        pods.vanish(2);
+        pods.unlist(&[1, 2]);
+        for _ in 0..30 {
+            pods.run(1);
+            assert!(!pods.read(0, Report::collect).fenced);
+        }
     });
 }

@@ -133,6 +133,8 @@ pub(crate) struct Router {
     pub(crate) standing: AtomicStanding,
     /// While the DNS lists only this server and those to which it has links: when that lookup began. Otherwise 0.
     pub(crate) all_listed_linked_ms: AtomicU64,
+    /// Whether the DNS lists every server sooner or later, as a headless Service does.
+    pub(crate) is_dns_exhaustive: AtomicBool,
     /// Held while `peers` is changed.
     changes: Mutex<()>,
     /// Held while frames are evicted to free memory.
@@ -170,6 +172,7 @@ impl Router {
             is_alone: AtomicBool::new(!config.is_emitter),
             standing: AtomicStanding::default(),
             all_listed_linked_ms: AtomicU64::new(0),
+            is_dns_exhaustive: AtomicBool::new(false),
             changes: Mutex::default(),
             freeing: Mutex::new(()),
             counters: Counters::default(),

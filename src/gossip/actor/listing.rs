@@ -62,6 +62,7 @@ impl Membership {
         let is_inherited = || self.router().rooms.routes.is_open(servers().room(MISSES_HOSTS));
         self.misses_hosts = !silent.is_empty()
             && (self.misses_hosts || is_inherited() || self.unlinked().iter().any(is_missed));
+        self.router().is_dns_exhaustive.store(self.deps.discovery.lists_own, Ordering::Relaxed);
         self.router().all_listed_linked_ms.store(self.all_listed_linked_ms().unwrap_or(0), Ordering::Relaxed);
     }
 

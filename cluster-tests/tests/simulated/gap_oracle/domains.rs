@@ -71,6 +71,21 @@ fn nodes_with_two_pods_fail_one_after_the_other() {
 }
 
 #[test]
+fn a_node_fails_just_after_its_new_pod_is_ready() {
+    let Some(()) = support::slow() else { return };
+    for after_ms in [0, 40, 300] {
+        directed(NODES, async |world| {
+            go_away(world).await;
+            world.start(3, 0).await;
+            world.run(Duration::from_millis(after_ms)).await;
+            world.power_off("a").await;
+            world.run(GIVEN_UP).await;
+            assert_nobody_reloads(world).await;
+        });
+    }
+}
+
+#[test]
 fn the_pods_of_a_zone_end_in_different_ways() {
     let Some(()) = support::slow() else { return };
     directed(&["a", "b", "c", "a", "a", "a"], async |world| {

@@ -12,6 +12,8 @@ use crate::base::ids::InstanceId;
 
 /// Within this time after a link has ended, in microseconds, the other servers have said whether they still have one.
 const SIGHTED_US: u64 = 1_000_000;
+/// Within this time, in microseconds, a change of a Service has passed the DNS caches and reached a lookup.
+const LISTED_US: u64 = 45_000_000;
 
 /// What a server knows of the domain of an instance.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -37,6 +39,14 @@ pub(in crate::engine::replay) struct Observation {
     pub(in crate::engine::replay) seems_closed: bool,
     /// Whether the seeds have ever listed its address.
     pub(in crate::engine::replay) was_listed: bool,
+}
+
+/// A DNS answer that lists no server without a link.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::engine::replay) struct Lookup {
+    pub(in crate::engine::replay) began: Stamp,
+    /// Whether the name lists every server sooner or later, as a headless Service does.
+    pub(in crate::engine::replay) is_exhaustive: bool,
 }
 
 /// A copy of the log of a server that is shutting down, in another domain.
@@ -148,15 +158,15 @@ impl Ledger {
         }
     }
 
-    /// Derives this server's standing. Call it before a round ends. `lookup` is when a DNS lookup began that has listed no server without a link.
+    /// Derives this server's standing. Call it before a round ends.
     pub(in crate::engine::replay) fn update_standing(
         &mut self,
-        lookup: Option<Stamp>,
+        lookup: Option<Lookup>,
         now: Stamp,
     ) -> Standing {
         let Some(own) = self.own else { return self.standing };
         self.write_off(|instance| {
-            instance.seems_closed || lookup.is_some_and(|at| instance.was_dropped_by(at))
+            instance.seems_closed || lookup.is_some_and(|it| instance.was_dropped_by(it))
         });
         let is_pledged_neighbour =
             |it: &Instance| it.is_in(own) && it.site.is_some_and(|site| site.is_pledged);
@@ -260,10 +270,14 @@ impl Instance {
         self.status == Status::Alive && self.has_replay != Some(false) && !self.is_in(own)
     }
 
-    /// Whether its absence from the answer to a lookup at this stamp shows that the DNS has dropped it. An answer may be from a cache, or
-    /// cover only some servers.
-    fn was_dropped_by(&self, lookup: Stamp) -> bool {
-        self.site.is_some_and(|site| site.was_listed) && self.gone <= lookup
+    /// Whether its absence from an answer shows that it has ended. An answer may be from a cache, or cover only some servers.
+    fn was_dropped_by(&self, Lookup { began, is_exhaustive }: Lookup) -> bool {
+        if self.site.is_some_and(|site| site.was_listed) {
+            return self.gone <= began;
+        }
+        let was_short_lived = self.first_link.is_some()
+            && self.epoch.is_some_and(|it| self.gone.on_clock(it) < LISTED_US.cast_signed());
+        is_exhaustive && was_short_lived && began.us_since(self.gone) >= LISTED_US
     }
 }
 
@@ -364,11 +378,29 @@ mod tests {
                 ledger.observe(id(server), Observation { was_listed, ..observation(server, server.into()) });
             }
             ledger.update_standing(None, Stamp(30));
-            ledger.update_standing(Some(Stamp(lookup)), Stamp(40));
+            ledger.update_standing(Some(Lookup { began: Stamp(lookup), is_exhaustive: true }), Stamp(40));
             assert_eq!(
                 (ledger.is_fenced(), ledger.missed_until.0),
                 (is_fenced, if is_fenced { 30 } else { 40 })
             );
+        }
+    }
+
+    #[test]
+    fn a_pod_that_was_never_listed_has_ended_only_if_caches_explain_that() {
+        for (age_us, after_us, is_exhaustive, is_fenced) in [
+            (LISTED_US - 1, LISTED_US, true, false),
+            (LISTED_US, LISTED_US, true, true),
+            (0, LISTED_US - 1, true, true),
+            (0, LISTED_US, false, true),
+        ] {
+            let mut ledger = cut_off(ledger(&[1, 2]), &[1, 2]);
+            for server in [1, 2] {
+                ledger.describe(id(server), None, Some(10 - age_us.cast_signed()));
+            }
+            let began = Stamp(10 + after_us);
+            ledger.update_standing(Some(Lookup { began, is_exhaustive }), began);
+            assert_eq!(ledger.is_fenced(), is_fenced, "{age_us} {after_us} {is_exhaustive}");
         }
     }
 

@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use self::domains::DomainEnds;
-pub(super) use self::domains::{Backup, Observation, Site};
+pub(super) use self::domains::{Backup, Lookup, Observation, Site};
 pub(super) use self::sightings::Sighting;
 use super::clock::Stamp;
 use super::verdict::Horizon;
