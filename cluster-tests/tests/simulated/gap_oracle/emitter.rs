@@ -1,10 +1,12 @@
 //! Emitters in the simulated cluster. Each message goes to the pages, and to one client without replay on every server.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use roomcast::NodeBuilder;
+use roomcast::{Event, NodeBuilder};
 use roomcast_testing::Rule;
 use roomcast_testing::backend::Backend;
 use tokio::sync::mpsc;
@@ -32,6 +34,8 @@ pub(super) struct Job {
     /// Since when nothing has kept it from delivering.
     free_since: Duration,
     is_paused: bool,
+    /// Whether all servers have shared a host or a domain at some time since its start.
+    has_seen_one_host: bool,
     /// Set while it is partitioned: the index in the history.
     cut: Option<usize>,
 }
@@ -43,6 +47,8 @@ struct Report {
     /// The last message before a successful `flush` or `close`.
     flushed: Option<usize>,
     error: Option<String>,
+    /// The servers for which it has reported a gap.
+    missed: Vec<String>,
     has_ended: bool,
 }
 
@@ -66,6 +72,7 @@ impl World<'_> {
             started: self.now(),
             free_since: self.now(),
             is_paused: false,
+            has_seen_one_host: false,
             cut: None,
         };
         self.cluster.note(format!("emitter {host} starts as process {}", job.process));
@@ -166,8 +173,10 @@ impl World<'_> {
     pub(super) fn watch_emitters(&mut self) {
         let now = self.now();
         let is_disturbed = self.history.silences.last().is_some_and(|it| now < it.end);
+        let has_one_host = self.has_one_host();
         for host in self.emitters() {
             let job = self.jobs.get_mut(&host).unwrap();
+            job.has_seen_one_host |= has_one_host;
             if job.cut.is_some() || is_disturbed {
                 job.free_since = now + RELINKED;
             } else if job.is_paused {
@@ -183,11 +192,17 @@ impl World<'_> {
                 !is_due
             });
             if let Some(error) = report.error.take() {
+                let during = job.started..now;
+                let is_unconfirmed = |server: &String| self.history.is_unconfirmed_crash(server, &during);
+                let lacks_second_copy = job.has_seen_one_host
+                    && !report.missed.is_empty()
+                    && report.missed.iter().all(is_unconfirmed);
                 assert!(
-                    self.history.is_cut(&(job.started..now))
-                        || self.history.has_forgotten_crash(&(job.started..now))
-                        || self.history.lists_unconfirmed_crash(&(job.started..now)),
-                    "emitter {host} reports without a cause: {error}"
+                    self.history.is_cut(&during)
+                        || self.history.has_forgotten_crash(&during)
+                        || lacks_second_copy,
+                    "emitter {host} reports without a cause: {error}, for {:?}",
+                    report.missed
                 );
                 self.emitter_errors.push(error);
             }
@@ -217,6 +232,14 @@ impl World<'_> {
         self.jobs.keys().copied().collect()
     }
 
+    fn has_one_host(&mut self) -> bool {
+        let serving = self.serving();
+        let domains = BTreeSet::from_iter(serving.iter().filter_map(|it| self.hosts.get(*it)));
+        let addresses =
+            BTreeSet::from_iter(serving.iter().map(|it| self.cluster.simulation().address(*it).ip()));
+        domains.len() == 1 || addresses.len() == 1
+    }
+
     fn heal_emitter(&mut self, host: usize) {
         if let Some(cut) = self.job(host).cut.take() {
             self.history.emitter_cuts[cut].end = self.now();
@@ -241,6 +264,7 @@ async fn run(
 ) -> Result<(), Box<dyn std::error::Error>> {
     let emitter = builder.connect().await?.keep_missed();
     report.lock().is_connected = true;
+    let mut events = emitter.events();
     let pages = emitter.of("/")?;
     let plain = emitter.of(PLAIN)?;
     let mut last = None;
@@ -258,7 +282,13 @@ async fn run(
             }
         });
     }
-    emitter.close().await?;
+    let closed = emitter.close().await;
+    while let Some(event) = tokio::task::unconstrained(events.recv()).now_or_never().flatten() {
+        if let Event::Gap { peer, .. } = event {
+            report.lock().missed.push(peer.to_string());
+        }
+    }
+    closed?;
     report.lock().flushed = last;
     Ok(())
 }

@@ -23,8 +23,6 @@ const MOMENT: Duration = Duration::from_millis(150);
 const NOTICED: Duration = Duration::from_secs(5);
 /// Peers give up on a server that is unresponsive for about this long. Links need a moment to recover.
 const GIVEN_UP: Duration = Duration::from_secs(12);
-/// How long a drain waits for acknowledgements.
-const DRAIN_WAIT: Duration = Duration::from_millis(4_500);
 /// The room whose messages exceed the replay log's memory limit.
 pub(super) const BUSY: &str = "busy";
 
@@ -59,10 +57,14 @@ pub(super) struct History {
     pub(super) said: Vec<Said>,
     /// The processes that were killed, and when.
     pub(super) crashes: BTreeMap<usize, Duration>,
+    /// When each server was last killed.
+    pub(super) kills: BTreeMap<String, Duration>,
     /// The periods in which a server drained.
     pub(super) drains: Vec<Range<Duration>>,
     /// The index in `drains` of each process that has drained.
     pub(super) drained: BTreeMap<usize, usize>,
+    /// The processes that began to drain in a silence, and reported at their end that no server had all their messages.
+    pub(super) left_unheard: BTreeSet<usize>,
     /// The periods in which a server was stalled or partitioned, or a link was broken.
     pub(super) silences: Vec<Range<Duration>>,
     /// The indexes of those in which a server was cut off from all others, and was not pledged.
@@ -348,20 +350,12 @@ impl History {
     /// Why the message may have been lost with its server before any peer had it. The guarantee excludes that case, unless it was flushed.
     fn excuse_unsent(&self, said: &Said) -> Option<Excuse> {
         let is_cut_off = |silence: &Range<Duration>| overlaps(&(said.at..said.at + MOMENT), silence, NOTICED);
-        // A drain that has used up its time has not got its links back, even if the network has healed meanwhile.
-        let outlasts = |drain: &&Range<Duration>| {
-            let has_timed_out = drain.end - drain.start >= DRAIN_WAIT;
-            let mut silences = self.silences.iter().filter(|it| is_cut_off(it));
-            silences.any(|it| {
-                overlaps(&(drain.end..drain.end), it, SECOND) || (has_timed_out && it.contains(&drain.start))
-            })
+        let outlasts = |end: &Duration| {
+            self.left_unheard.contains(&said.process)
+                || self.silences.iter().any(|it| is_cut_off(it) && overlaps(&(*end..*end), it, SECOND))
         };
-        let drained = self
-            .drained
-            .get(&said.process)
-            .map(|drain| &self.drains[*drain])
-            .filter(outlasts)
-            .map(|drain| &drain.end);
+        let drained =
+            self.drained.get(&said.process).map(|drain| &self.drains[*drain].end).filter(|end| outlasts(end));
         let crash = self.crashes.get(&said.process).or(drained).filter(|_| said.flushed.is_none())?;
         let is_cut_off = self.silences.iter().any(is_cut_off);
         tally::first([
@@ -416,13 +410,12 @@ impl History {
         })
     }
 
-    /// Whether a server has crashed while it was silent, and may still be listed. An emitter can then need it for a second copy.
-    pub(super) fn lists_unconfirmed_crash(&self, during: &Range<Duration>) -> bool {
-        let mut unconfirmed = self
-            .crashes
-            .values()
-            .filter(|at| self.silences.iter().any(|it| (it.start..=it.end).contains(*at)));
-        unconfirmed.any(|at| overlaps(during, &(*at..*at + GIVEN_UP), 2 * NOTICED))
+    /// Whether this server has crashed during a silence, and the others were still waiting for it in a period.
+    pub(super) fn is_unconfirmed_crash(&self, server: &str, during: &Range<Duration>) -> bool {
+        self.kills.get(server).is_some_and(|at| {
+            self.silences.iter().any(|it| (it.start..=it.end).contains(at))
+                && overlaps(during, &(*at..*at + GIVEN_UP), 2 * NOTICED)
+        })
     }
 
     /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap.

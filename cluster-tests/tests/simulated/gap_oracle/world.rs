@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roomcast::FlushError;
+use roomcast_testing::history::What;
 use roomcast_testing::simulation::{UnusedSeeds, trace};
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
@@ -224,6 +225,7 @@ impl<'c> World<'c> {
         let process = self.servers[server].take().unwrap().process;
         self.cluster.kill(server).await;
         self.history.crashes.insert(process, self.now());
+        self.history.kills.insert(format!("s{server}"), self.now());
         self.reconnect_clients(server);
     }
 
@@ -495,9 +497,12 @@ impl<'c> World<'c> {
         for server in 0..SERVERS {
             let draining = self.servers[server].as_ref().and_then(|server| server.draining.clone());
             if let Some((_, drain)) = draining.filter(|(is_over, _)| *is_over.borrow()) {
-                self.servers[server] = None;
+                let process = self.servers[server].take().unwrap().process;
                 self.cluster.shut_down(server).await;
                 self.history.drains[drain].end = self.now();
+                if self.has_left_unheard(server, self.history.drains[drain].start) {
+                    self.history.left_unheard.insert(process);
+                }
             }
         }
         if self.servers.iter().flatten().filter(|server| server.draining.is_none()).count() < 2 {
@@ -505,6 +510,15 @@ impl<'c> World<'c> {
         }
         self.watch_emitters();
         (0..CLIENTS).for_each(|client| self.act(client));
+    }
+
+    fn has_left_unheard(&self, server: usize, began: Duration) -> bool {
+        let has_gap_to = |other: usize| {
+            let mut own = self.cluster.history().iter().filter(|it| it.run.0 == server && it.at >= began);
+            own.any(|it| matches!(it.what, What::Gap { peer, outgoing: true, .. } if peer == other))
+        };
+        self.history.silences.iter().any(|it| it.contains(&began))
+            && self.serving().into_iter().filter(|it| self.started[*it] < began).all(has_gap_to)
     }
 
     fn emit(&mut self) {
