@@ -7,6 +7,7 @@ import functools
 import gc
 import inspect
 import logging
+import operator
 import signal
 import sys
 import threading
@@ -261,11 +262,10 @@ def current_frames() -> dict[int, Any]:
 
     A thread that starts during a finalizer then deadlocks the process.
     """
-    pauses = sys.version_info < (3, 12) and gc.isenabled()
-    if pauses:
-        gc.disable()
-    try:
+    if sys.version_info >= (3, 12):
         return sys._current_frames()
-    finally:
-        if pauses:
-            gc.enable()
+    # No bytecode runs between these calls, so no other thread can enable the collector meanwhile.
+    restore = gc.enable if gc.isenabled() else gc.disable
+    calls: list[Callable[[], Any]] = [gc.disable, sys._current_frames, restore]
+    frames: dict[int, Any] = list(map(operator.methodcaller("__call__"), calls))[1]
+    return frames
