@@ -321,18 +321,22 @@ impl<A: Adapter> SocketRef<A> {
     }
 
     /// socketioxide removes a socket's rooms when it disconnects, so a later join would leak. It can do that just before it marks the socket
-    /// as connected.
+    /// as connected, so `connected` proves nothing here.
     fn undo_join_if_gone(&self, adapter: &super::Adapter) {
-        if !self.connected() && adapter.has_gone(self.id, self.was_connected) && !self.is_replaced(adapter) {
+        if adapter.has_gone(self.id, self.was_connected) && !self.has_successor(adapter) {
             adapter.leave_all(self.id);
         }
     }
 
     /// Whether the client has left the namespace and reconnected. Its new socket then has the same id, and this one must not modify it.
     fn is_replaced(&self, adapter: &super::Adapter) -> bool {
+        !self.connected() && self.has_successor(adapter)
+    }
+
+    fn has_successor(&self, adapter: &super::Adapter) -> bool {
         let own = ptr::from_ref::<Socket<A>>(&self.socket);
         let is_other = |(newest, _): &(Weak<dyn Connection>, bool)| !ptr::addr_eq(newest.as_ptr(), own);
-        !self.connected() && adapter.members.lock().known.get(&self.id).is_some_and(is_other)
+        adapter.members.lock().known.get(&self.id).is_some_and(is_other)
     }
 
     /// The backlog that the `any_server` layer has attached to the session.

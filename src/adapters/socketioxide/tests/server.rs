@@ -35,7 +35,9 @@ impl Server {
     pub(super) async fn with(configure: fn(RoomcastAdapterCtr) -> RoomcastAdapterCtr) -> Self {
         let engine = server("a", 100, 100);
         let ctr = configure(RoomcastAdapterCtr::with_engine(&engine));
-        let (layer, io) = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(ctr).build_layer();
+        // No ping timeout may clean up what the adapter has left behind.
+        let builder = SocketIo::builder().ping_interval(Duration::from_secs(600));
+        let (layer, io) = builder.with_adapter::<RoomcastAdapter<_>>(ctr).build_layer();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let app = axum::Router::new().layer(layer);
