@@ -14,13 +14,16 @@ const MAX_BUSY_PERIODS: u32 = 20;
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
     busy_periods: u32,
+    was_blocked: bool,
 }
 
 impl CatchUp {
     /// Takes the bytes of a period, and whether a write is waiting for the client at its end.
     pub(crate) fn is_over_after(&mut self, bytes: usize, is_blocked: bool) -> bool {
+        // The last of the backlog may have been released so late in this period that none of it is written yet.
+        let was_blocked = std::mem::replace(&mut self.was_blocked, is_blocked);
         self.busy_periods += u32::from(!is_blocked);
-        !is_blocked && (bytes < LIVE_BYTES || self.busy_periods >= MAX_BUSY_PERIODS)
+        !is_blocked && !was_blocked && (bytes < LIVE_BYTES || self.busy_periods >= MAX_BUSY_PERIODS)
     }
 }
 
@@ -35,5 +38,11 @@ mod tests {
         assert!((1..MAX_BUSY_PERIODS).all(|_| !catch_up.is_over_after(LIVE_BYTES, false)));
         assert!(catch_up.is_over_after(LIVE_BYTES, false));
         assert!(CatchUp::default().is_over_after(LIVE_BYTES - 1, false));
+    }
+
+    #[test]
+    fn a_client_that_was_blocked_gets_one_whole_period() {
+        let mut catch_up = CatchUp::default();
+        assert_eq!([true, false, false].map(|it| catch_up.is_over_after(0, it)), [false, false, true]);
     }
 }
