@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,9 +86,10 @@ impl Deployment {
         self.simulation.start_with(server, 0, move |it| change(it.seeds(seeds).resolver(dns).pod(is_pod)));
     }
 
-    fn start_on_three_nodes(&mut self) {
-        for server in 0..3 {
-            self.start_with(server, move |builder| builder.failure_domain(format!("node{server}")));
+    /// Starts servers with replay, on three nodes in turn.
+    fn start_on_nodes(&mut self, servers: Range<usize>) {
+        for server in servers {
+            self.start_with(server, move |builder| builder.failure_domain(format!("node{}", server % 3)));
             self.simulation.on(server, SECOND, async |node| {
                 let adapter = RoomcastAdapterCtr::new(&node).keep_missed();
                 let (layer, io) =
@@ -415,7 +417,7 @@ fn a_fence_is_reported_until_the_dns_lists_only_linked_pods() {
     seeded::play([1], |seed| {
         let mut pods = Deployment::new(seed);
         pods.list(&[0, 1, 2]);
-        pods.start_on_three_nodes();
+        pods.start_on_nodes(0..3);
         pods.run(5);
         pods.vanish(1);
         pods.vanish(2);
@@ -435,16 +437,19 @@ fn pods_that_a_cache_has_hidden_fence_only_if_they_still_run() {
         for still_run in [false, true] {
             let mut pods = Deployment::new(seed);
             pods.list(&[0]);
-            pods.start_on_three_nodes();
+            pods.start_on_nodes(0..3);
             pods.run(5);
-            pods.cut(&[0], &[1, 2]);
+            pods.cut(&[0, 3], &[1, 2]);
             pods.run(30);
-            assert!(pods.read(0, Report::collect).fenced);
+            pods.list(&[3]);
+            pods.start_on_nodes(3..4);
+            pods.run(2);
+            assert_eq!([0, 3].map(|it| pods.read(it, Report::collect).fenced), [true; 2]);
             if still_run {
                 pods.list(&[1, 2]);
             }
             pods.run(30);
-            assert_eq!(pods.read(0, Report::collect).fenced, still_run);
+            assert_eq!([0, 3].map(|it| pods.read(it, Report::collect).fenced), [still_run; 2]);
         }
     });
 }
@@ -454,10 +459,12 @@ fn a_scale_down_that_kills_the_other_pods_fences_nobody() {
     seeded::play([1], |seed| {
         let mut pods = Deployment::new(seed);
         pods.list(&[0, 1, 2]);
-        pods.start_on_three_nodes();
+        pods.start_on_nodes(0..3);
+        // A second worker, on a port that the seeds lack.
+        pods.simulation.place_beside(4, 1);
+        pods.start_on_nodes(4..5);
         pods.run(5);
-        pods.vanish(1);
-        pods.vanish(2);
+        [1, 2, 4].into_iter().for_each(|server| pods.vanish(server));
         pods.unlist(&[1, 2]);
         for _ in 0..30 {
             pods.run(1);

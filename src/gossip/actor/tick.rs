@@ -253,7 +253,8 @@ impl Membership {
             self.peers.servers.values().filter(|it| !it.peer.was_in_seeds.load(Ordering::Relaxed)).peekable();
         if self.router().config.domain.is_some() && new.peek().is_some() {
             let listed = self.deps.discovery.addresses();
-            for entry in new.filter(|entry| listed.contains(&entry.peer.advertise)) {
+            // The seeds may have fewer ports than a pod has workers.
+            for entry in new.filter(|entry| listed.iter().any(|it| it.ip() == entry.peer.advertise.ip())) {
                 entry.peer.was_in_seeds.store(true, Ordering::Relaxed);
             }
         }

@@ -90,6 +90,12 @@ impl Ledger {
             (Status::Alive, Some(at)) if is_stranger && ran_until <= at && !self.has_witness(id) => {
                 self.lose(id, at)
             }
+            // The same for its end, which the DNS may show only to a server that knew its age.
+            (Status::Lost(_), Some(at)) if is_stranger && ran_until <= at => {
+                if let Some((own, theirs)) = self.instance(id).site.as_mut().zip(site) {
+                    own.is_written_off |= theirs.is_written_off;
+                }
+            }
             _ => {}
         }
     }
