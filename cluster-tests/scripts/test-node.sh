@@ -22,7 +22,12 @@ done
 
 "$SCRIPTS/prepare.sh" programs
 "$SCRIPTS/prepare.sh" node
-[ "${ROOMCAST_SLOW:-}" != 1 ] || "$SCRIPTS/prepare.sh" packages cluster-tests/frameworks
+if [ "${ROOMCAST_SLOW:-}" = 1 ]; then
+    "$SCRIPTS/prepare.sh" packages cluster-tests/frameworks
+    # An install with `--prefix` would look for this file there, and so lose the machine's proxy and certificates.
+    npm_config_globalconfig=$(npm config get globalconfig)
+    export npm_config_globalconfig
+fi
 cd "$TEST_TREE/src/nodejs"
 
 if [ ${#files[@]} -eq 0 ]; then
