@@ -35,6 +35,10 @@ fn every_verdict_is_right_when_faults_overlap() {
                 overlap(world).await;
                 world.run_ms(3_000..6_000).await;
             }
+            // The last of three domains is fenced until another one is back, and would leave no "complete" to judge.
+            while hosts == NODES && world.serving().windows(2).all(|it| hosts[it[0]] == hosts[it[1]]) {
+                start_one(world).await;
+            }
         })
     });
 }
