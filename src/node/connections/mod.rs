@@ -343,7 +343,10 @@ mod tests {
         assert_eq!(received, "last words");
 
         connections.stop_accepting();
-        assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err());
+        // The port closes only while it is polled, and ignores handshakes until then.
+        while !connections.closed.is_closed() {
+            assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err());
+        }
         assert!(TcpStream::connect(addr).await.is_err());
     }
 
