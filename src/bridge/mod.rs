@@ -44,7 +44,7 @@ pub use self::options::Options;
 pub use self::python::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::queue::{Queue, records};
 pub use self::reports::{
-    check_event, count_unreadable, has_older, report_backlog, set_listening, upload_warning,
+    check_event, count_deliveries, count_unreadable, has_older, report_backlog, set_listening, upload_warning,
 };
 pub use self::system::runtime;
 #[cfg(unix)]

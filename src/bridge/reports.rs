@@ -27,6 +27,13 @@ pub fn count_unreadable(node: &Node) {
     count(&node.engine().router.counters.client_drops, u64::from(node.engine().clients() > 0));
 }
 
+/// Counts the broadcasts that a binding has written to clients on each of its two write paths.
+pub fn count_deliveries(node: &Node, batched: u64, single: u64) {
+    let counters = &node.engine().router.counters.client_deliveries;
+    count(&counters[0], batched);
+    count(&counters[1], single);
+}
+
 /// Records the memory of all client backlogs, and the backlog size of each client that the binding has evicted.
 pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
     let backlogs = &node.engine().backlogs;

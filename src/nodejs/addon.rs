@@ -182,6 +182,14 @@ impl NativeNode {
         }
     }
 
+    /// Counts the broadcasts that were written to clients in batches, and by themselves.
+    #[napi]
+    pub fn count_deliveries(&self, batched: f64, single: f64) {
+        if let Ok(node) = self.node() {
+            bridge::count_deliveries(&node, batched as u64, single as u64);
+        }
+    }
+
     /// The drain timeout, in milliseconds.
     #[napi]
     pub fn drain_timeout_ms(&self) -> Result<f64> {

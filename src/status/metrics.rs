@@ -135,6 +135,14 @@ impl Page {
             ["direction"],
             lost,
         );
+        let paths =
+            ["batched", "single"].map(|path| ([path], report.counter(&format!("client_deliveries_{path}"))));
+        self.add(
+            "client_deliveries_total",
+            "Broadcasts written to clients in Node.js and Python, by write path",
+            ["path"],
+            paths,
+        );
         let verdicts =
             REPLAY_VERDICTS.map(|verdict| ([verdict], report.counter(&format!("replays_{verdict}"))));
         self.add(

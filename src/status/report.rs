@@ -230,6 +230,8 @@ impl Report {
         let by_label = [
             ("links_up", get(&counters.links_up)),
             ("links_down", get(&counters.links_down)),
+            ("client_deliveries_batched", get(&counters.client_deliveries[0])),
+            ("client_deliveries_single", get(&counters.client_deliveries[1])),
             ("lost_sent", get(&counters.lost[0])),
             ("lost_received", get(&counters.lost[1])),
         ];

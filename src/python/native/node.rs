@@ -201,6 +201,12 @@ impl Node {
         Ok(())
     }
 
+    fn count_deliveries(&self, batched: u64, single: u64) {
+        if let Ok(node) = self.node() {
+            bridge::count_deliveries(&node, batched, single);
+        }
+    }
+
     fn upload_warning(&self, bytes: usize) -> PyResult<Option<String>> {
         Ok(bridge::upload_warning(
             &self.node()?,
