@@ -68,9 +68,9 @@ impl Node {
                 let _ = timeout_at(deadline - closing_time, peer.confirmed(last)).await;
             }
         }
+        // A survey has its own time limit. In a rollout, new servers on a busy machine can take most of it.
         #[cfg(feature = "status")]
-        let _ = timeout_at((Instant::now() + closing_time).min(deadline - closing_time), self.last_survey())
-            .await;
+        let _ = timeout_at(deadline - closing_time, self.last_survey()).await;
         self.close_links(deadline).await;
         *has_drained = true;
     }
