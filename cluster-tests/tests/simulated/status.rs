@@ -244,3 +244,19 @@ fn a_report_has_a_linear_size_and_serves_all_callers() {
         }
     });
 }
+
+#[test]
+fn a_leaving_server_has_a_report_although_a_peer_is_slow() {
+    seeded::play([1], |seed| {
+        let mut simulation = start(seed, 3, 1);
+        collect_report(&mut simulation, 0);
+        let delay = Duration::from_millis(350)..Duration::from_millis(351);
+        set_between(&mut simulation, &[0, 1], &[2], &Rule { delay, ..Rule::default() });
+        simulation.run(10 * SECOND);
+        let report = simulation.on(0, 15 * SECOND, async |node| {
+            node.drain().await;
+            ClusterReport::collect(&node).await
+        });
+        assert_eq!(problems(&report.unwrap()), [""; 0]);
+    });
+}
