@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 use std::hash::Hash;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::peers::peer::count;
 
 /// The memory of a queued message apart from its payload, in bytes.
 const OVERHEAD_BYTES: usize = 128;
-/// While no client is behind, smaller messages are not charged. That keeps the accounting out of most broadcasts.
+/// Smaller messages are charged only to clients that are behind. That keeps the accounting out of most deliveries.
 const SMALL_BYTES: usize = 1024;
 /// A transport that has waited for messages this long has an empty queue, whatever was charged.
 const IDLE_TIME: Duration = Duration::from_secs(1);
@@ -61,6 +61,8 @@ pub(crate) struct Lease {
 pub(crate) struct Backlog {
     all: Arc<Backlogs>,
     queue: Mutex<Queue>,
+    /// Whether `ready_since` is `None`, for readers without the lock.
+    is_behind: AtomicBool,
     pub(crate) fill: Fill,
 }
 
@@ -103,7 +105,12 @@ impl Backlogs {
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
     pub(crate) fn open(self: &Arc<Self>) -> Arc<Backlog> {
         let queue = Mutex::new(Queue { ready_since: Some(Instant::now()), ..Queue::default() });
-        let backlog = Arc::new(Backlog { all: Arc::clone(self), queue, fill: Fill::default() });
+        let backlog = Arc::new(Backlog {
+            all: Arc::clone(self),
+            queue,
+            is_behind: false.into(),
+            fill: Fill::default(),
+        });
         self.all.lock().insert(Arc::as_ptr(&backlog).addr(), &backlog);
         backlog
     }
@@ -172,6 +179,11 @@ impl Backlogs {
 }
 
 impl Backlog {
+    /// Whether a message with this payload has to be charged. Takes no lock.
+    pub(crate) fn counts(&self, bytes: usize) -> bool {
+        bytes >= SMALL_BYTES || self.is_behind.load(Ordering::Relaxed)
+    }
+
     /// Adds a message that is about to be queued for the client.
     pub(crate) fn charge(&self, lease: &Arc<Lease>) {
         let mut queue = self.queue.lock();
@@ -262,13 +274,16 @@ impl Backlog {
     pub(crate) fn set_writable(&self) {
         let mut queue = self.queue.lock();
         if queue.probe_bytes.is_none() && queue.ready_since.replace(Instant::now()).is_none() {
+            self.is_behind.store(false, Ordering::Relaxed);
             self.all.behind.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// The transport can accept a message: a long-poll is waiting.
     pub(crate) fn set_ready(&self) {
-        if self.queue.lock().ready_since.replace(Instant::now()).is_none() {
+        let mut queue = self.queue.lock();
+        if queue.ready_since.replace(Instant::now()).is_none() {
+            self.is_behind.store(false, Ordering::Relaxed);
             self.all.behind.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -280,6 +295,7 @@ impl Backlog {
             queue.writer = Some(writer.clone());
         }
         if queue.ready_since.take().is_some() {
+            self.is_behind.store(true, Ordering::Relaxed);
             self.all.behind.fetch_add(1, Ordering::Relaxed);
         }
     }

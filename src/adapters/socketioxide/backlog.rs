@@ -24,6 +24,8 @@ struct Table {
     recipients: HashMap<Sid, Arc<Recipient>>,
     /// Whether any socket has had a backlog. Until then, broadcasts need not look at their recipients.
     has_backlogs: bool,
+    /// socketioxide's `max_buffer_size`, once a socket has shown it.
+    buffer: usize,
     /// The sockets whose DISCONNECT packet waits for their overflows, or for a slot in their buffers.
     kicked: HashSet<Sid>,
 }
@@ -51,11 +53,18 @@ impl SocketBacklogs {
         // It may have the id of a socket that has left meanwhile.
         table.kicked.remove(&sid);
         table.has_backlogs |= backlog.is_some();
+        table.buffer = buffer;
         table.recipients.insert(sid, Arc::new(Recipient::new(sid, backlog.cloned(), socket, buffer)));
     }
 
     pub(super) fn get(&self, sid: Sid) -> Option<Arc<Recipient>> {
         self.0.read().recipients.get(&sid).cloned()
+    }
+
+    /// Whether the sockets have the recommended buffer size, and an overflow behind it.
+    pub(super) fn has_large_buffers(&self) -> bool {
+        let table = self.0.read();
+        table.has_backlogs && table.buffer >= super::CLIENT_BUFFER
     }
 
     /// Returns false if the socket already had that state.
@@ -107,19 +116,23 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         queued
     }
 
-    /// Queues a packet for one socket, for a caller that can wait.
+    /// Queues a packet for one socket, for a caller that has checked for room, and can wait.
     pub(super) fn try_enqueue(
         &self,
         packet: Packet,
         sid: Sid,
-        has_room: fn(&Recipient) -> bool,
+        recipient: Option<&Arc<Recipient>>,
     ) -> Result<(), SocketError> {
-        if self.backlogs.get(sid).is_some_and(|recipient| !has_room(&recipient)) {
-            return Err(SocketError::InternalChannelFull);
+        if recipient.map_or_else(|| self.backlogs.is_kicked(sid), |it| it.is_closed()) {
+            return Ok(());
         }
-        let opts = BroadcastOptions::new(sid);
-        let plan = self.plan(&packet, &opts, false);
-        let queued = self.with_except(opts, &plan.excepted, |opts| self.local.broadcast(packet, opts));
+        let mut plan = Plan::default();
+        if let (Some(recipient), Some(bytes)) = (recipient, payload_bytes(&packet)) {
+            let is_counted = recipient.backlog.as_ref().is_some_and(|backlog| backlog.counts(bytes));
+            plan.lease = is_counted.then(|| self.ctr.engine.backlogs.new_lease(bytes));
+            plan.charge(recipient, bytes);
+        }
+        let queued = self.local.broadcast(packet, BroadcastOptions::new(sid));
         self.settle(plan, queued.is_err());
         queued.or_else(|mut errors| errors.pop().map_or(Ok(()), Err))
     }
@@ -174,7 +187,7 @@ impl Plan {
     fn charge(&mut self, recipient: &Arc<Recipient>, bytes: usize) {
         let Some(backlog) = &recipient.backlog else { return };
         backlog.fill.add(bytes);
-        if let Some(lease) = &self.lease {
+        if let Some(lease) = self.lease.as_ref().filter(|_| backlog.counts(bytes)) {
             backlog.charge(lease);
             // The others have too few messages to be full.
             self.charged.extend(recipient.may_be_full().then(|| Arc::clone(recipient)));

@@ -28,12 +28,20 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
         // Sockets that were already full come first, because this message may have taken the last buffer slot of another socket. Sockets
         // with a replay session come last, because they receive the message later from the replay log.
-        let mut selected = self.local.sockets(opts);
-        {
+        let selected = self.local.sockets(opts);
+        let mut full = Vec::new();
+        for (has_session, was_full) in [(false, true), (false, false), (true, true), (true, false)] {
             let members = self.members.lock();
-            selected.sort_by_key(|sid| (members.sessions.has(*sid), !members.full.contains_key(sid)));
+            let is_candidate = |sid: &Sid| {
+                members.full.contains_key(sid) == was_full && members.sessions.has(*sid) == has_session
+            };
+            let candidates = selected.iter().copied().filter(is_candidate).collect();
+            drop(members);
+            full.extend(self.full(candidates, drops - full.len()));
+            if full.len() == drops {
+                break;
+            }
         }
-        let full = self.full(selected, drops);
         let Some(runtime) = self.runtime().filter(|_| !full.is_empty()) else {
             return self.ctr.count_drops(&self.ns, drops);
         };
@@ -55,7 +63,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Up to `most` sockets with full buffers.
+    /// Up to `limit` sockets with full buffers.
     fn full(&self, sids: Vec<Sid>, limit: usize) -> Vec<Sid> {
         let full = self.connections(sids).into_iter().filter(|(_, socket)| is_full(socket));
         full.map(|(sid, _)| sid).take(limit).collect()

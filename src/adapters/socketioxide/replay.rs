@@ -25,6 +25,8 @@ use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The maximum number of offsets per socket in [`Sessions::early`].
 const MAX_EARLY: usize = 64;
+/// Excepting a socket from a broadcast costs about as much as this many individual deliveries.
+const EXCEPT_COST: usize = 3;
 
 /// The replay sessions of a namespace.
 #[derive(Default)]
@@ -91,10 +93,12 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
                 Decision::SendAndWatch => adapter.report_drop_if(self.sid, unguarded.upgraded()),
             }
         }
-        !matches!(
-            adapter.try_enqueue(packet, self.sid, Recipient::has_room),
-            Err(SocketError::InternalChannelFull)
-        )
+        let recipient = self.recipient.as_ref();
+        recipient.is_none_or(|recipient| recipient.has_room())
+            && !matches!(
+                adapter.try_enqueue(packet, self.sid, recipient),
+                Err(SocketError::InternalChannelFull)
+            )
     }
 
     fn wants_replay(&self) -> bool {
@@ -218,8 +222,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Delivers a message from the replay log to each socket individually, because socketioxide's broadcast does not report whose buffer
-    /// was full, and evaluates the selection again.
+    /// Delivers a logged message. Sockets with replay get it individually, because socketioxide's broadcast does not report whose buffer
+    /// was full, and evaluates the selection again. The other members of a room share one broadcast.
     fn deliver_through(
         &self,
         gate: &mut Gate<'_>,
@@ -243,17 +247,30 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             };
             selected.iter().map(session).collect()
         };
-        if newer.is_empty() && !opts.rooms.is_empty() && sessions.iter().all(Option::is_none) {
-            return self.enqueue(packet.clone(), opts);
-        }
-        let mut errors = Vec::new();
+        let individuals = sessions.iter().flatten().count() + newer.len();
+        let is_shared = !opts.rooms.is_empty() && individuals * (1 + EXCEPT_COST) <= selected.len();
+        let (mut errors, mut excepted) = (Vec::new(), Vec::new());
         for (sid, session) in selected.into_iter().zip(sessions) {
             let has_joined = !newer.contains(&sid);
+            if is_shared {
+                if session.is_none() && has_joined {
+                    continue;
+                }
+                excepted.push(sid);
+            }
             if session.is_none_or(|id| gate.deliver(id, has_joined) == Admission::Plain) && has_joined {
                 errors.extend(
                     self.enqueue(packet.clone(), BroadcastOptions::new(sid)).err().into_iter().flatten(),
                 );
             }
+        }
+        if is_shared {
+            // Another thread may be adding one of these to the room. It gets the message from the log.
+            excepted.extend(gate.members().filter_map(|id| id.parse::<Sid>().ok()));
+            excepted.sort_unstable();
+            excepted.dedup();
+            let shared = self.with_except(opts, &excepted, |opts| self.enqueue(packet.clone(), opts));
+            errors.extend(shared.err().into_iter().flatten());
         }
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }

@@ -60,7 +60,7 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
     }
 
     fn has_small_buffers(&self) -> bool {
-        true
+        !self.backlogs.has_large_buffers()
     }
 
     fn clients(&self) -> usize {

@@ -28,7 +28,6 @@ use tokio::time::{Instant, sleep};
 use super::adapter::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
 use super::departures::Tombstone;
-use super::overflow::Recipient;
 use super::replay::room_names;
 use super::selection::is_listed;
 use super::unguarded::Unguarded;
@@ -77,12 +76,12 @@ impl<A: Adapter> SocketRef<A> {
         };
         // Encode here, because the backlog needs the encoded size.
         let event = adapter.local.parser().encode_value(data, Some(event.as_ref()))?;
+        let recipient = adapter.backlogs.get(self.id);
+        if recipient.as_ref().is_some_and(|recipient| !recipient.takes_broadcast()) {
+            return Err(SendError::Socket(SocketError::InternalChannelFull));
+        }
         adapter
-            .try_enqueue(
-                Packet::event(adapter.local.path().clone(), event),
-                self.id,
-                Recipient::takes_broadcast,
-            )
+            .try_enqueue(Packet::event(adapter.local.path().clone(), event), self.id, recipient.as_ref())
             .map_err(SendError::Socket)
     }
 

@@ -94,6 +94,12 @@ impl Gate<'_> {
         admission
     }
 
+    /// The ids of the clients with replay that are in the message's rooms, or are joining them.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn members(&self) -> impl Iterator<Item = &str> {
+        self.state.sessions.members_of(&self.entry.message.rooms).map(|(_, session)| &*session.id)
+    }
+
     /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
     #[cfg(feature = "bridge")]
     pub(crate) fn held(&self) -> Option<Vec<&str>> {
