@@ -96,7 +96,7 @@ test-wheel PYTHON VERSIONS:
 check-platforms:
     cluster-tests/scripts/check-platforms.sh
 
-# Benchmarks server-to-server messaging against Redis, NATS and raw QUIC. `--help` lists the options of this and the next three recipes.
+# Benchmarks server-to-server messaging against Redis, NATS and raw QUIC. `--help` lists the options of this and the next four recipes.
 bench-server-to-server *OPTIONS:
     cargo bench -p roomcast-testing --bench server_to_server -- "$@"
 alias bench-peers := bench-server-to-server
@@ -113,6 +113,10 @@ bench-many-clients *OPTIONS:
 bench-python *OPTIONS:
     cargo bench -p roomcast-testing --bench clients --bench many_clients -- --case Python "$@"
 
+# Finds the highest message rate in rooms of up to 900 members, against the Redis adapters and bare Bun, in all three languages; `--case plain`, `--rate 1000`.
+bench-busy-rooms *OPTIONS:
+    cargo bench -p roomcast-testing --bench busy_rooms -- "$@"
+
 # Measures whether a server's memory levels off under churn, and at rest; `just bench-soak --language python --minutes 20`. Needs the recipe `install`.
 bench-soak *OPTIONS:
     cluster-tests/scripts/prepare-bench.sh nodejs
@@ -128,7 +132,7 @@ bench-presence *OPTIONS:
 
 # Lints and tests the worker of the comparison benchmarks; not in CI, as it compiles Zenoh.
 check-bench-worker:
-    cd cluster-tests/bench-worker && cargo fmt --check && cargo clippy --all-targets -- -D warnings && cargo test
+    cd cluster-tests/bench-worker && cargo fmt --check && cargo clippy --all-targets --features clients -- -D warnings && cargo test --features clients
 
 # Runs three servers in one process, each with a chat page.
 chat:

@@ -5,6 +5,7 @@
 //! Each server is a process, and all clients share one process (`cluster-tests/bench-worker`).
 
 mod common;
+#[expect(dead_code, reason = "each benchmark starts only some kinds of servers")]
 mod servers;
 
 use std::process::Command;
@@ -13,10 +14,9 @@ use common::{Case, FORWARDED, Options, Outcome, ROOMCAST, Run, System, compare, 
 use serde::Serialize;
 use serde_json::json;
 use servers::{
-    NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RELAYED, RUST_REDIS, Servers, Stack,
+    NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RELAYED, REPLAY, RUST_REDIS, Servers, Setup,
+    Stack,
 };
-
-const REPLAY: System = System { id: "roomcast-missed", title: "roomcast with replay" };
 
 /// Messages per second from each Rust server's clients while latency and CPU time are measured. The same in all cases, because the cost
 /// of a message depends on the load: a busy server does more work per wakeup.
@@ -45,8 +45,10 @@ struct Layout {
     sender: Option<usize>,
 }
 
+const DEFAULT_SECONDS: f64 = 2.0;
+
 fn main() -> Outcome<()> {
-    let options = Options::parse()?;
+    let options = Options::parse(DEFAULT_SECONDS)?;
     let cases = nodejs_cases().into_iter().chain(python_cases()).chain(rust_cases()).collect();
     compare(&options, cases, |_| Some("clients"), |run| measure(run, &options))
 }
@@ -135,7 +137,7 @@ fn case(detail: &str, load: Load, systems: &[System], on_request: &[System]) -> 
 
 fn measure(run: &Run<'_, Load>, options: &Options) -> Outcome<String> {
     let load = run.load;
-    let servers = Servers::start(load.stack, run.program, run.system, load.servers)?;
+    let servers = Servers::start(load.stack, run.program, run.system, load.servers, Setup::Usual)?;
     let warm_up_seconds =
         if load.stack == Stack::NodeJs { NODEJS_WARM_UP_SECONDS } else { options.seconds / 4.0 };
     let plan = json!({

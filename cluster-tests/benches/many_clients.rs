@@ -5,13 +5,14 @@
 //! Each server is a process, and all clients share one (`cluster-tests/bench-worker`).
 
 mod common;
+#[expect(dead_code, reason = "each benchmark starts only some kinds of servers")]
 mod servers;
 
 use std::process::Command;
 
 use common::{Case, Options, Outcome, ROOMCAST, Run, System, compare, output};
 use serde_json::json;
-use servers::{NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RUST_REDIS, Servers, Stack};
+use servers::{NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RUST_REDIS, Servers, Setup, Stack};
 
 const SERVERS: usize = 3;
 /// The limit: a single server, with as many clients as each server of a cluster.
@@ -23,15 +24,19 @@ struct Load {
     clients: usize,
 }
 
+const DEFAULT_SECONDS: f64 = 2.0;
+
 fn main() -> Outcome<()> {
-    let options = Options::parse()?;
+    let options = Options::parse(DEFAULT_SECONDS)?;
     let mut cases = Vec::new();
     for stack in [Stack::NodeJs, Stack::Uvicorn, Stack::Gevent, Stack::Rust] {
         let (clients, systems, on_request) = match stack {
             Stack::NodeJs => {
                 (5000, vec![ROOMCAST, NODEJS_REDIS, REDIS_SHARDED, NO_ADAPTER], vec![REDIS_STREAMS])
             }
-            Stack::Uvicorn | Stack::Gevent => (500, vec![ROOMCAST, PYTHON_REDIS], vec![NO_ADAPTER]),
+            Stack::Uvicorn | Stack::FastApi | Stack::Gevent => {
+                (500, vec![ROOMCAST, PYTHON_REDIS], vec![NO_ADAPTER])
+            }
             Stack::Rust => (5000, vec![ROOMCAST, RUST_REDIS], vec![NO_ADAPTER]),
         };
         for &clients in options.clients.as_deref().unwrap_or(&[clients]) {
@@ -53,7 +58,7 @@ fn main() -> Outcome<()> {
 fn measure(run: &Run<'_, Load>, seconds: f64) -> Outcome<String> {
     let Load { stack, clients } = *run.load;
     let count = if run.system == NO_ADAPTER { 1 } else { SERVERS };
-    let servers = Servers::start(stack, run.program, run.system, count)?;
+    let servers = Servers::start(stack, run.program, run.system, count, Setup::Usual)?;
     let plan = json!({
         "servers": servers.addresses,
         "processes": servers.processes(),
@@ -61,7 +66,7 @@ fn measure(run: &Run<'_, Load>, seconds: f64) -> Outcome<String> {
         "warm_up": match stack {
             Stack::NodeJs => 15_000,
             Stack::Rust => 5000,
-            Stack::Uvicorn | Stack::Gevent => 300,
+            Stack::Uvicorn | Stack::FastApi | Stack::Gevent => 300,
         },
         "seconds": seconds,
     });

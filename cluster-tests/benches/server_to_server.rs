@@ -27,8 +27,10 @@ const ZENOH: System = System { id: "zenoh", title: "Zenoh" };
 /// The end of the name of a broker that uses TLS.
 const WITH_TLS: &str = "-tls";
 
+const DEFAULT_SECONDS: f64 = 2.0;
+
 fn main() -> Outcome<()> {
-    let options = Options::parse()?;
+    let options = Options::parse(DEFAULT_SECONDS)?;
     let cases = SIZES.map(|(name, bytes)| Case {
         name: name.to_owned(),
         shared_table: Some("server to server"),

@@ -4,6 +4,7 @@
 #   prepare-bench.sh worker FEATURES   `cluster-tests/bench-worker`
 #   prepare-bench.sh nodejs            the npm package
 #   prepare-bench.sh python            an environment with the Python package, the web servers and the Redis client
+#   prepare-bench.sh bun               Bun, from its npm package
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
@@ -24,8 +25,13 @@ python)
     python3 -m venv target/python-bench
     target/python-bench/bin/pip install --quiet --disable-pip-version-check \
         --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt \
-        ./src/python uvicorn websockets gunicorn gevent packaging redis hiredis >&2
+        ./src/python uvicorn websockets fastapi gunicorn gevent packaging redis hiredis >&2
     echo "$ROOT/target/python-bench/bin/python"
+    ;;
+bun)
+    mkdir -p target/bun
+    npm install --prefix target/bun --save-exact --no-audit --no-fund --loglevel=error bun@1.5.0 >&2
+    echo "$ROOT/target/bun/node_modules/.bin/bun"
     ;;
 *)
     sed -n '2,/^set/s/^# \{0,1\}//p' "$SCRIPTS/prepare-bench.sh" >&2

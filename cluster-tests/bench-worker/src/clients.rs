@@ -10,6 +10,7 @@ use futures_util::future::try_join_all;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+pub(crate) use self::client::CONNECT_WITH_REPLAY;
 use self::client::{Client, Counted};
 use self::packets::Packets;
 use crate::measure::quantile;

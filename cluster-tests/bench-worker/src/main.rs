@@ -1,11 +1,16 @@
-//! The worker processes of the benchmarks `server_to_server`, `clients` and `many_clients`, which build and start this program.
+//! The worker processes of the benchmarks `server_to_server`, `clients`, `many_clients` and `busy_rooms`, which build and start this program.
 //!
 //! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
 //! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! `bench-worker clients PLAN` or `many-clients PLAN` runs all clients, for servers in any language.
+//! a further argument `busy-rooms` selects that benchmark's server.
+//! `bench-worker clients PLAN`, `many-clients PLAN` or `busy-rooms PLAN` runs all clients, for servers in any language.
 //! `bench-worker soak-server` is the Rust server of `just bench-soak`. `bench-worker relay SERVER` is a TCP proxy in front of a server.
 //! `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
 
+#[cfg(feature = "clients")]
+mod busy_rooms;
+#[cfg(feature = "clients")]
+mod busy_server;
 mod certificate;
 #[cfg(feature = "clients")]
 mod clients;
@@ -50,6 +55,10 @@ fn run(words: &[&str]) -> Outcome<()> {
     // Otherwise timers fire up to 50 microseconds late.
     #[cfg(target_os = "linux")]
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
+    #[cfg(feature = "clients")]
+    if let ["busy-rooms", plan] = words {
+        return busy_rooms::run(&serde_json::from_str(plan)?);
+    }
     // On one thread, the clients take the least CPU time from the servers.
     #[cfg(feature = "clients")]
     if let [bench @ ("clients" | "many-clients"), plan] = words {
@@ -62,7 +71,8 @@ fn run(words: &[&str]) -> Outcome<()> {
         });
     }
     // Sending and measuring run on the main thread, everything else on two others. A relay is cheapest with one thread.
-    let workers = if words.first() == Some(&"relay") { 1 } else { 2 };
+    // That is also tokio's default for a server on one core.
+    let workers = if matches!(words, ["relay", ..] | ["serve", .., "busy-rooms"]) { 1 } else { 2 };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
     runtime.block_on(async {
         match words {
@@ -72,6 +82,10 @@ fn run(words: &[&str]) -> Outcome<()> {
             ["certificate", ip, folder] => certificate::write(ip.parse()?, folder.as_ref()),
             #[cfg(feature = "clients")]
             ["serve", system, name, address] => serve::run(system, name, address.parse()?).await,
+            #[cfg(feature = "clients")]
+            ["serve", system, name, address, "busy-rooms"] => {
+                busy_server::run(system, name, address.parse()?).await
+            }
             #[cfg(feature = "clients")]
             ["soak-server"] => soak_server::run().await,
             #[cfg(feature = "clients")]

@@ -11,6 +11,7 @@ use roomcast::{ClusterSecret, Node, any_server};
 use socketioxide::SocketIo;
 use socketioxide::adapter::{Emitter, LocalAdapter};
 use socketioxide::extract::{AckSender, Data, SocketRef};
+use socketioxide_redis::drivers::redis::RedisDriver;
 use socketioxide_redis::{RedisAdapter, RedisAdapterConfig, RedisAdapterCtr};
 use tokio::net::TcpListener;
 
@@ -18,7 +19,7 @@ use crate::Outcome;
 use crate::wires::roomcast::SECRET;
 
 /// Send queue capacity per client, in messages.
-const BUFFER: usize = 4096;
+pub(crate) const BUFFER: usize = 4096;
 /// Capacity of the queue between the Redis client and the adapter, which all clients share. The default of 1,024 drops
 /// messages here.
 const STREAM: usize = 1 << 16;
@@ -56,13 +57,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
     crate::clients::many_files()?;
     let (app, connections) = match system {
         "roomcast" | "roomcast-missed" => {
-            let builder = Node::builder().cluster("bench").secret(ClusterSecret::parse(SECRET)?).id(name);
-            let builder = if name == "0" {
-                builder.listen(address)
-            } else {
-                builder.listen("127.0.0.1:0").seeds([address])
-            };
-            let node = builder.start().await?;
+            let node = start_node(name, address).await?;
             let adapter = RoomcastAdapterCtr::new(&node);
             let adapter = if system == "roomcast" { adapter } else { adapter.keep_missed() };
             let (app, opened) = layer!(adapter, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef);
@@ -73,9 +68,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             served
         }
         "redis" => {
-            let client = crate::redis_client::open(address, "resp3")?;
-            let config = RedisAdapterConfig::new().with_stream_buffer(STREAM);
-            let adapter = RedisAdapterCtr::new_with_redis_config(&client, config).await?;
+            let adapter = redis_adapter(address).await?;
             let (app, opened) = layer!(adapter, RedisAdapter<Emitter>, SocketRef<RedisAdapter<Emitter>>);
             opened.await?;
             (app, Some(Connections::new()))
@@ -90,6 +83,20 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
         Some(connections) => Ok(axum::serve(connections.listener(http), app).await?),
         None => Ok(axum::serve(http, app).await?),
     }
+}
+
+/// The server named 0 listens at the address, and is the seed of the others.
+pub(crate) async fn start_node(name: &str, address: SocketAddr) -> Outcome<Node> {
+    let builder = Node::builder().cluster("bench").secret(ClusterSecret::parse(SECRET)?).id(name);
+    let builder =
+        if name == "0" { builder.listen(address) } else { builder.listen("127.0.0.1:0").seeds([address]) };
+    Ok(builder.start().await?)
+}
+
+pub(crate) async fn redis_adapter(address: SocketAddr) -> Outcome<RedisAdapterCtr<RedisDriver>> {
+    let client = crate::redis_client::open(address, "resp3")?;
+    let config = RedisAdapterConfig::new().with_stream_buffer(STREAM);
+    Ok(RedisAdapterCtr::new_with_redis_config(&client, config).await?)
 }
 
 /// Ends this process when the bench closes the other end of the standard input.

@@ -1,7 +1,8 @@
-//! Shared by the benchmarks `server_to_server`, `clients` and `many_clients`: interleaved rounds, and child processes.
+//! Shared by the benchmarks `server_to_server`, `clients`, `many_clients` and `busy_rooms`: interleaved rounds, and child processes.
 
 mod options;
 mod programs;
+mod record;
 mod steal;
 mod table;
 
@@ -12,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 pub(crate) use self::options::Options;
 pub(crate) use self::programs::Program;
+use self::record::Record;
 use self::table::Table;
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -27,6 +29,8 @@ pub(crate) struct System {
 pub(crate) const ROOMCAST: System = System { id: "roomcast", title: "roomcast" };
 /// roomcast with every request forwarded.
 pub(crate) const FORWARDED: System = System { id: "roomcast-detour", title: "forwarded" };
+/// One server with the native publishing of Bun, without Socket.IO.
+pub(crate) const BUN: System = System { id: "bun", title: "bare Bun" };
 const BASELINE: System = System { id: "baseline", title: "baseline" };
 
 /// A workload, and the systems to compare in it. `T` is what the benchmark needs to measure it.
@@ -42,11 +46,17 @@ pub(crate) struct Case<T> {
     pub(crate) load: T,
 }
 
+impl<T> Case<T> {
+    fn program_of(&self, system: System) -> Program {
+        if system == BUN { Program::Bun } else { self.program }
+    }
+}
+
 /// One measurement.
 pub(crate) struct Run<'a, T> {
     /// The load generator.
     pub(crate) worker: &'a Path,
-    /// The [`Program`] of the case, or the baseline.
+    /// The [`Program`] of the case, Bun, or the baseline.
     pub(crate) program: &'a Path,
     pub(crate) system: System,
     pub(crate) load: &'a T,
@@ -68,13 +78,14 @@ pub(crate) fn compare<T>(
         }
         std::process::exit(0);
     }
+    let mut record = options.record.as_ref().map(|path| Record::open(path, options.seconds)).transpose()?;
     let features: BTreeSet<_> =
         cases.iter().flat_map(|case| &case.systems).copied().filter_map(feature).collect();
     // All builds come first, so that none disturbs a measurement.
     let worker = Program::Worker.prepare(options, &features)?;
     let mut programs = vec![(Program::Worker, worker.clone())];
-    for program in [Program::NodeJs, Program::Python] {
-        if cases.iter().any(|case| case.program == program) {
+    for program in [Program::NodeJs, Program::Python, Program::Bun] {
+        if cases.iter().any(|case| case.systems.iter().any(|system| case.program_of(*system) == program)) {
             programs.push((program, program.prepare(options, &features)?));
         }
     }
@@ -85,10 +96,11 @@ pub(crate) fn compare<T>(
         let first = &group[0];
         let mut table = Table::new(first.shared_table.unwrap_or(&first.name), &first.systems, options.rounds);
         for case in group {
-            let (_, program) = programs.iter().find(|found| found.0 == case.program).ok_or("no program")?;
             let prefix = if case.shared_table.is_some() { format!("{}: ", case.name) } else { String::new() };
             for (round, column) in turns(options.rounds, case.systems.len()) {
                 let system = case.systems[column];
+                let (_, program) =
+                    programs.iter().find(|found| found.0 == case.program_of(system)).ok_or("no program")?;
                 let step = format!("{}: round {} of {}: {}", case.name, round + 1, options.rounds, system.id);
                 eprintln!("{step}");
                 let run = match &options.baseline {
@@ -97,7 +109,11 @@ pub(crate) fn compare<T>(
                     }
                     _ => Run { worker: &worker, program, system, load: &case.load },
                 };
-                match steal::least_disturbed(|| measure(&run)) {
+                let measured = steal::least_disturbed(|| measure(&run));
+                if let Some(record) = &mut record {
+                    record.add(&case.name, system, round, &measured)?;
+                }
+                match measured {
                     Ok((results, share)) => {
                         table.add(&prefix, column, round, &results)?;
                         stolen.push(share);

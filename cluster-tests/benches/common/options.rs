@@ -5,22 +5,25 @@ use std::path::PathBuf;
 use super::Outcome;
 
 const HELP: &str = "\
-cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients -- [ROUNDS] [options]
+cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients|busy_rooms -- [ROUNDS] [options]
 
   --rounds N     how often each system is measured; default is 3
-  --seconds S    the duration of each measurement; default is 2
+  --seconds S    the duration of each measurement; default is 2, and 10 in busy_rooms
   --quick        one short round: to see that it works, not to compare
   --case TEXT    only cases with this in their name; `a|b` for either, and repeated for both
   --systems a,b  these systems instead of each case's usual ones
   --list         prints the cases and their systems
   --clients a,b  clients per server in many_clients; default is 5000, and 500 in Python
-  --rate N       messages per second for the latency in clients; the default depends on the case
+  --rate N       messages per second for the latency in clients; the default depends on the case.
+                 In busy_rooms: one step at this rate, instead of the search for the highest
+  --record FILE  appends each measurement to this file when it ends, as a line of JSON
 
 What is not named here is built, with the profile of the published packages:
 
   --worker FILE  a built bench-worker
   --nodejs DIR   src/nodejs or a copy of it, with dist, roomcast.node and node_modules
   --python FILE  an interpreter with the packages that cluster-tests/scripts/prepare-bench.sh installs
+  --bun FILE     the program bun, for busy_rooms
   --baseline P   adds a column for roomcast in another worker, package or interpreter; select one language with --case";
 
 #[derive(Default)]
@@ -32,16 +35,18 @@ pub(crate) struct Options {
     pub(super) list: bool,
     pub(crate) clients: Option<Vec<usize>>,
     pub(crate) rate: Option<usize>,
+    pub(super) record: Option<PathBuf>,
     pub(super) worker: Option<PathBuf>,
     pub(super) nodejs: Option<PathBuf>,
     pub(super) python: Option<PathBuf>,
+    pub(super) bun: Option<PathBuf>,
     pub(super) baseline: Option<PathBuf>,
 }
 
 impl Options {
     /// Prints the help and exits if an argument is unknown.
-    pub(crate) fn parse() -> Outcome<Self> {
-        let mut options = Self { rounds: 3, seconds: 2.0, ..Self::default() };
+    pub(crate) fn parse(default_seconds: f64) -> Outcome<Self> {
+        let mut options = Self { rounds: 3, seconds: default_seconds, ..Self::default() };
         let mut args = std::env::args().skip(1);
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or(format!("{arg} needs a value"));
@@ -58,9 +63,11 @@ impl Options {
                     options.clients = Some(value()?.split(',').map(str::parse).collect::<Result<_, _>>()?);
                 }
                 "--rate" => options.rate = Some(value()?.parse()?),
+                "--record" => options.record = Some(resolve(&value()?)),
                 "--worker" => options.worker = Some(existing(&value()?)?),
                 "--nodejs" => options.nodejs = Some(existing(&value()?)?),
                 "--python" => options.python = Some(existing(&value()?)?),
+                "--bun" => options.bun = Some(existing(&value()?)?),
                 "--baseline" => options.baseline = Some(existing(&value()?)?),
                 _ if arg.parse::<usize>().is_ok() => options.rounds = arg.parse()?,
                 _ => {
@@ -86,7 +93,11 @@ impl Options {
 
 /// A relative path starts at the root of the repository, wherever cargo runs the benchmark. Links stay, because the interpreter of a
 /// Python environment is one.
+fn resolve(path: &str) -> PathBuf {
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(path)
+}
+
 fn existing(path: &str) -> Outcome<PathBuf> {
-    let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(path);
+    let path = resolve(path);
     if path.exists() { Ok(path) } else { Err(format!("{} does not exist", path.display()).into()) }
 }

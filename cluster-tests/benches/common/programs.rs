@@ -14,6 +14,7 @@ pub(crate) enum Program {
     Worker,
     NodeJs,
     Python,
+    Bun,
 }
 
 impl Program {
@@ -23,6 +24,7 @@ impl Program {
             Self::Worker => (&options.worker, "worker"),
             Self::NodeJs => (&options.nodejs, "nodejs"),
             Self::Python => (&options.python, "python"),
+            Self::Bun => (&options.bun, "bun"),
         };
         if let Some(path) = given {
             return Ok(path.clone());

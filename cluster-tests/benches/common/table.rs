@@ -23,16 +23,16 @@ impl Table {
         Self { title: title.to_owned(), systems: systems.to_vec(), rounds, rows: Vec::new() }
     }
 
-    /// Adds the worker's output lines: name, tab, value.
+    /// Adds the worker's output.
     pub(super) fn add(&mut self, prefix: &str, system: usize, round: usize, results: &str) -> Outcome<()> {
         for line in results.lines() {
-            let (name, value) = line.split_once('\t').ok_or("the worker printed something else")?;
+            let (name, value) = parse_line(line)?;
             let name = format!("{prefix}{name}");
             let at = self.rows.iter().position(|row| row.name == name).unwrap_or(self.rows.len());
             if at == self.rows.len() {
                 self.rows.push(Row { name, values: vec![vec![None; self.rounds]; self.systems.len()] });
             }
-            self.rows[at].values[system][round] = Some(value.parse()?);
+            self.rows[at].values[system][round] = Some(value);
         }
         Ok(())
     }
@@ -117,6 +117,12 @@ impl Row {
         let ratios = self.ratios(system);
         ratios.len() >= MIN_ROUNDS && range(&ratios).is_some_and(|(least, most)| least <= 1.0 && 1.0 <= most)
     }
+}
+
+/// A line of the worker's output: name, tab, value.
+pub(super) fn parse_line(line: &str) -> Outcome<(&str, f64)> {
+    let (name, value) = line.split_once('\t').ok_or("the worker printed something else")?;
+    Ok((name, value.parse()?))
 }
 
 fn range(values: &[f64]) -> Option<(f64, f64)> {

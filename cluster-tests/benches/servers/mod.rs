@@ -1,7 +1,8 @@
-//! Starts the Socket.IO servers and the broker of the benches `clients` and `many_clients`, in any language.
+//! Starts the Socket.IO servers and the broker of the benches `clients`, `many_clients` and `busy_rooms`, in any language.
 //!
 //! A server takes the arguments `ADAPTER NUMBER ADDRESS`, where the address is that of Redis or of the first roomcast server. It prints its
 //! own HTTP address, followed by the id of its worker process if it has one, and ends when its standard input closes.
+//! A further argument `busy-rooms` selects [`Setup::BusyRooms`].
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
@@ -10,9 +11,10 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::common::{FORWARDED, Outcome, Program, ROOMCAST, Running, System, broker, free};
+use crate::common::{BUN, FORWARDED, Outcome, Program, ROOMCAST, Running, System, broker, free};
 
 const PYTHON_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/python/bench/server.py");
+const BUN_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/bench/bun-server.mjs");
 
 pub(crate) const RUST_REDIS: System = System { id: "redis", title: "socketioxide-redis" };
 pub(crate) const PYTHON_REDIS: System = System { id: "redis", title: "Redis" };
@@ -20,8 +22,30 @@ pub(crate) const NODEJS_REDIS: System = System { id: "redis", title: "Redis adap
 /// The sharded mode of `@socket.io/redis-adapter`, which subscribes to each room.
 pub(crate) const REDIS_SHARDED: System = System { id: "redis-sharded", title: "sharded Redis adapter" };
 pub(crate) const REDIS_STREAMS: System = System { id: "redis-streams", title: "Redis Streams adapter" };
+pub(crate) const REPLAY: System = System { id: "roomcast-missed", title: "roomcast with replay" };
 /// roomcast with a TCP relay in front of each server: the lower bound for the cost of forwarding.
 pub(crate) const RELAYED: System = System { id: "roomcast-relay", title: "roomcast behind a relay" };
+
+#[derive(Clone, Copy)]
+pub(crate) enum Setup {
+    /// On all cores, and without pings.
+    Usual,
+    /// All processes share this core. Pings have their default interval, and a client's events are handled in order.
+    BusyRooms { core: usize },
+}
+
+impl Setup {
+    fn command(self, program: &Path) -> Command {
+        match self {
+            Self::Usual => Command::new(program),
+            Self::BusyRooms { core } => pinned(program, core),
+        }
+    }
+
+    fn argument(self) -> Option<&'static str> {
+        matches!(self, Self::BusyRooms { .. }).then_some("busy-rooms")
+    }
+}
 
 /// A language with its web server.
 #[derive(Clone, Copy, PartialEq)]
@@ -29,6 +53,8 @@ pub(crate) enum Stack {
     Rust,
     NodeJs,
     Uvicorn,
+    /// Also under uvicorn.
+    FastApi,
     Gevent,
 }
 
@@ -38,6 +64,7 @@ impl Stack {
             Self::Rust => "Rust",
             Self::NodeJs => "Node.js",
             Self::Uvicorn => "Python, uvicorn",
+            Self::FastApi => "Python, mounted in FastAPI",
             Self::Gevent => "Python, gunicorn with gevent",
         }
     }
@@ -46,16 +73,19 @@ impl Stack {
         match self {
             Self::Rust => Program::Worker,
             Self::NodeJs => Program::NodeJs,
-            Self::Uvicorn | Self::Gevent => Program::Python,
+            Self::Uvicorn | Self::FastApi | Self::Gevent => Program::Python,
         }
     }
 
-    fn command(self, program: &Path) -> Command {
-        let mut command = Command::new(if self == Self::NodeJs { Path::new("node") } else { program });
+    fn command(self, program: &Path, system: System, setup: Setup) -> Command {
+        let mut command =
+            setup.command(if self == Self::NodeJs && system != BUN { Path::new("node") } else { program });
         match self {
             Self::Rust => command.arg("serve"),
+            Self::NodeJs if system == BUN => command.arg(BUN_SERVER),
             Self::NodeJs => command.arg(program.join("bench/server.mjs")),
             Self::Uvicorn => command.args([PYTHON_SERVER, "asgi"]),
+            Self::FastApi => command.args([PYTHON_SERVER, "fastapi"]),
             Self::Gevent => command.args([PYTHON_SERVER, "gevent"]),
         };
         command
@@ -74,9 +104,15 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    pub(crate) fn start(stack: Stack, program: &Path, system: System, count: usize) -> Outcome<Self> {
+    pub(crate) fn start(
+        stack: Stack,
+        program: &Path,
+        system: System,
+        count: usize,
+        setup: Setup,
+    ) -> Outcome<Self> {
         let address = free()?;
-        let broker = if system.id.starts_with("redis") { listening_redis(address)? } else { None };
+        let broker = if system.id.starts_with("redis") { listening_redis(address, setup)? } else { None };
         let mut servers = Self {
             addresses: Vec::new(),
             server_ids: Vec::new(),
@@ -86,7 +122,8 @@ impl Servers {
         };
         let adapter = if [FORWARDED, RELAYED].contains(&system) { ROOMCAST.id } else { system.id };
         let start = |number: usize| {
-            spawn(stack.command(program).args([adapter, &number.to_string(), &address.to_string()]))
+            let mut command = stack.command(program, system, setup);
+            spawn(command.args([adapter, &number.to_string(), &address.to_string()]).args(setup.argument()))
         };
         // The others start together, once their seed listens.
         servers.add(start(0)?, program, system)?;
@@ -125,12 +162,19 @@ impl Servers {
     }
 }
 
+/// A command whose process runs on one core, with all its threads and children.
+pub(crate) fn pinned(program: &Path, core: usize) -> Command {
+    let mut command = Command::new("taskset");
+    command.args(["--cpu-list", &core.to_string()]).arg(program);
+    command
+}
+
 fn spawn(command: &mut Command) -> Outcome<Running> {
     Ok(Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
 }
 
-fn listening_redis(address: SocketAddr) -> Outcome<Option<Running>> {
-    let mut broker = broker("redis", address, None, |program| Command::new(program))?;
+fn listening_redis(address: SocketAddr, setup: Setup) -> Outcome<Option<Running>> {
+    let mut broker = broker("redis", address, None, |program| setup.command(program.as_ref()))?;
     while let Some(Running(broker)) = &mut broker
         && TcpStream::connect(address).is_err()
     {

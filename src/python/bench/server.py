@@ -1,6 +1,7 @@
-"""A server of `just bench-clients` and `just bench-many-clients`, with the events of `cluster-tests/bench-worker/src/serve.rs`.
+"""A server of `just bench-clients`, `just bench-many-clients` and `just bench-busy-rooms`.
 
-The event `repeat` emits a message several times. The first argument is its `async_mode`.
+It has the events of `serve.rs` and `busy_server.rs` in `cluster-tests/bench-worker/src` that its cases need.
+The event `repeat` emits a message several times. The first argument is `asgi`, `fastapi` or `gevent`.
 `cluster-tests/benches/servers/mod.rs` describes the others.
 """
 
@@ -9,32 +10,38 @@ from typing import Any
 
 from web_servers import run_gunicorn, run_uvicorn
 
-MODE, SYSTEM, NUMBER, ADDRESS = sys.argv[1:]
+MODE, SYSTEM, NUMBER, ADDRESS = sys.argv[1:5]
+IS_ASYNC = MODE != "gevent"
+IS_ROOMCAST = SYSTEM.startswith("roomcast")
+HAS_REPLAY = SYSTEM == "roomcast-missed"
 # The clients connect at once, so all their heartbeats would fall into one measurement.
 HEARTBEAT = {"ping_interval": 600, "ping_timeout": 600}
+# By default, each event of a client has its own task, and these can overtake each other.
+IN_ORDER = {"async_handlers": False}
+OPTIONS = IN_ORDER if sys.argv[5:] == ["busy-rooms"] else HEARTBEAT
 
 manager: Any = None
 
 
 def create_manager() -> Any:
     """Imports only what the system needs, because memory is measured."""
-    if SYSTEM == "roomcast":
+    if IS_ROOMCAST:
         import roomcast
 
         place = {"listen": ADDRESS} if NUMBER == "0" else {"listen": "127.0.0.1:0", "seeds": [ADDRESS]}
-        return (roomcast.AsyncManager if MODE == "asgi" else roomcast.Manager)(secret="5f" * 32, **place)
+        return (roomcast.AsyncManager if IS_ASYNC else roomcast.Manager)(secret="5f" * 32, keep_missed=HAS_REPLAY, **place)
     if SYSTEM == "redis":
         import socketio
 
         # Each concurrent emit takes a connection, and beyond the default of 100 the manager loses messages.
         url = f"redis://{ADDRESS}?max_connections=1000"
-        return (socketio.AsyncRedisManager if MODE == "asgi" else socketio.RedisManager)(url)
+        return (socketio.AsyncRedisManager if IS_ASYNC else socketio.RedisManager)(url)
     return None
 
 
 def is_ready() -> bool:
     """Each server waits for as many others as its number, so the last one waits for all."""
-    return SYSTEM != "roomcast" or len(manager.members()) > int(NUMBER)
+    return not IS_ROOMCAST or len(manager.members()) > int(NUMBER)
 
 
 def create_asgi_app() -> Any:
@@ -42,7 +49,7 @@ def create_asgi_app() -> Any:
 
     global manager
     manager = create_manager()
-    sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager, **HEARTBEAT)
+    sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager, **OPTIONS)
 
     @sio.event
     async def connect(sid: str, *_: object) -> None:
@@ -50,7 +57,19 @@ def create_asgi_app() -> Any:
 
     @sio.event
     async def join(sid: str, room: str) -> None:
-        await sio.enter_room(sid, room)
+        if HAS_REPLAY:
+            await manager.rejoin(sid, room)
+        else:
+            await sio.enter_room(sid, room)
+
+    @sio.event
+    async def leave(sid: str, room: str) -> None:
+        await sio.leave_room(sid, room)
+
+    @sio.on("share")
+    @sio.on("share-bytes")
+    async def share(_sid: str, room: str, data: str | bytes) -> None:
+        await sio.emit("said", data, to=room)
 
     @sio.event
     async def say(sid: str, room: str, text: str) -> None:
@@ -66,6 +85,12 @@ def create_asgi_app() -> Any:
     async def announce(_sid: str, text: str) -> None:
         await sio.emit("said", text)
 
+    if MODE == "fastapi":
+        from fastapi import FastAPI
+
+        app = FastAPI()
+        app.mount("/socket.io", socketio.ASGIApp(sio))
+        return app
     return socketio.ASGIApp(sio)
 
 
@@ -74,7 +99,7 @@ def create_wsgi_app() -> Any:
 
     global manager
     manager = create_manager()
-    sio = socketio.Server(async_mode="gevent", client_manager=manager, **HEARTBEAT)
+    sio = socketio.Server(async_mode="gevent", client_manager=manager, **OPTIONS)
 
     @sio.event
     def connect(sid: str, *_: object) -> None:
@@ -83,6 +108,10 @@ def create_wsgi_app() -> Any:
     @sio.event
     def join(sid: str, room: str) -> None:
         sio.enter_room(sid, room)
+
+    @sio.event
+    def share(_sid: str, room: str, text: str) -> None:
+        sio.emit("said", text, to=room)
 
     @sio.event
     def say(sid: str, room: str, text: str) -> None:
@@ -101,7 +130,7 @@ def create_wsgi_app() -> Any:
     return socketio.WSGIApp(sio)
 
 
-if MODE == "asgi":
+if IS_ASYNC:
     run_uvicorn(create_asgi_app(), is_ready)
 else:
     run_gunicorn(create_wsgi_app, is_ready)

@@ -12,7 +12,7 @@ use crate::Outcome;
 /// The prefix of a delivered message: the event name. The round, the sequence number and padding follow.
 const SAID: &str = r#""said",""#;
 /// Every client requests replay. On servers with replay enabled, an offset precedes each event.
-const CONNECT: &str = r#"40{"roomcast":{"v":2,"was":[],"tickets":[],"groups":[]}}"#;
+pub(crate) const CONNECT_WITH_REPLAY: &str = r#"40{"roomcast":{"v":2,"was":[],"tickets":[],"groups":[]}}"#;
 /// Hexadecimal digits of a round and of a number.
 const DIGITS: usize = 8;
 
@@ -89,7 +89,7 @@ pub(super) struct Client {
 impl Client {
     /// Connects to Socket.IO, and joins the room.
     pub(super) async fn join(mut packets: Packets, room: &str, counted: &Arc<Counted>) -> Outcome<Self> {
-        packets.to.send(CONNECT.to_owned())?;
+        packets.to.send(CONNECT_WITH_REPLAY.to_owned())?;
         expect(&mut packets, r#"42["ready""#).await?;
         packets.to.send(format!(r#"420["join","{room}"]"#))?;
         expect(&mut packets, "430").await?;

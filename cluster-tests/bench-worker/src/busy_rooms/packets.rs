@@ -1,0 +1,82 @@
+//! The Socket.IO packets of a message. Its body is a stamp, followed by filler that compresses like JSON.
+
+use super::Variant;
+use super::frames::{self, BINARY, TEXT};
+use crate::Outcome;
+
+pub(super) const BODY_BYTES: usize = 216;
+/// A stamp has one character for the author, and four bits of the number in each of the others.
+const STAMP_BYTES: usize = 9;
+/// The character for 0. JSON escapes none of the 44 from here on.
+const ZERO: u8 = b'0';
+
+/// Identifies a message.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Stamp {
+    /// The index of a member in its room.
+    pub(super) author: usize,
+    /// Counts the messages of all authors and steps.
+    pub(super) number: u32,
+}
+
+/// Appends the frames that make a server emit this message to a room.
+pub(super) fn write(stamp: Stamp, room: usize, variant: Variant, to: &mut Vec<u8>) {
+    let body = body(stamp);
+    if variant == Variant::Binary {
+        let packet = format!(r#"451-["share-bytes","room-{room}",{{"_placeholder":true,"num":0}}]"#);
+        frames::write(TEXT, packet.as_bytes(), to);
+        frames::write(BINARY, &body, to);
+    } else {
+        let event = if variant == Variant::ToOthers { "say" } else { "share" };
+        let head = format!(r#"42["{event}","room-{room}",""#);
+        frames::write(TEXT, &[head.as_bytes(), &body, br#""]"#].concat(), to);
+    }
+}
+
+/// For an event without attachments: whether it has a replay offset, and its JSON from the name on.
+#[inline]
+pub(super) fn event(packet: &[u8]) -> Option<(bool, &[u8])> {
+    let event = packet.strip_prefix(b"42[")?;
+    let Some(offset) = event.strip_prefix(br#""~rc",""#) else { return Some((false, event)) };
+    Some((true, &offset[offset.iter().position(|byte| *byte == b',')? + 1..]))
+}
+
+/// The body of the event, if it is a message.
+#[inline]
+pub(super) fn said(event: &[u8]) -> Option<&[u8]> {
+    event.strip_prefix(br#""said",""#)?.strip_suffix(br#""]"#)
+}
+
+#[inline]
+pub(super) fn stamp(body: &[u8]) -> Outcome<Stamp> {
+    if body.len() != BODY_BYTES {
+        return Err(format!("a message has {} bytes, expected {BODY_BYTES}", body.len()).into());
+    }
+    let number = body[1..STAMP_BYTES].iter().fold(0, |number, digit| number << 4 | u32::from(digit & 0x0f));
+    Ok(Stamp { author: body[0].wrapping_sub(ZERO).into(), number })
+}
+
+fn body(stamp: Stamp) -> Vec<u8> {
+    let mut body = Vec::with_capacity(BODY_BYTES);
+    body.push(ZERO + stamp.author as u8);
+    body.extend((0..STAMP_BYTES - 1).rev().map(|digit| ZERO + (stamp.number >> (4 * digit) & 0x0f) as u8));
+    crate::payload::write(stamp.number.into(), BODY_BYTES - STAMP_BYTES, &mut body);
+    // The body is sent as a JSON string.
+    body.into_iter().map(|byte| if byte == b'"' { b'\'' } else { byte }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stamp_survives_json_with_and_without_an_offset() {
+        let sent = Stamp { author: 29, number: 0xfedc_0123 };
+        let text = serde_json::to_string(str::from_utf8(&body(sent)).unwrap()).unwrap();
+        for offset in ["", r#""~rc","AAAAAAAA.17","#] {
+            let packet = format!(r#"42[{offset}"said",{text}]"#);
+            let (has_offset, event) = event(packet.as_bytes()).unwrap();
+            assert_eq!((has_offset, stamp(said(event).unwrap()).unwrap()), (!offset.is_empty(), sent));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The Socket.IO server of the benchmark `busy_rooms`, set up as in the tutorial. A client can `join` and `leave` a room. `share` and
+//! `share-bytes` go to all its members, and `say` to the others. The handlers are identical for every adapter, except for the types.
+
+use std::future::{poll_fn, ready};
+use std::net::SocketAddr;
+use std::task::Poll;
+
+use axum::Router;
+use axum::serve::ListenerExt;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use roomcast::any_server;
+use roomcast::connections::Connections;
+use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
+use socketioxide::SocketIo;
+use socketioxide::adapter::Emitter;
+use socketioxide::extract::{AckSender, Data, SocketRef};
+use socketioxide_redis::RedisAdapter;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+use crate::Outcome;
+use crate::serve::{BUFFER, exit_with_bench, redis_adapter, start_node};
+
+/// A client's waiting emits. Further ones are dropped, which the clients report as a loss.
+const MAX_QUEUED: usize = 1 << 16;
+/// A client's emits in progress.
+const MAX_PIPELINED: usize = 256;
+
+macro_rules! app {
+    ($builder:expr, $Adapter:ty, $SocketRef:ty, |$socket:ident, $room:ident| $join:expr) => {{
+        let (layer, io) = $builder.build_layer();
+        let opened = io.ns("/", move |socket: $SocketRef| async move {
+            socket.on(
+                "join",
+                move |$socket: $SocketRef, Data($room): Data<String>, done: AckSender<$Adapter>| async move {
+                    $join;
+                    let _ = done.send(&());
+                },
+            );
+            socket.on(
+                "leave",
+                async |socket: $SocketRef, Data(room): Data<String>, done: AckSender<$Adapter>| {
+                    socket.leave(room);
+                    let _ = done.send(&());
+                },
+            );
+            let pipeline = Pipeline::start();
+            let emits = pipeline.clone();
+            socket.on("say", move |socket: $SocketRef, Data((room, text)): Data<(String, String)>| {
+                emits.push(async move { socket.to(room).emit("said", &text).await });
+                ready(())
+            });
+            let emits = pipeline.clone();
+            socket.on("share", move |socket: $SocketRef, Data((room, text)): Data<(String, String)>| {
+                emits.push(async move { socket.within(room).emit("said", &text).await });
+                ready(())
+            });
+            socket.on(
+                "share-bytes",
+                move |socket: $SocketRef, Data((room, bytes)): Data<(String, Bytes)>| {
+                    pipeline.push(async move { socket.within(room).emit("said", &bytes).await });
+                    ready(())
+                },
+            );
+            // Events that arrive before the handlers are registered are dropped.
+            let _ = socket.emit("ready", &());
+        });
+        opened.await?;
+        Router::new().layer(layer)
+    }};
+}
+
+/// Runs a server until the benchmark exits. `address` is that of the broker or of the first roomcast server.
+pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcome<()> {
+    crate::clients::many_files()?;
+    match system {
+        "roomcast" | "roomcast-missed" => {
+            let has_replay = system == "roomcast-missed";
+            let node = start_node(name, address).await?;
+            let adapter = RoomcastAdapterCtr::new(&node);
+            let builder = if has_replay { adapter.keep_missed() } else { adapter }.into_builder();
+            let app =
+                app!(builder, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef, |socket, room| {
+                    if has_replay {
+                        socket.rejoin(room).await;
+                    } else {
+                        socket.join(room);
+                    }
+                });
+            serve(app.layer(any_server(&node)), Connections::of(&node)).await
+        }
+        "redis" => {
+            type Adapter = RedisAdapter<Emitter>;
+            let adapter = redis_adapter(address).await?;
+            let builder = SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<Adapter>(adapter);
+            let app = app!(builder, Adapter, SocketRef<Adapter>, |socket, room| socket.join(room));
+            serve(app, Connections::new()).await
+        }
+        _ => Err("no adapter has this name".into()),
+    }
+}
+
+async fn serve(app: Router, connections: Connections) -> Outcome<()> {
+    let http = TcpListener::bind("127.0.0.1:0").await?;
+    println!("{}", http.local_addr()?);
+    exit_with_bench();
+    let http = http.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default());
+    Ok(axum::serve(connections.listener(http), app).await?)
+}
+
+/// Keeps the emits of one client in order, on a runtime with one worker thread.
+///
+/// `in_order` would do for roomcast, but the Redis adapter awaits the broker before it delivers locally. Awaiting one emit at a time
+/// would cost it a round trip each. So the waiting emits run together, and are always polled from the oldest to the newest.
+#[derive(Clone)]
+struct Pipeline(mpsc::Sender<BoxFuture<'static, ()>>);
+
+impl Pipeline {
+    fn start() -> Self {
+        let (sender, mut queue) = mpsc::channel::<BoxFuture<'static, ()>>(MAX_QUEUED);
+        tokio::spawn(async move {
+            let mut emits = Vec::new();
+            while queue.recv_many(&mut emits, MAX_PIPELINED).await > 0 {
+                let all = poll_fn(|context| {
+                    emits.retain_mut(|emit| emit.poll_unpin(context).is_pending());
+                    if emits.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+                });
+                // Otherwise tokio could suspend an older emit, and let a newer one pass.
+                tokio::task::unconstrained(all).await;
+            }
+        });
+        Self(sender)
+    }
+
+    fn push(&self, emit: impl Future + Send + 'static) {
+        // The clients detect lost messages.
+        let _ = self.0.try_send(Box::pin(async move { drop(emit.await) }));
+    }
+}
