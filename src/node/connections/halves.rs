@@ -15,6 +15,7 @@ use tokio_util::either::Either;
 use super::Connections;
 use super::hang_up::{Closable, HangUp};
 use super::pacing::Paced;
+use super::turns::Turn;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::Stream;
 
@@ -53,6 +54,7 @@ pub(super) fn split<I: Io>(
         waiting: None,
         is_over: false,
         has_blocked: false,
+        turn: Turn::Quiet,
         backlog: None,
         number,
         connections: connections.clone(),
@@ -95,6 +97,7 @@ pub struct Writer<I> {
     is_over: bool,
     /// Whether a call has been pending since the last flush.
     has_blocked: bool,
+    turn: Turn,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
     number: u64,
@@ -150,6 +153,19 @@ impl<I: AsyncWrite> Writer<I> {
         Poll::Pending
     }
 
+    /// Only the WebSocket of a session takes turns, and only until it is to be closed.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(backlog) = &self.backlog else { return Poll::Ready(()) };
+        let closable = &mut self.io.0.lock().io;
+        if !closable.is_open() {
+            self.turn = Turn::Granted;
+        }
+        let turn = self.turn.poll(cx, &self.connections.line, backlog.fill.messages());
+        closable.awaits_turn = turn.is_pending();
+        self.has_blocked |= turn.is_pending();
+        turn
+    }
+
     /// Credits written bytes to the session's backlog. `start` is the beginning of the buffer being written.
     fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match (&self.backlog, &written) {
@@ -173,6 +189,7 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_turn(cx));
         let len = bufs.iter().map(|buf| buf.len()).sum();
         let written = self.call(cx, len, |paced, cx, backlog| paced.write(cx, bufs, backlog));
         self.credit(bufs.first().map_or(&[], |first| first), written)
@@ -184,8 +201,12 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = ready!(self.call(cx, (), |paced, cx, _| Pin::new(&mut paced.io).poll_flush(cx)));
-        if !std::mem::take(&mut self.has_blocked) {
-            self.backlog.iter().for_each(|backlog| backlog.websocket_flushed());
+        let Self { has_blocked, backlog, turn, .. } = &mut *self;
+        if !std::mem::take(has_blocked)
+            && let Some(backlog) = backlog
+        {
+            turn.end(backlog.fill.messages());
+            backlog.websocket_flushed();
         }
         Poll::Ready(flushed)
     }

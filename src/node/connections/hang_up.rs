@@ -49,6 +49,8 @@ pub(crate) struct Closable<I: ?Sized> {
     is_blocked: bool,
     /// Whether further messages wait until the client has read the earlier ones.
     pub(super) expects_more: bool,
+    /// Whether the writer has messages, and waits for its [turn](super::turns).
+    pub(super) awaits_turn: bool,
     io: I,
 }
 
@@ -93,11 +95,22 @@ impl HangUp {
 
 impl<I> Closable<I> {
     pub(crate) fn new(io: I, closing: oneshot::Receiver<HangUp>) -> Self {
-        Self { state: State::Open(closing), position: None, is_blocked: false, expects_more: false, io }
+        Self {
+            state: State::Open(closing),
+            position: None,
+            is_blocked: false,
+            expects_more: false,
+            awaits_turn: false,
+            io,
+        }
     }
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.state, State::Open(_))
+    }
+
     pub(super) fn position(&self) -> Option<&Position> {
         self.position.as_ref()
     }
@@ -142,7 +155,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
     fn advance(&mut self, cx: &mut Context<'_>, received: &[u8]) {
         let State::Ending(ending) = &mut self.state else { return };
         let is_over = ending.receive(received)
-            || ending.poll_timer(cx, self.position.is_some(), self.is_blocked || self.expects_more);
+            || ending.poll_timer(
+                cx,
+                self.position.is_some(),
+                self.is_blocked || self.expects_more || self.awaits_turn,
+            );
         if !is_over {
             // A blocked writer has the connection's waker, and sends the ping itself. An error ends the reads too.
             if !self.is_blocked {

@@ -30,6 +30,7 @@ mod halves;
 pub(crate) mod hang_up;
 mod listener;
 mod pacing;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -46,6 +47,7 @@ use self::halves::Io;
 pub use self::halves::{Connection, Reader, Writer};
 use self::hang_up::{HangUp, hang_up_timeout};
 pub use self::listener::Tracked;
+use self::turns::Line;
 use crate::engine::Engine;
 use crate::engine::forwarding::{Forwarder, Stream};
 use crate::engine::router::Router;
@@ -69,6 +71,7 @@ pub struct Connections {
     /// Whether the listeners are to close. Each has a receiver until it has passed on its last connection.
     closed: Arc<watch::Sender<bool>>,
     write_timeout: Duration,
+    line: Line,
     /// For the metrics.
     router: Weak<Router>,
     /// The source of forwarded connections.
@@ -94,6 +97,7 @@ impl Default for Connections {
             open: Arc::default(),
             closed: Arc::default(),
             write_timeout: WRITE_TIMEOUT,
+            line: Line::default(),
             router: Weak::new(),
             forwarder: Weak::new(),
             engine: Weak::new(),
@@ -147,7 +151,7 @@ impl Connections {
         Self { write_timeout: write_timeout.max(MIN_TIMEOUT), ..self }
     }
 
-    /// Wraps a listener so that its connections are tracked. Cost: about 270 bytes per connection.
+    /// Wraps a listener so that its connections are tracked. Cost: about 300 bytes per connection.
     ///
     /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` from `axum::serve::ListenerExt`: axum only knows the addresses of its own
     /// listener types.
