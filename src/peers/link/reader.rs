@@ -36,7 +36,9 @@ use crate::rooms::local::Update;
 const ACK_BYTES: usize = 256 * 1024;
 /// After this many messages for clients with small buffers, the reader yields to the tasks that write to the clients. By default,
 /// socketioxide buffers 128 messages per client, and rejects further ones.
-const STEP_FRAMES: u32 = 32;
+const SMALL_STEP_FRAMES: u32 = 32;
+/// The same for other clients. The steps of 16 links fit into the recommended buffer.
+const STEP_FRAMES: u32 = 256;
 /// After this many volatile messages, the reader returns to the ordered stream.
 const MAX_VOLATILE: usize = 256;
 /// After this time the reader yields to other tasks.
@@ -218,7 +220,7 @@ impl Reader {
     #[inline]
     fn ends_step(&mut self, begun: Instant) -> bool {
         self.step += 1;
-        (self.is_limited && self.step.is_multiple_of(STEP_FRAMES))
+        self.step.is_multiple_of(if self.is_limited { SMALL_STEP_FRAMES } else { STEP_FRAMES })
             || (self.step.is_multiple_of(4) && begun.elapsed() >= STEP_TIME)
     }
 
