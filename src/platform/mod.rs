@@ -14,7 +14,7 @@ pub use self::port_probe::{ProbeSocket, Refusal};
 pub trait Platform: Send + Sync {
     /// Opens a socket that probes a UDP port of another machine. `None` if there is no route or no free socket.
     fn probe_socket(&self, addr: SocketAddr) -> Option<Box<dyn ProbeSocket>>;
-    /// The CPU time that has been used so far. `None` if the system does not report it.
+    /// The CPU times of the calling thread. `None` if the system does not report them.
     fn cpu_times(&self) -> Option<CpuTimes>;
     /// The smallest MTU among the network interfaces. `None` if the system does not report it.
     fn mtu(&self) -> Option<u16>;

@@ -17,8 +17,8 @@ pub(super) struct SimulatedOs {
     pub(super) wall_start_us: u64,
     /// Whether the CPUs are saturated.
     pub(super) is_saturated: Arc<AtomicBool>,
-    /// The last reading, in microseconds.
-    pub(super) cpu: Mutex<CpuTimes>,
+    /// The last reading, and its time.
+    pub(super) cpu: Mutex<(CpuTimes, Duration)>,
 }
 
 impl Platform for SimulatedOs {
@@ -27,10 +27,12 @@ impl Platform for SimulatedOs {
     }
 
     fn cpu_times(&self) -> Option<CpuTimes> {
-        let mut cpu = self.cpu.lock();
-        let passed = (self.socket.clock.now().as_micros() as u64).saturating_sub(cpu.all);
-        cpu.all += passed;
-        *(if self.is_saturated.load(Ordering::Relaxed) { &mut cpu.own } else { &mut cpu.idle }) += passed;
+        let (cpu, read_at) = &mut *self.cpu.lock();
+        let now = self.socket.clock.now();
+        let passed = now.saturating_sub(std::mem::replace(read_at, now));
+        if self.is_saturated.load(Ordering::Relaxed) {
+            cpu.running += passed;
+        }
         Some(*cpu)
     }
 

@@ -2,10 +2,11 @@
 //!
 //! Each write wakes a task on another server, whatever its size. For a room with members on ten servers, that is most of a message's cost.
 //! If all servers write at the same moments, each wakes up once for the messages of all others, and also batches its writes to clients.
-//! That only pays off when the CPUs are saturated: otherwise it would add latency for no gain.
+//! That only pays off when this server is behind with its own work: otherwise it would add latency for no gain.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -23,16 +24,17 @@ const TICK: Duration = Duration::from_millis(20);
 const BATCHED_GAPS: Range<Duration> = Duration::from_micros(300)..Duration::from_millis(20);
 /// The moving average spans about this many writes.
 const AVERAGE_WRITES: u32 = 64;
-/// Longer pauses are clamped to this, so that they do not linger in the average.
+/// Longer pauses are clamped to this, so that they do not linger in the average. Such a pause on all links ends batching.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// How often CPU usage is sampled.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Batching begins when idle CPU time falls below this percentage, and ends when it reaches `STOP_IDLE_PERCENT`. Batching saves up to half
-/// of the CPU time, so closer thresholds would oscillate: 3 and 20 cost a tenth of the throughput in `bench clients`.
-const START_IDLE_PERCENT: u64 = 8;
-const STOP_IDLE_PERCENT: u64 = 45;
-/// The minimum percentage of CPU time that this process must use. If other processes saturate the CPUs, batching does not help.
-const MIN_OWN_PERCENT: u64 = 1;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// A server is behind if a thread with a link waits for a processor for this percentage of the time. With ten servers in `bench clients`,
+/// it is 36 to 49 at full load, and 14 to 21 at a quarter of that.
+const WAITING_PERCENT: u32 = 33;
+/// It is also behind if that thread has work for this percentage of the time.
+const BUSY_PERCENT: u32 = 90;
+/// Batching hides whether it is still needed, so it pauses for a new sample after this time.
+const SPELL: Duration = Duration::from_secs(4);
 /// The minimum number of servers that this one must write to. With two, batching saves a tenth of the CPU time, and can cost a fifth of the
 /// throughput in `bench clients`.
 const MIN_SERVERS: usize = 3;
@@ -78,17 +80,29 @@ pub(crate) struct CpuLoad {
 struct State {
     /// The average interval between two messages to the same server.
     gap: Duration,
-    /// The last CPU sample.
-    sampled: Option<(Instant, CpuTimes)>,
-    /// The servers that were written to since then.
-    servers: PeerSet,
-    is_batching: bool,
+    written_at: Instant,
+    mode: Mode,
+}
+
+enum Mode {
+    Off,
+    /// A thread's times at the start of a sample, and the servers that were written to since then.
+    Sampling {
+        since: Instant,
+        thread: ThreadId,
+        times: Option<CpuTimes>,
+        servers: PeerSet,
+    },
+    /// `gap` is the average at the start. Batching ends early at half of that message rate.
+    Batching {
+        until: Instant,
+        gap: Duration,
+    },
 }
 
 impl CpuLoad {
     pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
-        let state =
-            State { gap: LONGEST_PAUSE, sampled: None, servers: PeerSet::default(), is_batching: false };
+        let state = State { gap: LONGEST_PAUSE, written_at: Instant::now(), mode: Mode::Off };
         Self { tick: TICK, platform, state: Mutex::new(state) }
     }
 
@@ -111,27 +125,37 @@ impl State {
     ) -> bool {
         self.gap =
             self.gap - self.gap / AVERAGE_WRITES + pause.min(LONGEST_PAUSE) / messages / AVERAGE_WRITES;
-        if !BATCHED_GAPS.contains(&self.gap) {
-            return false;
+        let has_paused = now - std::mem::replace(&mut self.written_at, now) >= LONGEST_PAUSE;
+        match &mut self.mode {
+            _ if has_paused || !BATCHED_GAPS.contains(&self.gap) => self.mode = Mode::Off,
+            Mode::Batching { until, gap } if now < *until && self.gap < 2 * *gap => {}
+            // The links may have moved to other threads for good.
+            Mode::Sampling { since, thread, times, servers } if now - *since < 2 * SAMPLE_INTERVAL => {
+                servers.insert(to);
+                let elapsed = now - *since;
+                if elapsed >= SAMPLE_INTERVAL && *thread == thread::current().id() {
+                    let starts = servers.len() >= MIN_SERVERS
+                        && times
+                            .zip(cpu_times())
+                            .is_some_and(|(before, after)| is_behind(before, after, elapsed));
+                    self.mode =
+                        if starts { Mode::Batching { until: now + SPELL, gap: self.gap } } else { Mode::Off };
+                }
+            }
+            _ => {
+                let thread = thread::current().id();
+                self.mode =
+                    Mode::Sampling { since: now, thread, times: cpu_times(), servers: PeerSet::default() };
+            }
         }
-        self.servers.insert(to);
-        if self.sampled.is_none_or(|(sampled, _)| now - sampled >= SAMPLE_INTERVAL) {
-            let (before, times) = (self.sampled, cpu_times());
-            self.sampled = Some((now, times.unwrap_or_default()));
-            let left = if self.is_batching { STOP_IDLE_PERCENT } else { START_IDLE_PERCENT };
-            self.is_batching = std::mem::take(&mut self.servers).len() >= MIN_SERVERS
-                && before.zip(times).is_some_and(|((_, before), times)| is_saturated(&before, &times, left));
-        }
-        self.is_batching
+        matches!(self.mode, Mode::Batching { .. })
     }
 }
 
-/// Whether less than `left` percent of the CPU time was idle between two samples, and this process contributed to the load.
-fn is_saturated(before: &CpuTimes, now: &CpuTimes, left: u64) -> bool {
-    let all = now.all.saturating_sub(before.all);
-    let percent = |now: u64, before: u64| now.saturating_sub(before) * 100 / all;
-    // In gVisor, all times of the machine stay 0.
-    all > 0 && percent(now.idle, before.idle) < left && percent(now.own, before.own) >= MIN_OWN_PERCENT
+fn is_behind(before: CpuTimes, after: CpuTimes, elapsed: Duration) -> bool {
+    let running = after.running.saturating_sub(before.running);
+    let waiting = after.waiting.saturating_sub(before.waiting);
+    waiting * 100 >= elapsed * WAITING_PERCENT || (running + waiting) * 100 >= elapsed * BUSY_PERCENT
 }
 
 #[cfg(test)]
@@ -139,77 +163,79 @@ mod tests {
     use super::*;
     use crate::platform::Os;
 
+    const STARVED: [u32; 2] = [5, 45];
+    const RELAXED: [u32; 2] = [5, 20];
+
     impl CpuLoad {
         /// The load of a server that is busy for the next hour. The next tick is decades away.
         pub(in crate::peers::link) fn full() -> Self {
-            let sampled = Some((Instant::now() + Duration::from_secs(3_600), CpuTimes::default()));
-            let state = State { gap: BATCHED_GAPS.end / 2, sampled, is_batching: true, ..idle() };
+            let (until, gap) = (Instant::now() + Duration::from_secs(3_600), BATCHED_GAPS.end / 2);
             Self {
                 tick: Duration::from_secs(100 * 365 * 86_400),
                 platform: Arc::new(Os),
-                state: Mutex::new(state),
+                state: Mutex::new(State { gap, written_at: until, mode: Mode::Batching { until, gap } }),
             }
         }
     }
 
-    fn idle() -> State {
-        CpuLoad::new(Arc::new(Os)).state.into_inner()
+    struct Server {
+        state: State,
+        times: Option<CpuTimes>,
+        links: u16,
+        /// In each write.
+        messages: u32,
     }
 
-    fn waits(pause_ms: u64, messages: u32, percents: [u64; 2]) -> bool {
-        waits_with(3, pause_ms, messages, percents)
-    }
-
-    /// Whether messages end up being batched, if `links` links write `messages` messages after each pause, with the given percentages of
-    /// CPU time idle and used by this process.
-    fn waits_with(links: u16, pause_ms: u64, messages: u32, [idle_percent, own_percent]: [u64; 2]) -> bool {
-        let (pause, mut now, mut state) = (Duration::from_millis(pause_ms), Instant::now(), idle());
-        let (mut all, mut is_busy) = (0, false);
-        for write in 0..1_000 {
-            now += pause;
-            all += pause_ms;
-            let times = CpuTimes { idle: all * idle_percent, all: all * 100, own: all * own_percent };
-            is_busy = state.is_busy(PeerSlot(write % links), now, pause, messages, || Some(times));
+    impl Server {
+        fn new() -> Self {
+            let state = CpuLoad::new(Arc::new(Os)).state.into_inner();
+            Self { state, times: Some(CpuTimes::default()), links: 3, messages: 1 }
         }
-        is_busy
+
+        /// Writes on all links after each pause, while running and waiting for these percentages of the time. Returns whether the last
+        /// write waits for a tick.
+        fn batches(&mut self, duration_ms: u64, pause_ms: u64, [running, waiting]: [u32; 2]) -> bool {
+            let (pause, mut is_busy) = (Duration::from_millis(pause_ms), false);
+            for _ in 0..duration_ms / pause_ms {
+                let now = self.state.written_at + pause;
+                if let Some(times) = &mut self.times {
+                    times.running += pause * running / 100;
+                    times.waiting += pause * waiting / 100;
+                }
+                for link in 0..self.links {
+                    is_busy = self.state.is_busy(PeerSlot(link), now, pause, self.messages, || self.times);
+                }
+            }
+            is_busy
+        }
     }
 
     #[test]
-    fn messages_are_batched_only_if_frequent_and_the_cpus_are_saturated() {
-        assert!(waits(4, 1, [2, 20]));
-        assert!(waits(40, 4, [2, 20]), "also when they are already batched");
-        assert!(!waits(30, 1, [2, 20]), "few messages");
-        assert!(!waits(4, 100, [2, 20]), "so many that they batch by themselves");
-        assert!(!waits(4, 1, [2, 0]), "other processes use the CPUs");
-        assert!(!waits(4, 1, [15, 20]), "the CPUs are not saturated");
-        assert!(!waits_with(2, 4, 1, [2, 20]), "few servers");
-        let mut state = State { gap: BATCHED_GAPS.end / 2, ..idle() };
-        state.is_busy(PeerSlot(0), Instant::now(), Duration::from_secs(3_600), 1, || None);
-        assert!(BATCHED_GAPS.contains(&state.gap), "one pause does not end it");
-        assert!(!state.is_batching, "systems that report no CPU times");
+    fn messages_are_batched_only_if_frequent_and_the_server_is_behind() {
+        assert!(Server::new().batches(3_000, 4, STARVED));
+        assert!(Server::new().batches(3_000, 4, [95, 0]), "with a processor of its own");
+        assert!(Server { messages: 4, ..Server::new() }.batches(3_000, 40, STARVED), "in small bursts");
+        assert!(!Server::new().batches(3_000, 4, RELAXED));
+        assert!(!Server::new().batches(3_000, 30, STARVED), "few messages");
         assert!(
-            !is_saturated(&CpuTimes::default(), &CpuTimes { idle: 0, all: 0, own: 1 }, START_IDLE_PERCENT),
-            "or report only zeros"
+            !Server { messages: 100, ..Server::new() }.batches(3_000, 4, STARVED),
+            "they batch by themselves"
         );
+        assert!(!Server { links: 2, ..Server::new() }.batches(3_000, 4, STARVED), "few servers");
+        assert!(!Server { times: None, ..Server::new() }.batches(3_000, 4, STARVED), "no CPU times");
     }
 
     #[test]
-    fn the_cpu_time_that_batching_saves_does_not_stop_it() {
-        let begin = Instant::now();
-        let mut state = State {
-            gap: BATCHED_GAPS.end / 2,
-            sampled: Some((begin, CpuTimes::default())),
-            is_batching: true,
-            ..idle()
+    fn batching_ends_with_the_load() {
+        let goes_on = |duration_ms, pause_ms| {
+            let mut server = Server::new();
+            assert!(server.batches(1_000, 4, STARVED));
+            server.batches(duration_ms, pause_ms, RELAXED)
         };
-        let mut sample = |number: u32, idle| {
-            let times = CpuTimes { idle, all: u64::from(number) * 100, own: u64::from(number) * 50 };
-            (1..3).for_each(|slot| _ = state.servers.insert(PeerSlot(slot)));
-            state.is_busy(PeerSlot(0), begin + SAMPLE_INTERVAL * number, BATCHED_GAPS.end / 2, 1, || {
-                Some(times)
-            })
-        };
-        assert_eq!([sample(1, 40), sample(2, 40 + 50), sample(3, 90 + 15)], [true, false, false]);
+        assert!(goes_on(2_000, 4), "the CPU time that it saves does not stop it");
+        assert!(!goes_on(4_000, 4), "until the next sample");
+        assert!(!goes_on(1_000, 16), "a lower rate");
+        assert!(!goes_on(100, 100), "a pause");
     }
 
     #[test]

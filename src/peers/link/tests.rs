@@ -310,8 +310,8 @@ async fn only_broadcasts_wait_for_a_tick() {
         let frame = Frame::new(header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
         peer.push(frame.unwrap(), 0, None, || 0).unwrap()
     };
-    let (load, mut timer) = (CpuLoad::full(), BatchTimer::new());
-    let mut waits = async || timeout(LONG, timer.wait(Some(&load), &peer)).await.is_err();
+    let mut timer = BatchTimer::new();
+    let mut waits = async || timeout(LONG, timer.wait(Some(&CpuLoad::full()), &peer)).await.is_err();
     let broadcast = Header::Broadcast(everyone("/chat", PayloadKind::Native));
     push(&broadcast);
     push(&broadcast);
