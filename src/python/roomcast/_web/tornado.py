@@ -15,6 +15,8 @@ from .outlet import Outlet
 
 # The `IOLoop` of each HTTP server.
 _servers: "weakref.WeakKeyDictionary[Any, Any]" = weakref.WeakKeyDictionary()
+# The HTTP server of each task that runs a request handler.
+_handlers: "weakref.WeakKeyDictionary[asyncio.Task[Any], Any]" = weakref.WeakKeyDictionary()
 
 
 class Tornado(WebServer):
@@ -29,6 +31,7 @@ class Tornado(WebServer):
         def on_request(server: Any, server_conn: Any, request_conn: Any) -> Any:
             with contextlib.suppress(AttributeError):
                 server_conn._roomcast_request = request_conn
+                request_conn._roomcast_server = server
             return start_request(server, server_conn, request_conn)
 
         def on_sockets(server: Any, sockets: Any) -> None:
@@ -55,6 +58,7 @@ class Tornado(WebServer):
         kind._has_roomcast = True
         kind.add_sockets, kind.stop, kind.close_all_connections = on_sockets, on_stop, on_close_all
         kind.start_request = on_request
+        _track_handlers()
 
     async def close_ports(self, deadline: float) -> None:
         own = [server for server, loop in list(_servers.items()) if loop is _current_loop()]
@@ -89,22 +93,52 @@ class Tornado(WebServer):
         return abort
 
 
+def _track_handlers() -> None:
+    """A handler runs on after its response, and after its client has left."""
+    kind = loaded("tornado.web", "RequestHandler")
+    execute: Any = getattr(kind, "_execute", None)
+
+    async def on_execute(handler: Any, /, *args: Any, **kwargs: Any) -> Any:
+        task = asyncio.current_task()
+        if task is None or isinstance(handler, loaded("tornado.websocket", "WebSocketHandler")):
+            return await execute(handler, *args, **kwargs)
+        _handlers[task] = getattr(handler.request.connection, "_roomcast_server", None)
+        try:
+            return await execute(handler, *args, **kwargs)
+        finally:
+            _handlers.pop(task, None)
+
+    if execute and loaded("tornado.websocket", "WebSocketHandler"):
+        kind._execute = on_execute
+
+
 def _current_loop() -> Any:
     return loaded("tornado.ioloop", "IOLoop").current(instance=False)
 
 
 async def _end_connections(server: Any, deadline: float, *, waits: bool = True) -> None:
     """A proxy sends no further request over a connection that has had `Connection: close`."""
-    if not server._connections:
+
+    def is_busy() -> bool:
+        return waits and (any(map(_is_busy, server._connections)) or _has_handlers(server))
+
+    if not server._connections and not is_busy():
         return
     settings = server.conn_params
     # Of two calls at once, the first one restores the setting.
     was_off, settings.no_keep_alive = settings.no_keep_alive, True
     try:
-        await finish_requests(lambda: waits and any(map(_is_busy, server._connections)), deadline)
+        await finish_requests(is_busy, deadline)
     finally:
         if not was_off:
             settings.no_keep_alive = False
+
+
+def _has_handlers(server: Any) -> bool:
+    """A handler that ends the server does not wait for itself."""
+    # Unlike an iteration, this is safe while the servers of other threads add tasks.
+    tasks = filter(None, (reference() for reference in _handlers.keyrefs()))
+    return any(_handlers.get(it) is server and it is not asyncio.current_task() for it in tasks)
 
 
 def _is_busy(connection: Any) -> bool:
