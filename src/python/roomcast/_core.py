@@ -440,9 +440,8 @@ class Core:
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):
-                if self.is_async:
-                    server.is_closing_ports = True
-                    await _web.close_ports(requests_deadline)
+                server.is_closing_ports = True
+                await _web.close_ports(requests_deadline, self.is_async)
                 await self.stop(for_good=True)
         finally:
             _process.release_signals(self)

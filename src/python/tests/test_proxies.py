@@ -3,11 +3,13 @@
 import collections
 import contextlib
 import http.client
+import itertools
 import os
 import re
 import signal
 import threading
 import time
+from pathlib import Path
 
 import pytest
 from harness import DEADLINE_SECONDS, at_end, js_clients, stall, until
@@ -27,6 +29,7 @@ BACKLOGS = [pytest.param(5000, id="in the proxy"), pytest.param(90_000, id="in t
 SUPERVISED = ["hypercorn", "hypercorn*2", "uvicorn*2", "sanic", "sanic*2"]
 # These have one process. After the "+" is an unusual way to end: see the application.
 SINGLE = ["aiohttp", "aiohttp+unhandled", "tornado", "tornado+handler", "daphne"]
+UWSGI = ["uwsgi*2", "uwsgi-hook*2", "uwsgi-gevent*2"]
 MESSAGES = 100
 # Longer than a forwarding server waits for its last upgrade.
 LAG_SECONDS = 1.5
@@ -131,6 +134,10 @@ def post(address):
     return contextlib.closing(connection)
 
 
+def has_pending_signal(pid):
+    return re.search(r"ShdPnd:\s0*[1-9a-f]", Path(f"/proc/{pid}/status").read_text())
+
+
 def start(name):
     if name in QUICK:
         return start_servers(name)[0]
@@ -141,7 +148,7 @@ def start(name):
     return server
 
 
-@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED, "aiohttp", "daphne")])
+@pytest.mark.parametrize("name", [*QUICK, *slow("threads", "gevent", *SUPERVISED, "aiohttp", "daphne", "uwsgi", "uwsgi*2")])
 def test_requests_in_the_accept_queue_get_a_response(name):
     server = start(name)
     workers = getattr(server, "pids", [server.pid])
@@ -151,7 +158,10 @@ def test_requests_in_the_accept_queue_get_a_response(name):
     requests = [post(server.address) for _ in range(50 if name == "daphne" else 100)]
     server.signal()
     for worker in workers:
-        os.kill(worker, signal.SIGTERM)
+        if "uwsgi" in name:
+            until(lambda worker=worker: has_pending_signal(worker), "the master's signal")
+        else:
+            os.kill(worker, signal.SIGTERM)
         os.kill(worker, signal.SIGCONT)
     for request in requests:
         with request as connection:
@@ -160,8 +170,14 @@ def test_requests_in_the_accept_queue_get_a_response(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeps_alive", [False, True])
-@pytest.mark.parametrize("name", [*QUICK, "threads", "gevent", "uvicorn-worker", *SUPERVISED, *SINGLE])
+@pytest.mark.parametrize(
+    ("name", "keeps_alive"),
+    [
+        *itertools.product([*QUICK, "threads", "gevent", "uvicorn-worker", *SUPERVISED, *SINGLE], [False, True]),
+        # It closes each connection.
+        *itertools.product(UWSGI, [False]),
+    ],
+)
 def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
     [staying] = start_servers("Rust")
     statuses = collections.Counter()
@@ -174,7 +190,8 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
     for number in range(8):
         server = start(name)
         proxy = nginx(server.address, staying.address, keeps_alive=keeps_alive)
-        js_clients(f"http://{server.address}", **({"auth": AUTH} if name in QUICK else {}))
+        options = {"transports": ["polling"]} if name in UWSGI else {}
+        js_clients(f"http://{server.address}", **({"auth": AUTH} if name in QUICK else options))
         stop = threading.Event()
         at_end(stop.set)
         threads = [threading.Thread(target=keep_posting, args=[proxy.port, stop]) for _ in range(8)]

@@ -15,7 +15,7 @@ import pytest
 import websocket
 from harness import APPS, DEADLINE_SECONDS, WebServer, cluster_name, free_port, js_clients, python_clients, serve, until
 from puppets import MODES
-from web_servers import SETUPS, PinnedClient, ask, complaints, find_workers, link_to, slow, start
+from web_servers import SETUPS, UWSGI, PinnedClient, ask, complaints, find_workers, link_to, slow, start
 
 CLUSTER = cluster_name("ending")
 QUICK = ["uvicorn"]
@@ -116,6 +116,77 @@ def test_a_running_request_finishes_and_an_idle_connection_keeps_no_worker(witne
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("ending", ["unhandled", "handler"])
+def test_a_tornado_handler_whose_client_has_left_finishes(witness, ending):
+    server = start_joined("tornado", ending, PATIENT)
+    [listener] = js_clients(witness.url)
+    request, link = begin_request(server, server.pids[0])
+    link.close()
+    outlast_idle_connections(server)
+    assert server.is_running()
+    finish_request(request)
+    server.wait()
+    until(lambda: listener.received("said") == [request], lambda: listener.events)
+    assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "cause"),
+    [
+        *((name, "SIGTERM") for name in ["uwsgi", *UWSGI]),
+        *((name, cause) for name in ["uwsgi", "uwsgi-gevent"] for cause in ["SIGTERM to all", "SIGINT to all", "SIGHUP"]),
+        ("uwsgi-hook", "SIGHUP"),
+        # The reload that SIGTERM causes without `--die-on-term`.
+        ("uwsgi", "SIGQUIT"),
+        ("uwsgi", "SIGINT to the worker"),
+    ],
+)
+def test_a_running_request_of_uwsgi_finishes_and_emits(witness, name, cause):
+    server = start(name, workers=1, cluster=CLUSTER, env=PATIENT)
+    [worker] = server.pids
+    [listener] = js_clients(witness.url)
+    [client] = js_clients(server.url, transports=["polling"])
+    request, link = begin_request(server, worker)
+    number, _, target = cause.partition(" to ")
+    os.kill({"": server.pid, "all": -server.pid, "the worker": worker}[target], signal.Signals[number])
+    server.wait_for(f"disconnected {client.sid}")
+    # The worker must not end meanwhile.
+    time.sleep(1)
+    stays = number in ("SIGHUP", "SIGQUIT") or target == "the worker"
+    if stays:
+        server.wait_for("Gracefully killing worker")
+    finish_request(request)
+    assert json.load(link.getresponse())["members"], "the worker leaves the cluster last"
+    until(lambda: listener.received("said") == [request], lambda: listener.events)
+    if stays:
+        # A refused or reset connection raises an error.
+        find_workers(server, 1, without=[worker])
+        server.signal()
+    assert server.wait() == 0
+    until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1)
+    assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.parametrize("name", slow("uwsgi", "uwsgi-lazy", "uwsgi-gevent"))
+def test_uwsgi_closes_its_sockets_and_finishes_a_request_before_it_has_joined(witness, name):
+    path = os.path.join(os.environ["TMPDIR"], secrets.token_hex(4))
+    server = start(name, "--socket", path, workers=2, cluster=CLUSTER, env=PATIENT)
+    [listener] = js_clients(witness.url)
+    request, link = begin_request(server, server.pids[0])
+    outlast_idle_connections(server)
+    server.wait_for("Gracefully killing worker", 2)
+    with socket.socket(socket.AF_UNIX) as probe, pytest.raises(ConnectionRefusedError):
+        probe.connect(path)
+    finish_request(request)
+    assert link.getresponse().status == 200
+    assert server.wait() == 0
+    until(lambda: listener.received("said") == [request], lambda: listener.events)
+    until(lambda: len(ask(witness, witness.pids[0])["members"]) == 1)
+    assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.slow
 def test_an_upload_to_aiohttp_finishes():
     server = start_joined("aiohttp", "handler", PATIENT)
     link = link_to(server, server.pids[0])
@@ -128,10 +199,11 @@ def test_an_upload_to_aiohttp_finishes():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "ending"), ABRUPT)
+@pytest.mark.parametrize(("name", "ending"), [*ABRUPT, ("uwsgi", ""), ("uwsgi-gevent", "")])
 def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
     size = 20 << 20
-    server = start_joined(name, ending, PATIENT)
+    # uWSGI gives up on a client that does not read for 4 s.
+    server = start_joined(name, ending, {**PATIENT, "UWSGI_SOCKET_TIMEOUT": 300})
     link = link_to(server, server.pids[0])
     link.request("GET", f"/app/download/{size}")
     response = link.getresponse()
@@ -142,7 +214,7 @@ def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "ending"), ABRUPT)
+@pytest.mark.parametrize(("name", "ending"), [*ABRUPT, ("uwsgi", ""), ("uwsgi-gevent", "")])
 def test_an_endless_request_is_reported_and_does_not_prevent_the_drain(witness, name, ending):
     server = start_joined(name, ending, {"ROOMCAST_DRAIN_TIMEOUT": "4s"})
     begin_request(server, server.pids[0])
@@ -407,13 +479,20 @@ def test_sanics_manager_keeps_its_port_when_it_replaces_workers(workers, action)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["uvicorn --fd={}", "hypercorn --bind=fd://{}"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "uvicorn --fd={} web.plain_asgi:app",
+        "hypercorn --bind=fd://{} web.plain_asgi:app",
+        "web.uwsgi --http-socket=fd://{} --master --die-on-term --threads=4 --module=web.with_flask:app",
+    ],
+)
 def test_an_inherited_socket_listens_on_after_its_supervisor(command):
     script = f"""
 import os, socket, subprocess, sys
 listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
 command = {command!r}.format(listener.fileno()).split()
-child = subprocess.Popen([sys.executable, "-m", *command, "--workers=2", "web.plain_asgi:app"], pass_fds=[listener.fileno()])
+child = subprocess.Popen([sys.executable, "-m", *command, "--workers=2"], pass_fds=[listener.fileno()])
 input()
 child.terminate()
 print("ended with", child.wait())

@@ -47,6 +47,13 @@ TRACED = {
     "fastapi-traced": ["uvicorn", "web.with_fastapi:traced", *UVICORN],
     "granian-traced": ["granian", "web.with_fastapi:traced"],
 }
+# Further ways to run uWSGI, which differ in their shutdown.
+UWSGI = {
+    "uwsgi-lazy": [*UNPINNED["uwsgi"], "--lazy-apps", "--thunder-lock"],
+    "uwsgi-hook": [*UNPINNED["uwsgi"], "--hook-master-start", "unix_signal:15 gracefully_kill_them_all"],
+    "uwsgi-skip-atexit": [*UNPINNED["uwsgi"], "--skip-atexit"],
+    "uwsgi-gevent": ["uwsgi", "web.with_flask:app", "--gevent", "200", "--gevent-early-monkey-patch"],
+}
 
 
 def slow(*names):
@@ -54,9 +61,9 @@ def slow(*names):
 
 
 def launch(name, *args, workers, env=None, wait=True, **options):
-    """Starts one of `SETUPS`, `UNPINNED` or `TRACED`. `options` are the manager's."""
+    """Starts one of `SETUPS`, `UNPINNED`, `TRACED` or `UWSGI`. `options` are the manager's."""
     env = {"ASYNC_MODE": "gevent" if "gevent" in name else "threading", "MANAGER": json.dumps(options), **(env or {})}
-    return serve(*(SETUPS | UNPINNED | TRACED)[name], *args, workers=workers, env=env, wait=wait)
+    return serve(*(SETUPS | UNPINNED | TRACED | UWSGI)[name], *args, workers=workers, env=env, wait=wait)
 
 
 def start(name, *args, workers, **options):
@@ -94,6 +101,9 @@ def link_to(server, pid, source="127.0.0.1"):
         return found
 
     link = until(find, f"a connection to the worker {pid}")
+    if "web.uwsgi" in server.name:
+        # It has closed the connection without saying so. The next request opens one to any worker.
+        link.close()
     at_end(link.close)
     return link
 

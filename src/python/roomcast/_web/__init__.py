@@ -90,8 +90,8 @@ def skips_exit_handlers() -> bool:
     return any(server.skips_exit_handlers() for server in _ALL)
 
 
-async def close_ports(deadline: float) -> None:
-    for server in _ALL:
+async def close_ports(deadline: float, is_async: bool) -> None:
+    for server in (it for it in _ALL if it.closes_with_asyncio == is_async):
         # Another version may have other names.
         with contextlib.suppress(AttributeError):
             await server.close_ports(deadline)

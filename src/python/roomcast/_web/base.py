@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from .. import _listeners
 from .._lifecycle import Addresses
 from .._listeners import Listener
+from .._options import Options
 from .._private import Environ, Internals
 from .outlet import Outlet
 
@@ -35,6 +36,7 @@ Abort = Callable[[], object]
 class Worker(Protocol):
     """A manager with a Socket.IO server, as a web server's hook sees it."""
 
+    options: Options
     is_async: bool
     internals: Internals | None
 
@@ -144,6 +146,9 @@ class Scene:
 
 class WebServer:
     """All methods are optional. Private interfaces are looked up with a fallback."""
+
+    #: Whether `close_ports` runs on an event loop. Otherwise it blocks.
+    closes_with_asyncio = True
 
     def hook(self, async_mode: str | None) -> None:
         """Wraps the web server's start and end, if it is loaded. It is called repeatedly."""

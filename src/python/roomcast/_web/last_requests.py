@@ -4,7 +4,7 @@ import asyncio
 import math
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from .. import _native
 from .._errors import warn_once
@@ -17,14 +17,18 @@ def drain_seconds() -> float:
     return _native.read_drain_seconds(os.environ.get("ROOMCAST_DRAIN_TIMEOUT", ""))
 
 
-async def finish_requests(is_busy: Callable[[], bool], deadline: float = math.inf) -> None:
+async def finish_requests(
+    is_busy: Callable[[], bool],
+    deadline: float = math.inf,
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+) -> None:
     """Call it when the ports have closed. Returns at the drain timeout or `deadline` at the latest.
 
     A proxy may have just sent a request over an idle connection. A response that began earlier
     leaves such a connection, so the pause for those requests is repeated.
     """
     deadline = min(deadline, time.monotonic() + drain_seconds())
-    await asyncio.sleep(_native.REQUEST_SECONDS)
+    await sleep(_native.REQUEST_SECONDS)
     while is_busy():
         if time.monotonic() >= deadline:
             warn_once(
@@ -32,6 +36,6 @@ async def finish_requests(is_busy: Callable[[], bool], deadline: float = math.in
                 "earlier, or raise ROOMCAST_DRAIN_TIMEOUT"
             )
             return
-        await asyncio.sleep(STEP_SECONDS)
+        await sleep(STEP_SECONDS)
         if not is_busy():
-            await asyncio.sleep(min(_native.REQUEST_SECONDS, deadline - time.monotonic()))
+            await sleep(min(_native.REQUEST_SECONDS, deadline - time.monotonic()))

@@ -12,6 +12,7 @@ import array
 import asyncio
 import contextlib
 import os
+import select
 import socket
 import struct
 import sys
@@ -48,8 +49,12 @@ SO_DETACH_FILTER = 27
 def enlist(listeners: Iterable[Any]) -> None:
     """This worker accepts on these sockets."""
     for listener in filter(_may_stop, listeners):
-        with contextlib.suppress(OSError):
-            fcntl.lockf(listener, fcntl.LOCK_SH)
+        enlist_on(listener)
+
+
+def enlist_on(listener: Any) -> None:
+    with contextlib.suppress(OSError):
+        fcntl.lockf(listener, fcntl.LOCK_SH)
 
 
 async def close_server(server: Any, verdict: Verdict | None) -> list[socket.socket]:
@@ -64,7 +69,7 @@ async def close_server(server: Any, verdict: Verdict | None) -> list[socket.sock
     while verdict and len(listeners) == 1 and _may_stop(listeners[0]):
         try:
             is_ending = verdict()
-            is_last = _resign(listeners[0])
+            is_last = resign(listeners[0])
         except OSError:
             # The system does not show the supervisor, or has no locks for sockets.
             break
@@ -78,6 +83,41 @@ async def close_server(server: Any, verdict: Verdict | None) -> list[socket.sock
         enlist(listeners)
         await asyncio.sleep(POLL_SECONDS)
     return close_port(listeners, server.close)
+
+
+def resign(listener: Any) -> bool:
+    """Returns whether this is the last worker. Of several that resign at once, one is."""
+    fcntl.lockf(listener, fcntl.LOCK_UN)
+    try:
+        fcntl.lockf(listener, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+def ignore_handshakes(listener: socket.socket) -> None:
+    """From its return on, the accept queue of a TCP socket does not grow."""
+    if listener.family == socket.AF_UNIX:
+        return
+    program = array.array("B", b"".join(struct.pack("HBBI", *it) for it in IGNORE_HANDSHAKES))
+    header = struct.pack("HP", len(IGNORE_HANDSHAKES), program.buffer_info()[0])
+    with contextlib.suppress(OSError):
+        listener.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, header)
+        time.sleep(HANDSHAKE_SECONDS)
+
+
+def has_queue(listener: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(listener, select.POLLIN)
+    return any(events & select.POLLIN for _, events in poll.poll(0))
+
+
+def stop_listening(listener: socket.socket) -> None:
+    """Refuses new connections, in all processes."""
+    with contextlib.suppress(OSError):
+        listener.shutdown(socket.SHUT_RD)
+    with contextlib.suppress(OSError):
+        listener.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
 
 
 def sockets_of(pid: int | str) -> set[int]:
@@ -102,30 +142,13 @@ def _may_stop(listener: Any) -> bool:
     return sys.platform == "linux" and is_tcp and listener.fileno() >= 0
 
 
-def _resign(listener: Any) -> bool:
-    """Returns whether this is the last worker. Of several that resign at once, one is."""
-    fcntl.lockf(listener, fcntl.LOCK_UN)
-    try:
-        fcntl.lockf(listener, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):
-        return False
-    return True
-
-
 def _stop_for_all(listener: Any, close: Callable[[], object]) -> list[socket.socket]:
     try:
         copy = socket.socket(fileno=os.dup(listener.fileno()))
     except OSError:
         return close_port([listener], close)
-    program = array.array("B", b"".join(struct.pack("HBBI", *it) for it in IGNORE_HANDSHAKES))
-    header = struct.pack("HP", len(IGNORE_HANDSHAKES), program.buffer_info()[0])
     with copy:
-        with contextlib.suppress(OSError):
-            copy.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, header)
-            time.sleep(HANDSHAKE_SECONDS)
+        ignore_handshakes(copy)
         waiting = close_port([listener], close)
-        with contextlib.suppress(OSError):
-            copy.shutdown(socket.SHUT_RD)
-        with contextlib.suppress(OSError):
-            copy.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+        stop_listening(copy)
     return waiting

@@ -1,27 +1,211 @@
-"""uWSGI. It binds its sockets, loads the application in its master, and forks from C."""
+"""uWSGI. It binds its sockets, loads the application in its master, and forks from C.
 
+SIGINT and SIGTERM end a worker at once. After SIGHUP, it stops accepting, and exits when its
+requests have finished. So a worker sends itself SIGHUP while the real signal is held back.
+"""
+
+import contextlib
+import importlib
+import inspect
+import math
+import os
 import signal
+import sys
+import threading
+import time
 
-from .base import Found, Scene, WebServer, loaded
+from .. import _native
+from .._runtime import TICK_SECONDS, run
+from . import supervisor, uwsgi_master
+from .base import Found, Scene, WebServer, loaded, workers
+from .last_requests import STEP_SECONDS, drain_seconds, finish_requests
+
+# The `si_code` of a signal from the terminal, which the master gets too.
+SI_KERNEL = 0x80
 
 
 class Uwsgi(WebServer):
+    closes_with_asyncio = False
+
+    def __init__(self) -> None:
+        self._has_fork_hook = False
+        self._watched_pid: int | None = None
+        self._is_interrupted = False
+        self._is_master_interrupted = False
+        # The first caller of `close_ports` takes it for good.
+        self._closing = threading.Lock()
+        self._is_exiting = False
+
+    def hook(self, async_mode: str | None) -> None:
+        if _is_worker():
+            self._start_watching()
+        elif loaded("uwsgi", "worker_id") and not self._has_fork_hook:
+            self._has_fork_hook = True
+            users_hook = loaded("uwsgi", "post_fork_hook")
+
+            def after_fork() -> None:
+                self._start_watching()
+                if users_hook:
+                    users_hook()
+
+            vars(sys.modules["uwsgi"])["post_fork_hook"] = after_fork
+
     def find(self, scene: Scene) -> Found | None:
         if loaded("uwsgi", "worker_id") is None:
             return None
         sockets = loaded("uwsgi", "sockets")
         return Found(None if sockets is None else list(sockets), _is_worker())
 
+    def on_fork(self) -> None:
+        if self._watched_pid not in (None, os.getpid()):
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+
     def signals_to_hold(self) -> list[int] | None:
-        # The master ends its workers with SIGINT, and reloads them with SIGHUP.
-        return [signal.SIGINT, signal.SIGHUP, signal.SIGTERM] if _is_worker() else None
+        return _signals() if _is_worker() else None
 
     def skips_exit_handlers(self) -> bool:
-        # It does while a request is running.
+        # It does while a request is running, and always with gevent.
         return _is_worker()
+
+    async def close_ports(self, deadline: float) -> None:
+        if not _is_worker():
+            return
+        deadline = min(deadline, time.monotonic() + drain_seconds())
+        if self._closing.acquire(blocking=False):
+            self._delay_exit()
+            await self._stop_accepting(deadline)
+        await finish_requests(self._is_busy, deadline, _sleep)
+
+    def _start_watching(self) -> None:
+        """Blocks SIGINT, as uWSGI does on its other threads, in order to learn who has sent it.
+
+        It is then no second signal either, if all processes have got SIGTERM before.
+        """
+        if self._watched_pid or not _may_watch():
+            return
+        self._watched_pid = os.getpid()
+        with uwsgi_master.own_listeners() as listeners:
+            for listener in listeners:
+                supervisor.enlist_on(listener)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        if _has_gevent():
+            importlib.import_module("gevent").spawn(run, self._watch())
+        else:
+            threading.Thread(target=run, args=[self._watch()], name="roomcast", daemon=True).start()
+
+    async def _watch(self) -> None:
+        while True:
+            await _sleep(TICK_SECONDS)
+            # Unlike a thread, a greenlet survives a fork.
+            if self._watched_pid != os.getpid() or self._is_exiting:
+                return
+            self._take_interrupt()
+            if not self._closing.locked():
+                _native.Signals.hold(_signals())
+            if not _native.Signals.is_pending():
+                if self._is_interrupted:
+                    os.kill(os.getpid(), signal.SIGTERM)
+            elif not workers.served(is_async=False) and not self._closing.locked():
+                await self._end_without_server()
+
+    def _take_interrupt(self) -> None:
+        if sys.platform == "linux" and (taken := signal.sigtimedwait([signal.SIGINT], 0)):
+            self._is_interrupted = True
+            if taken.si_pid == uwsgi_master.pid() or taken.si_code == SI_KERNEL:
+                self._is_master_interrupted = True
+
+    async def _end_without_server(self) -> None:
+        """The worker has not joined the cluster, but one of its last requests may do so."""
+        try:
+            await self.close_ports(math.inf)
+            for worker in workers.served(is_async=False):
+                await worker.stop()
+        finally:
+            _native.Signals.release()
+
+    def _is_master_ending(self) -> bool:
+        if not self._watched_pid:
+            return False
+        self._take_interrupt()
+        return self._is_master_interrupted or uwsgi_master.is_ending_gracefully()
+
+    async def _stop_accepting(self, deadline: float) -> None:
+        """The last worker serves the accept queue, unless a reload leaves that to its successor."""
+        with uwsgi_master.own_listeners() as listeners, contextlib.suppress(OSError):
+            last = list(filter(supervisor.resign, listeners)) if self._is_master_ending() else []
+            for listener in last:
+                supervisor.ignore_handshakes(listener)
+            while any(map(supervisor.has_queue, last)) and time.monotonic() < deadline:
+                await _sleep(STEP_SECONDS)
+            # A worker that goes on accepting would spin on a stopped socket.
+            if last and _may_hang_up():
+                for listener in last:
+                    supervisor.stop_listening(listener)
+                # A Unix socket has no filter, but keeps the connections that have just arrived.
+                await _sleep(STEP_SECONDS)
+        if _may_hang_up():
+            os.kill(os.getpid(), signal.SIGHUP)
+
+    def _delay_exit(self) -> None:
+        """The worker exits only after the drain, which ends by releasing the held signal."""
+        users_hook = loaded("uwsgi", "atexit")
+
+        def at_exit() -> None:
+            # That signal would interrupt the exit handlers. Only the main thread may ignore it.
+            with contextlib.suppress(ValueError):
+                for number in _signals():
+                    signal.signal(number, signal.SIG_IGN)
+            self._is_exiting = True
+            while _native.Signals.is_pending():
+                run(_sleep(STEP_SECONDS))
+            if users_hook:
+                users_hook()
+
+        vars(sys.modules["uwsgi"])["atexit"] = at_exit
+
+    def _is_busy(self) -> bool:
+        uwsgi = sys.modules["uwsgi"]
+        status = os.fsdecode(uwsgi.workers()[uwsgi.worker_id() - 1]["status"])
+        # The status "cheap" hides whether requests are running.
+        return not self._is_exiting and status != "idle"
 
 
 def _is_worker() -> bool:
     """The master, mules and the spooler have the id 0."""
     worker_id = loaded("uwsgi", "worker_id")
     return bool(worker_id and worker_id())
+
+
+def _signals() -> list[int]:
+    """The master ends its workers with SIGINT, and reloads them with SIGHUP or SIGTERM."""
+    return [signal.SIGINT, signal.SIGHUP, signal.SIGTERM]
+
+
+def _may_watch() -> bool:
+    # After monkey patching, a thread runs only in gevent's loop.
+    has_threads = bool(loaded("uwsgi", "has_threads")) and inspect.isbuiltin(time.sleep)
+    return (
+        sys.platform == "linux"
+        and _is_worker()
+        and os.getppid() == uwsgi_master.pid()
+        and threading.get_native_id() == os.getpid()
+        and (has_threads or _has_gevent())
+        and all(it.options.handle_shutdown and not it.is_async for it in list(workers.all))
+    )
+
+
+def _may_hang_up() -> bool:
+    """Whether SIGHUP lets the requests finish, and then calls the exit hook."""
+    if _has_gevent():
+        return True
+    # Older versions cancel their threads, which can deadlock.
+    is_recent = tuple(loaded("uwsgi", "version_info")[:3]) >= (2, 0, 27)
+    return is_recent and not uwsgi_master.options("skip-atexit|async")
+
+
+def _has_gevent() -> bool:
+    return loaded("uwsgi", "loop") in ("gevent", b"gevent")
+
+
+async def _sleep(seconds: float) -> None:
+    (importlib.import_module("gevent") if _has_gevent() else time).sleep(max(seconds, 0))
