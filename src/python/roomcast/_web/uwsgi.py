@@ -10,6 +10,7 @@ import inspect
 import math
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -135,16 +136,26 @@ class Uwsgi(WebServer):
             last = list(filter(supervisor.resign, listeners)) if self._is_master_ending() else []
             for listener in last:
                 supervisor.ignore_handshakes(listener)
-            while any(map(supervisor.has_queue, last)) and time.monotonic() < deadline:
-                await _sleep(STEP_SECONDS)
             # A worker that goes on accepting would spin on a stopped socket.
-            if last and _may_hang_up():
-                for listener in last:
-                    supervisor.stop_listening(listener)
-                # A Unix socket has no filter, but keeps the connections that have just arrived.
-                await _sleep(STEP_SECONDS)
+            for listener in last if _may_hang_up() else ():
+                await self._serve_queue(listener, deadline)
         if _may_hang_up():
             os.kill(os.getpid(), signal.SIGHUP)
+
+    async def _serve_queue(self, listener: socket.socket, deadline: float) -> None:
+        """A Unix socket has no filter, so its queue may never be empty.
+
+        It keeps that queue when it stops, but no longer shows it.
+        """
+        is_unix = listener.family == socket.AF_UNIX
+        stop_at = time.monotonic() + _native.REQUEST_SECONDS if is_unix else deadline
+        while (has_queue := supervisor.has_queue(listener)) and time.monotonic() < stop_at:
+            await _sleep(STEP_SECONDS)
+        supervisor.stop_listening(listener)
+        if is_unix:
+            await _sleep(STEP_SECONDS)
+            while has_queue and self._is_busy() and time.monotonic() < deadline:
+                await _sleep(STEP_SECONDS)
 
     def _delay_exit(self) -> None:
         """The worker exits only after the drain, which ends by releasing the held signal."""
