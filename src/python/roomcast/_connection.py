@@ -6,16 +6,19 @@ ping, because web servers hide those of WebSockets.
 """
 
 import asyncio
+import logging
 import math
 import time
 from collections.abc import Callable
 from typing import Any
 
+from ._batch import Batch
 from ._errors import logger, warn_once
 from ._node import Node
 from ._private import Internals
 from ._runtime import call, current_task
 from ._web import abort_of, outlet_of
+from ._web.wires import Wire, wire_of
 
 STEP_SECONDS = 0.02
 # How long a web server may take to report a closed connection, or to write its last message.
@@ -43,13 +46,42 @@ class Connection:
         self._open_pings = 0
         # When the client's time to confirm its last messages is up, or was no longer needed.
         self._deadline: float | None = None
-        websocket.send = self._count_ping
+        self._wire: Wire | None = None
+        self._loop = node.runtime.current_loop()
+        websocket.send = self._own_send = self._count_ping
         websocket.wait = internals.adapt(self._count_pong)
 
     @property
     def is_hanging_up(self) -> bool:
         """Whether an abort would cut a graceful end short."""
         return self._deadline is not None and time.monotonic() < self._deadline + SETTLE_SECONDS
+
+    def find_wire(self) -> bool:
+        """Call it after the first message. Returns whether this connection can take batches."""
+        if self._loop is not None and self.websocket.send is self._own_send:
+            self._wire = wire_of(self.websocket)
+        return self._wire is not None
+
+    def write(self, batch: Batch, loop: object) -> bool:
+        """Writes a batch if that needs no wait. `loop` is the caller's event loop."""
+        wire = self._wire
+        if wire is None or loop is not self._loop or self.websocket.send is not self._own_send:
+            return False
+        try:
+            if not wire.write(batch):
+                return False
+        except Exception as error:
+            # A part may have been written. The other clients still get their batches.
+            self._node.log(logging.WARNING, "failed to write to a WebSocket", error)
+            self._wire = None
+            self.abort()
+        self._open_pings += batch.pings
+        return True
+
+    def drain(self) -> None:
+        """Call it between `write` and the next use of the WebSocket itself."""
+        if self._wire:
+            self._wire.drain()
 
     def start_timeout(self) -> float:
         """The client's time includes the messages that are still queued. Returns its end."""

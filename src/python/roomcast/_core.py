@@ -372,7 +372,7 @@ class Core:
         node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **same_id)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
         _web.hook()
-        return Server(node, self.codec, self.internals, self.handlers)
+        return Server(node, self.codec, self.internals, self.handlers, self.options.batch_writes)
 
     def _runtime(self) -> type[Runtime]:
         assert self.internals

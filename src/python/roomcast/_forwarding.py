@@ -5,6 +5,7 @@ forward.
 import asyncio
 import contextlib
 import io
+import itertools
 import types
 from collections import deque
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from typing import Any
 from urllib.parse import parse_qsl, quote
 
 from . import _messages
+from ._batch import Batch, Message
 from ._connection import Connection
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Headers, Internals
@@ -20,6 +22,8 @@ from ._receipts import PollBody
 from ._runtime import Condition, Task, call, current_task
 from ._sessions import Sessions
 from ._web import client_address
+from ._web.wires import Wire
+from ._writes import BATCH_BYTES
 
 # The client's own web server sets these.
 OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}
@@ -27,7 +31,7 @@ OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "
 FAILED = object()
 
 
-class Exchange:
+class Exchange(Wire):
     """A forwarded request, on either server. After an upgrade, it is the WebSocket between them."""
 
     def __init__(self, node: Node, internals: Internals, number: int) -> None:
@@ -42,7 +46,7 @@ class Exchange:
         self.changed = Condition(node.runtime)
         self._native = node.native
         self._internals = internals
-        self._inbox: deque[tuple[bool, bytes]] = deque()
+        self._inbox: deque[Message] = deque()
         self._uncredited: int | None = None
         self._is_writable = True
 
@@ -77,6 +81,7 @@ class Exchange:
             close=adapt(lambda: call(self.end)),
             abort=self.end,
             is_forwarded=True,
+            wire=self,
         )
 
     async def send(self, message: str | bytes) -> None:
@@ -85,15 +90,32 @@ class Exchange:
         self._is_writable = False
         if not self._native.send(self.number, message):
             await self.changed.wait_for(lambda: self._is_writable or self.is_closed)
+        self._is_writable = True
 
-    async def wait(self) -> str | bytes | None:
+    def write(self, batch: Batch) -> bool:
+        if self.is_closed or not self._is_writable:
+            return False
+        for is_text, payload in batch.messages:
+            message = payload.decode() if is_text else payload
+            self._is_writable = self._native.send(self.number, message)
+        return True
+
+    async def wait(
+        self, take_all: Callable[[tuple[Message, ...]], bool] | None = None
+    ) -> str | bytes | None:
+        """Returns the next message. Until it refuses, `take_all` gets all that have arrived."""
         if self._uncredited is not None:
             self._native.credit(self.number, self._uncredited)
             self._uncredited = None
-        if not self._inbox:
-            await self.changed.wait_for(lambda: self._inbox or self.is_closed)
-        if not self._inbox:
-            return None
+        while True:
+            if not self._inbox:
+                await self.changed.wait_for(lambda: self._inbox or self.is_closed)
+            if not self._inbox:
+                return None
+            if not (take_all and take_all(messages := tuple(self._inbox))):
+                break
+            for _ in messages:
+                self._native.credit(self.number, len(self._inbox.popleft()[1]))
         is_text, payload = self._inbox.popleft()
         self._uncredited = len(payload)
         return payload.decode() if is_text else payload
@@ -212,12 +234,30 @@ class Forwarding:
 
     async def _relay(self, client: Any, owner: Exchange) -> list[bytes]:
         is_writing = True
+        writes = self._sessions.writes
+        loop = self._node.runtime.current_loop()
+        singles = itertools.count()
+        has_wire = False
 
-        async def copy(source: Any, send: Function) -> None:
+        def write_all(messages: tuple[Message, ...]) -> bool:
+            # The engine's window limits their size, unless there is only one.
+            if len(messages[0][1]) > BATCH_BYTES:
+                return False
+            is_written = connection.write(writes.forwarded_batch_of(messages), loop)
+            connection.drain()
+            return is_written
+
+        async def next_single() -> str | bytes | None:
+            nonlocal has_wire
+            if next(singles) == 1:
+                has_wire = writes.is_batching and connection.find_wire()
+            return await owner.wait(write_all if has_wire else None)
+
+        async def copy(wait: Function, send: Function) -> None:
             # Each web server has its own exceptions for a closed connection.
             try:
                 with contextlib.suppress(Exception):
-                    while (message := await call(source.wait)) is not None:
+                    while (message := await call(wait)) is not None:
                         await call(send, message)
             finally:
                 self._sessions.linger(connection)
@@ -231,7 +271,7 @@ class Forwarding:
             nonlocal is_writing
             connection.tasks.add(current_task())
             try:
-                await copy(owner, client.send)
+                await copy(next_single, client.send)
                 await connection.hang_up(confirms=not owner.is_broken)
             finally:
                 is_writing = False
@@ -243,7 +283,7 @@ class Forwarding:
             # This is how Sanic reports a closed connection. The wait below ends in any case,
             # because the connection lingers.
             with contextlib.suppress(asyncio.CancelledError):
-                await copy(client, pass_on)
+                await copy(client.wait, pass_on)
             owner.end()
             await owner.changed.wait_for(lambda: not is_writing)
         return []

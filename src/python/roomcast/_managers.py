@@ -47,6 +47,7 @@ class _Base:
         callback_timeout: float = 300,
         find_workers: bool = True,
         handle_shutdown: bool = True,
+        batch_writes: bool = True,
         auto_flush: bool = True,
         serializer: str | type = "default",
         json: Any = None,
@@ -107,6 +108,8 @@ class _Base:
             find_workers: Whether to look for the application's other workers on this machine.
             handle_shutdown: Whether the manager shuts down with the web server. Otherwise call
                 `stop`.
+            batch_writes: Whether a WebSocket client gets all messages of one turn of the event loop
+                in one write, under uvicorn and gevent. It receives the same packets either way.
             auto_flush: Whether each emit of a job waits up to 2 s for the servers' confirmation,
                 and logs a warning if none arrives. For many messages, pass `False` and call `flush`
                 at the end. A normal exit also flushes, for up to 5 s.
@@ -144,6 +147,7 @@ class _Base:
             auto_flush=auto_flush,
             find_workers=find_workers,
             handle_shutdown=handle_shutdown,
+            batch_writes=batch_writes,
             callback_timeout=_options.seconds("callback_timeout", callback_timeout),
         )
         is_async = isinstance(self, socketio.AsyncManager)

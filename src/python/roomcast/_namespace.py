@@ -16,6 +16,7 @@ from ._private import Internals
 from ._rooms import name_of, room_of
 from ._runtime import call
 from ._sessions import Session
+from ._writes import Writes
 
 
 class Client:
@@ -88,16 +89,20 @@ class Namespace:
         if name in client.rooms:
             self._all.internals.leave_room(client.sid, self.path, client.rooms.pop(name))
 
-    def send(self, client: Client, frames: list[Frame]) -> None:
-        if client.is_leaving:
-            return
-        if client.session:
-            client.session.write(frames)
-            return
-        for frame in frames:
-            sending = self._all.internals.send_unmanaged(client.eio_sid, frame)
-            if inspect.iscoroutine(sending):
-                self._all.node.runtime.spawn(sending)
+    def send(self, clients: list[Client], frames: list[Frame]) -> None:
+        frames[0].is_delivery = True
+        sessions = []
+        for client in clients:
+            if client.is_leaving:
+                continue
+            if client.session:
+                sessions.append(client.session)
+                continue
+            for frame in frames:
+                sending = self._all.internals.send_unmanaged(client.eio_sid, frame)
+                if inspect.iscoroutine(sending):
+                    self._all.node.runtime.spawn(sending)
+        self._all.writes.send(sessions, frames)
 
     def on_write(self, header: _messages.Write, payload: bytes) -> None:
         codec = self._all.codec
@@ -105,9 +110,7 @@ class Namespace:
         clients = self._clients(header["to"])
         ack = header["ack"]
         if ack is None:
-            frames = codec.frames(self.path, parts)
-            for client in clients:
-                self.send(client, frames)
+            self.send(clients, codec.frames(self.path, parts))
             return
         add_callback = self._all.internals.add_callback
         if "own" in ack:
@@ -115,7 +118,7 @@ class Namespace:
             assert callback
             for client in clients:
                 self.send(
-                    client, codec.frames(self.path, parts, add_callback(client.sid, callback))
+                    [client], codec.frames(self.path, parts, add_callback(client.sid, callback))
                 )
             return
         request = ack["request"]
@@ -124,7 +127,7 @@ class Namespace:
             client.acks[request] = add_callback(
                 client.sid, functools.partial(self._acknowledge, request, client)
             )
-            self.send(client, codec.frames(self.path, parts, client.acks[request]))
+            self.send([client], codec.frames(self.path, parts, client.acks[request]))
         for gone in header["to"]:
             if gone not in self._by_number:
                 self.native.answer(request, gone, None, [])
@@ -180,6 +183,7 @@ class Namespace:
 class Namespaces:
     # Only a node with a server has clients.
     internals: Internals
+    writes: Writes
 
     def __init__(self, node: Node, codec: Codec) -> None:
         self.node = node

@@ -18,6 +18,7 @@ class Options:
     auto_flush: bool
     find_workers: bool
     handle_shutdown: bool
+    batch_writes: bool
     callback_timeout: float
 
 

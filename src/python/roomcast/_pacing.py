@@ -43,6 +43,13 @@ class Pacer:
         is_limited = not (is_last or self._socket.is_upgraded())
         self._socket.limit_batch_bytes(self._poll_bytes if is_limited else math.inf)
 
+    def is_ping_due(self, size: int) -> bool:
+        """For this many bytes that bypass the queue."""
+        return self._unpinged_bytes + size > STEP_BYTES
+
+    def on_written(self, size: int, has_ping: bool) -> None:
+        self._unpinged_bytes = size if has_ping else self._unpinged_bytes + size
+
     def with_pings(self, packets: list[Any], size: int) -> list[Any]:
         if not self._socket.is_upgraded():
             if size >= self._poll_bytes:

@@ -16,6 +16,7 @@ import re
 import sys
 from collections.abc import Callable, Hashable
 from pathlib import Path
+from types import FunctionType, MethodType
 from typing import Any, Protocol
 
 import socketio
@@ -82,6 +83,14 @@ def are_tested() -> bool:
         numbers(oldest) <= numbers(_version(name)) <= numbers(newest) and _is_unchanged(name)
         for name, (oldest, newest) in TESTED.items()
     )
+
+
+def is_defined_in(function: object, *prefixes: str) -> bool:
+    """Whether a function or method is from such a module. A wrapper often copies `__module__`."""
+    if type(function) is MethodType:
+        function = function.__func__
+    module: str = function.__globals__.get("__name__", "") if type(function) is FunctionType else ""
+    return module.startswith(prefixes)
 
 
 def _version(name: str) -> str:
@@ -367,8 +376,16 @@ class EngineSocket:
         self._queue = self._socket.queue
         self.put: Callable[[object], None] = self._queue.put_nowait
         self.poll: Function = self._socket.poll
-        self._socket.poll = internals.adapt(poll)
+        self._socket.poll = self._own_poll = internals.adapt(poll)
         self.ping_timeout: float = internals.eio.ping_timeout
+
+    def is_observed(self) -> bool:
+        """Whether foreign code sees the packets that the transport takes."""
+        return self._socket.poll is not self._own_poll or not is_defined_in(self.poll, "engineio.")
+
+    def before_other_packets(self, callback: Callable[[], None]) -> None:
+        """Calls back before anything enters the queue, except through `put` of this class."""
+        self._batched().before_put = callback
 
     def limit_batches(self, packets: int) -> None:
         self._batched().most_packets = packets
@@ -440,6 +457,7 @@ class _BatchedQueue:
     def __init__(self, queue: Any, empty: type[Exception]) -> None:
         self.most_packets = math.inf
         self.most_bytes = math.inf
+        self.before_put: Callable[[], None] | None = None
         self._queue = queue
         self._empty = empty
         self._taken = 0
@@ -447,6 +465,16 @@ class _BatchedQueue:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._queue, name)
+
+    def put(self, *args: Any, **kwargs: Any) -> Any:
+        if self.before_put:
+            self.before_put()
+        return self._queue.put(*args, **kwargs)
+
+    def put_nowait(self, packet: object) -> None:
+        if self.before_put:
+            self.before_put()
+        self._queue.put_nowait(packet)
 
     def get(self, block: bool = True, **timeout: float) -> Any:
         if not block:

@@ -17,6 +17,7 @@ from ._presence import Watches
 from ._private import Internals
 from ._runtime import Condition, Runtime
 from ._serving import Serving
+from ._writes import Writes
 
 # How long a worker with state waits for its successor. gunicorn kills it after 30 s.
 SUCCESSOR_SECONDS = 20
@@ -117,8 +118,11 @@ class Losses:
 
 
 class Server(Running):
-    def __init__(self, node: Node, codec: Codec, internals: Internals, handlers: Handlers) -> None:
-        self.serving = Serving(node, internals)
+    def __init__(
+        self, node: Node, codec: Codec, internals: Internals, handlers: Handlers, batch_writes: bool
+    ) -> None:
+        writes = Writes(node, batch_writes)
+        self.serving = Serving(node, internals, writes)
         # Whether it stops only to start again with other keys.
         self.is_moving = False
         # Whether roomcast itself closes the web server's ports, which then causes no second end.
@@ -134,6 +138,7 @@ class Server(Running):
         node.handlers["overflow"] = self._on_overflow
         super().__init__(node, codec, self._upload_bytes)
         self.namespaces.internals = internals
+        self.namespaces.writes = writes
         self.watches = Watches(self.namespaces)
 
     async def flush(self, timeout: float) -> None:

@@ -90,6 +90,14 @@ class Runtime(ABC):
     def event(self) -> tuple[Callable[[], object], Callable[[], object]]:
         """A function for any thread that sets a new event, and one that waits for it."""
 
+    def current_loop(self) -> object:
+        """The event loop of the caller's thread. `None` if there is none."""
+        return None
+
+    def soon(self, callback: Callable[[], None]) -> bool:
+        """Calls back after the tasks that are ready now. Refuses outside the serving event loop."""
+        return False
+
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             self.is_closed = self.is_closed or not self.wake.recv(4096)
@@ -179,6 +187,19 @@ class Gevent(Runtime):
 
         gevent.spawn(run, _logged(task))
 
+    def current_loop(self) -> object:
+        import gevent
+
+        return gevent.get_hub()
+
+    def soon(self, callback: Callable[[], None]) -> bool:
+        import gevent
+
+        if gevent.get_hub() is not self._hub:
+            return False
+        gevent.spawn_raw(callback)
+        return True
+
     async def sleep(self, seconds: float) -> None:
         import gevent
 
@@ -215,6 +236,15 @@ class Asyncio(Runtime):
             contextvars.Context().run(start)
         elif not self._post(start):
             task.close()
+
+    def current_loop(self) -> object:
+        return _current_loop()
+
+    def soon(self, callback: Callable[[], None]) -> bool:
+        if self._loop is None or _current_loop() is not self._loop:
+            return False
+        self._loop.call_soon(callback)
+        return True
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

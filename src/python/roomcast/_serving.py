@@ -18,6 +18,7 @@ from ._private import FORWARDED, Environ, Function, Internals
 from ._runtime import Condition, call
 from ._sessions import Session, Sessions
 from ._unread import UnreadResponses
+from ._writes import Writes
 
 # The length of a session id that names a Python or Node.js server.
 NAMED_ID_LENGTH = 36
@@ -41,8 +42,8 @@ _current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar(
 
 
 class Serving:
-    def __init__(self, node: Node, internals: Internals) -> None:
-        self.sessions = Sessions(node, internals)
+    def __init__(self, node: Node, internals: Internals, writes: Writes) -> None:
+        self.sessions = Sessions(node, internals, writes)
         self.forwarding = Forwarding(node, internals, self.sessions, self.handle)
         self.unread = UnreadResponses(node, internals)
         self.is_leaving = False
@@ -134,7 +135,11 @@ class Serving:
         request = _current.get()
         session = request.session if request else None
         with self.sessions.track(websocket) as connection:
-            if session is None or session.connection:
+            if session is None:
+                return await call(proceed, websocket)
+            if session.connection:
+                # Either of the two may complete the upgrade.
+                session.forgo_wire()
                 return await call(proceed, websocket)
             session.connection = connection
             try:

@@ -4,26 +4,28 @@ import asyncio
 import contextlib
 import contextvars
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from engineio.exceptions import QueueEmpty
 
 from . import _disconnects, _messages, _native
-from ._codec import Frame
+from ._codec import Frame, Ping
 from ._connection import STEP_SECONDS, Connection
 from ._errors import warn_once
 from ._node import Node
 from ._pacing import Pacer
 from ._private import EngineSocket, Internals
 from ._runtime import call, current_task
+from ._writes import Writes
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20
+_PING = Ping()
 
 
 class Session:
-    def __init__(self, node: Node, internals: Internals, eio_sid: str) -> None:
+    def __init__(self, node: Node, internals: Internals, writes: Writes, eio_sid: str) -> None:
         self.socket = EngineSocket(internals, eio_sid, self._poll)
         self.backlog: _native.Backlog | None = node.native.backlog(eio_sid)
         self.connection: Connection | None = None
@@ -39,6 +41,15 @@ class Session:
         self._is_polled = False
         self._is_discarded = False
         self._pacer: Pacer | None = None
+        # The messages of this turn: see `_writes`. They are newer than all in the queue.
+        self.held: list[Frame] = []
+        self.has_wire = False
+        self._seeks_wire = writes.is_batching
+        # Whether the WebSocket's writer has written all that was ever queued. An empty queue is no
+        # proof, because the writer resumes some turns after it has taken a packet.
+        self._is_idle = False
+        self._writes = writes
+        self._lock = node.lock
 
     def expect_replay(self) -> None:
         self._pacer = self._pacer or Pacer(self.socket)
@@ -49,9 +60,37 @@ class Session:
             variable.set(value)
 
     def write(self, frames: list[Frame]) -> None:
-        if not self.is_closed:
-            for frame in frames:
-                self.socket.put(frame)
+        """The caller must hold the node's lock, as for `enqueue` and `release`."""
+        self._writes.send([self], frames)
+
+    def enqueue(self, frames: Iterable[Frame]) -> None:
+        self._is_idle = False
+        for frame in frames:
+            self.socket.put(frame)
+            self._writes.single += frame.is_delivery
+
+    def release(self, loop: object) -> None:
+        """Writes the held messages, or else queues them. `loop` is the caller's event loop."""
+        frames = tuple(self.held)
+        if not frames:
+            return
+        self.held.clear()
+        if not (self._is_idle and self.connection):
+            return self.enqueue(frames)
+        batch = self._writes.batch_of(frames)
+        pacer = self._pacer
+        if pacer and pacer.is_ping_due(batch.charged):
+            batch = self._writes.batch_of((_PING, *frames))
+        if not self.connection.write(batch, loop):
+            return self.enqueue(frames)
+        self._writes.batched += batch.deliveries
+        if pacer:
+            pacer.on_written(batch.charged, batch.pings > 0)
+        if self.backlog:
+            self.backlog.set_ready(batch.charged)
+
+    def forgo_wire(self) -> None:
+        self._seeks_wire = False
 
     async def close(self) -> None:
         """Ends the session as a broken connection does, so that its client reconnects."""
@@ -60,6 +99,7 @@ class Session:
             # Engine.IO calls this when it has written the last message.
             connection.websocket.close = self._internals.adapt(connection.hang_up)
             connection.start_timeout()
+        self._before_other_packet()
         self.socket.put(None)
         await self.socket.close()
 
@@ -70,7 +110,7 @@ class Session:
         """
         self.is_closed = True
         for _ in range(50):
-            if not self.socket.is_busy():
+            if not (self.held or self.socket.is_busy()):
                 break
             await self._runtime.sleep(STEP_SECONDS)
         await self.close()
@@ -87,9 +127,24 @@ class Session:
         self._is_discarded = True
         self.is_closed = True
         self.backlog = None
+        self.held.clear()
         self._batch.clear()
         self.socket.clear()
         self.socket.put(None)
+
+    def _before_other_packet(self) -> None:
+        with self._lock:
+            self.release(self._runtime.current_loop())
+            self._is_idle = False
+
+    def _check_idle(self, connection: Connection) -> None:
+        with self._lock:
+            self._is_idle = self.socket.is_upgraded() and not self.socket.is_busy()
+            if self._is_idle and self._seeks_wire:
+                self._seeks_wire = False
+                self.has_wire = not self.socket.is_observed() and connection.find_wire()
+                if self.has_wire:
+                    self.socket.before_other_packets(self._before_other_packet)
 
     async def _poll(self) -> list[Any]:
         self._batch = []
@@ -98,13 +153,17 @@ class Session:
         self._batch_bytes = 0
         if self._pacer:
             self._pacer.before_batch(is_last=self.is_closed)
+        if (self.has_wire or self._seeks_wire) and (connection := self.connection):
+            self._check_idle(connection)
         self._is_polled = True
         try:
             packets: list[Any] = await call(self.socket.poll)
         finally:
-            self._is_polled = False
+            self._is_polled = self._is_idle = False
             if backlog:
                 backlog.set_behind()
+            if self.has_wire and self.connection:
+                self.connection.drain()
         # On another thread, `discard` may have taken packets from between these.
         if self._is_discarded or (not packets and self.is_closed):
             # Engine.IO responds with an error, instead of a payload that clients cannot parse.
@@ -120,7 +179,8 @@ class Session:
 
 
 class Sessions:
-    def __init__(self, node: Node, internals: Internals) -> None:
+    def __init__(self, node: Node, internals: Internals, writes: Writes) -> None:
+        self.writes = writes
         self.by_id: dict[str, Session] = {}
         self.connections: set[Connection] = set()
         self._node = node
@@ -131,7 +191,7 @@ class Sessions:
         node.tickers.append(self._abort_overdue)
 
     def open(self, eio_sid: str) -> Session:
-        session = self.by_id[eio_sid] = Session(self._node, self._internals, eio_sid)
+        session = self.by_id[eio_sid] = Session(self._node, self._internals, self.writes, eio_sid)
         return session
 
     def forget(self, eio_sid: str) -> None:

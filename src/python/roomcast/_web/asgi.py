@@ -6,6 +6,8 @@ import functools
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any
 
+from .._private import is_defined_in
+
 _WRAPPERS = (BuiltinMethodType, FunctionType, MethodType, functools.partial)
 # The limit for the functions that are searched.
 MAX_WRAPPERS = 1000
@@ -31,6 +33,15 @@ def owner_of(receive: Any, send: Any, package: str) -> Any:
             seen.add(id(wrapper))
             waiting.extend(it for it in _held_by(wrapper) if isinstance(it, _WRAPPERS))
     return None
+
+
+def behind_starlette(send: Any) -> Any:
+    """Skips the wrappers of Starlette and FastAPI, which look only at HTTP responses."""
+    for _ in range(MAX_WRAPPERS):
+        if not is_defined_in(send, "starlette.", "fastapi."):
+            break
+        send = send.__closure__[send.__code__.co_freevars.index("send")].cell_contents
+    return send
 
 
 def _held_by(wrapper: Any) -> list[object]:

@@ -1,0 +1,80 @@
+"""Encodes several WebSocket messages as one buffer of frames, which their recipients share."""
+
+import struct
+import zlib
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+# Whether it is text, and its payload.
+Message = tuple[bool, bytes]
+PING: Message = (True, b"2")
+# A shorter batch is compressed for each client, because it needs the earlier messages to get small.
+SHARED_DEFLATE_MESSAGES = 8
+_TEXT = 0x81
+_BINARY = 0x82
+_COMPRESSED = 0x40
+
+
+class Deflate(NamedTuple):
+    """The permessage-deflate extension of a connection (RFC 7692)."""
+
+    window_bits: int
+    # The web server's own compressor. `None` if no message may refer to an earlier one.
+    context: "zlib._Compress | None"
+
+
+class Batch:
+    __slots__ = ("_deflated", "_plain", "charged", "deliveries", "messages", "pings")
+
+    def __init__(self, messages: Sequence[Message], charged: int = 0, deliveries: int = 0) -> None:
+        self.messages = messages
+        # Its share of each recipient's backlog.
+        self.charged = charged
+        self.deliveries = deliveries
+        self.pings = messages.count(PING)
+        self._plain = b""
+        self._deflated: dict[tuple[int, int], bytes] = {}
+
+    def encode(self, deflate: Deflate | None) -> bytes:
+        """The result must be the next data on the connection, because its context has changed."""
+        if deflate is None:
+            self._plain = self._plain or _framed(self.messages, 0)
+            return self._plain
+        if deflate.context is None:
+            return self._shared(deflate.window_bits, zlib.Z_FULL_FLUSH)
+        if len(self.messages) < SHARED_DEFLATE_MESSAGES:
+            return self._compressed(deflate.context, zlib.Z_SYNC_FLUSH)
+        # The client's window gets data that this context has not seen, so the context must forget
+        # its own. The output is an empty block, which the client does not need.
+        deflate.context.flush(zlib.Z_FULL_FLUSH)
+        return self._shared(deflate.window_bits, zlib.Z_SYNC_FLUSH)
+
+    def _shared(self, window_bits: int, flush: int) -> bytes:
+        """Refers to no data before this batch, so it is valid after any history."""
+        key = (window_bits, flush)
+        if key not in self._deflated:
+            self._deflated[key] = self._compressed(zlib.compressobj(wbits=-window_bits), flush)
+        return self._deflated[key]
+
+    def _compressed(self, context: "zlib._Compress", flush: int) -> bytes:
+        # Each flush ends with the same four bytes, which the receiver adds again.
+        messages = [
+            (is_text, (context.compress(payload) + context.flush(flush))[:-4])
+            for is_text, payload in self.messages
+        ]
+        return _framed(messages, _COMPRESSED)
+
+
+def _framed(messages: Iterable[Message], flags: int) -> bytes:
+    parts: list[bytes] = []
+    for is_text, payload in messages:
+        kind = flags | (_TEXT if is_text else _BINARY)
+        size = len(payload)
+        if size < 126:
+            head = struct.pack("!BB", kind, size)
+        elif size < 1 << 16:
+            head = struct.pack("!BBH", kind, 126, size)
+        else:
+            head = struct.pack("!BBQ", kind, 127, size)
+        parts += (head, payload)
+    return b"".join(parts)

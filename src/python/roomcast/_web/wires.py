@@ -1,0 +1,165 @@
+"""Writes batches to the connection of a WebSocket, past the library that frames its messages.
+
+A connection has no wire if a private member is missing, or if foreign code would see its messages.
+"""
+
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any
+
+from .._batch import Batch, Deflate
+from .._private import is_defined_in
+from .asgi import behind_starlette
+from .outlet import Outlet
+
+
+class Wire(ABC):
+    @abstractmethod
+    def write(self, batch: Batch) -> bool:
+        """Never waits. Refuses the batch if the connection is closing, or still has unsent data."""
+
+    def drain(self) -> None:  # noqa: B027
+        """Returns when the library may write again."""
+
+
+def wire_of(websocket: Any) -> Wire | None:
+    """For a driver's WebSocket that has sent its first message."""
+    if getattr(websocket, "is_forwarded", False):
+        wire: Wire = websocket.wire
+        return wire
+    for find in (_of_uvicorn, _of_simple_websocket, _of_gevent_websocket):
+        with contextlib.suppress(AttributeError, ImportError, KeyError, TypeError, ValueError):
+            _expect_own(type(websocket).send, "engineio.")
+            return find(websocket)
+    return None
+
+
+class _TransportWire(Wire):
+    def __init__(
+        self, transport: Any, is_open: Callable[[], bool], deflate: Deflate | None
+    ) -> None:
+        _expect(is_open())
+        self._transport = transport
+        self._is_open = is_open
+        self._deflate = deflate
+
+    def write(self, batch: Batch) -> bool:
+        transport = self._transport
+        if transport.is_closing() or transport.get_write_buffer_size() or not self._is_open():
+            return False
+        transport.write(batch.encode(self._deflate))
+        return True
+
+
+class _GeventWire(Wire):
+    def __init__(self, socket: Any, is_open: Callable[[], bool], deflate: Deflate | None) -> None:
+        import gevent.socket
+
+        _expect(isinstance(socket, gevent.socket.socket) and is_open())
+        self._socket = socket
+        self._is_open = is_open
+        self._deflate = deflate
+        self._is_plain = type(socket) is gevent.socket.socket
+        # The greenlet that writes what the system did not take at once, and with TLS everything.
+        self._sender: Any = None
+
+    def write(self, batch: Batch) -> bool:
+        if self._sender is not None or not self._is_open():
+            return False
+        data = batch.encode(self._deflate)
+        try:
+            sent = self._socket.send(data, timeout=0.0) if self._is_plain else 0
+        except OSError:
+            sent = 0
+        if sent < len(data):
+            import gevent
+
+            self._sender = gevent.spawn(self._send_rest, data[sent:])
+        return True
+
+    def drain(self) -> None:
+        if self._sender is not None:
+            self._sender.join()
+
+    def _send_rest(self, data: bytes) -> None:
+        try:
+            if self._is_open():
+                self._socket.sendall(data)
+        except Exception:
+            # No message may follow the gap.
+            with contextlib.suppress(OSError):
+                Outlet(self._socket).abort()
+        finally:
+            self._sender = None
+
+
+def _of_uvicorn(websocket: Any) -> Wire:
+    send = behind_starlette(websocket.asgi_send)
+    _expect_own(send, "uvicorn.protocols.websockets.")
+    protocol = send.__self__
+    transport = protocol.transport
+    # With HTTP/2, a WebSocket would not have the connection for itself.
+    _expect(protocol.scope["http_version"] == "1.1")
+    if is_defined_in(send, "uvicorn.protocols.websockets.wsproto_impl"):
+        return _TransportWire(transport, *_of_wsproto(protocol.conn))
+    if is_defined_in(send, "uvicorn.protocols.websockets.websockets_impl"):
+        _expect_own(protocol.send, "websockets.")
+        return _TransportWire(transport, *_of_websockets(protocol))
+    _expect_own(protocol.conn.send_text, "websockets.")
+    return _TransportWire(transport, *_of_websockets(protocol.conn))
+
+
+def _of_simple_websocket(websocket: Any) -> Wire:
+    server = websocket.ws
+    _expect_own(server.send, "simple_websocket.")
+    # Older versions have the second name.
+    is_open, deflate = _of_wsproto(getattr(server, "ws", None) or server.conn)
+    return _GeventWire(server.sock, lambda: server.connected and is_open(), deflate)
+
+
+def _of_gevent_websocket(websocket: Any) -> Wire:
+    server = websocket._sock
+    _expect_own(server.send, "geventwebsocket.")
+    _expect_own(server.send_frame, "geventwebsocket.")
+    # Only forks of this package compress.
+    _expect(not getattr(server, "do_compress", False))
+    return _GeventWire(server.handler.socket, lambda: not server.closed, None)
+
+
+def _of_websockets(protocol: Any) -> tuple[Callable[[], bool], Deflate | None]:
+    # With this flag, it logs each frame.
+    _expect(not protocol.debug)
+    deflate = None
+    if extension := _deflate_in(protocol.extensions):
+        context = None if extension.local_no_context_takeover else extension.encoder
+        deflate = Deflate(extension.local_max_window_bits, context)
+    return _open_check(protocol), deflate
+
+
+def _of_wsproto(protocol: Any) -> tuple[Callable[[], bool], Deflate | None]:
+    _expect_own(protocol.send, "wsproto")
+    deflate = None
+    if extension := _deflate_in(protocol.connection._proto.extensions):
+        _expect(extension._compressor or extension.server_no_context_takeover)
+        deflate = Deflate(extension.server_max_window_bits, extension._compressor)
+    return _open_check(protocol.connection), deflate
+
+
+def _deflate_in(extensions: list[Any]) -> Any:
+    _expect([it.name for it in extensions] in ([], ["permessage-deflate"]))
+    return extensions[0] if extensions else None
+
+
+def _open_check(protocol: Any) -> Callable[[], bool]:
+    open_state = type(protocol.state).OPEN
+    return lambda: protocol.state is open_state
+
+
+def _expect_own(function: object, package: str) -> None:
+    _expect(is_defined_in(function, package))
+
+
+def _expect(holds: object) -> None:
+    if not holds:
+        raise ValueError("this connection cannot take batches")
