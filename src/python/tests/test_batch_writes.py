@@ -1,0 +1,123 @@
+"""Clients get the same packets with and without `batch_writes`. `BATCH_SEEDS=7` or `1-30` selects the seeds."""
+
+import datetime
+import json
+import os
+import re
+import ssl
+import urllib.request
+from pathlib import Path
+
+import pytest
+from harness import DEADLINE_SECONDS, free_port, scope, serve, until
+from roomcast._pacing import STEP_BYTES
+from write_plans import RawClient, Site, emit, play
+
+SLOW_SETUPS = {
+    "wsproto": {"ws": "wsproto"},
+    "legacy websockets": {"ws": "websockets"},
+    "fastapi on uvloop": {"fastapi": True, "uvloop": True},
+    "msgpack": {"serializer": "msgpack"},
+    "tls": {"tls": True},
+    "tls on uvloop": {"tls": True, "uvloop": True},
+    "tls on gevent": {"tls": True, "gevent": True},
+}
+
+
+class Servers:
+    def __init__(self, setup: dict, pem: Path | None = None):
+        self._ports = free_port(8)
+        self.process = serve("script", "batches", env={"SETUP": json.dumps(setup), "PORTS": self._ports, **({"PEM": pem} if pem else {})})
+        tls = pem and ssl.create_default_context(cafile=pem)
+        if tls:
+            tls.check_hostname = False
+        self.site = Site(self.process.port, tls, "serializer" in setup)
+        with scope():
+            clients = [RawClient(self.site, name) for name in ("on-relay", "off-relay")]
+            until(lambda: all(client.call("servers") == [2] for client in clients))
+
+    def deliveries(self, server: str, path: str) -> float:
+        url = f"http://127.0.0.1:{self._ports + {'on': 4, 'off': 6}[server]}/metrics"
+        with urllib.request.urlopen(url, timeout=DEADLINE_SECONDS) as response:
+            return float(re.search(rf'^roomcast_client_deliveries_total{{.*path="{path}".*}} (.*)$', response.read().decode(), re.M)[1])
+
+
+@pytest.fixture(scope="module")
+def uvicorn() -> Servers:
+    return Servers({})
+
+
+def self_signed(pem: Path) -> Path:
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    key = Ed25519PrivateKey.generate()
+    name = x509.Name.from_rfc4514_string("CN=test")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, datetime.datetime(2020, 1, 1), datetime.datetime(2120, 1, 1))
+    certificate = builder.sign(key, None).public_bytes(Encoding.PEM)
+    pem.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate)
+    return pem
+
+
+def compare(servers: Servers, seeds: int) -> None:
+    def summary(server: str, seed: int) -> list[list[tuple]]:
+        with scope():
+            return [[(it[:24], hash(it)) for it in packets] for packets in play(servers.site, server, seed)]
+
+    first, _, last = os.environ.get("BATCH_SEEDS", f"1-{seeds}").partition("-")
+    for seed in range(int(first), int(last or first) + 1):
+        for number, (batched, single) in enumerate(zip(summary("on", seed), summary("off", seed), strict=True)):
+            assert batched == single, f"client {number} with seed {seed}"
+    until(lambda: all(servers.deliveries(*it) for it in [("on", "batched"), ("on", "single"), ("off", "single")]), "both paths")
+    assert servers.deliveries("off", "batched") == 0
+    assert "failed to write" not in servers.process.output
+    assert "dropped a message" not in servers.process.output
+
+
+def test_clients_get_the_same_packets_under_uvicorn(uvicorn: Servers, is_slow: bool):
+    compare(uvicorn, 40 if is_slow else 2)
+    assert uvicorn.process.tracebacks == []
+
+
+@pytest.mark.slow
+def test_clients_get_the_same_packets_under_gevent():
+    compare(Servers({"gevent": True}), 40)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SLOW_SETUPS)
+def test_clients_get_the_same_packets_in_other_setups(name: str, tmp_path: Path):
+    setup = SLOW_SETUPS[name]
+    compare(Servers(setup, self_signed(tmp_path / "test.pem") if "tls" in setup else None), 8)
+
+
+def test_middleware_sees_every_message(uvicorn: Servers):
+    client = RawClient(uvicorn.site, "on", query="&observed")
+    client.call("play", [], [emit(str(it)) for it in range(20)])
+    received = client.packets.copy()
+    assert len(received) == 21
+    assert client.call("observed")[0][-21:] == received
+
+
+def test_a_batch_is_compressed(uvicorn: Servers):
+    client = RawClient(uvicorn.site, "on", deflate={})
+    client.call("play", [], [emit(str(it), size=1000) for it in range(20)])
+    assert client.wire_bytes < sum(map(len, client.packets)) / 10
+
+
+def test_a_replay_client_gets_pings_between_its_batches(uvicorn: Servers):
+    client = RawClient(uvicorn.site, "on", auth={"roomcast": {"v": 2}})
+    for _ in range(36):
+        client.call("play", [], [emit("news", form="text", size=STEP_BYTES // 8)])
+    assert 3 <= client.packets.count("2") <= 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("setup", "path", "other"), [({}, "batched", "single"), ({"admin": True}, "single", "batched")])
+def test_the_metric_counts_each_delivery_and_the_admin_ui_gets_no_batches(setup: dict, path: str, other: str):
+    servers = Servers(setup)
+    clients = [RawClient(servers.site, "on") for _ in range(3)]
+    clients[0].call("play", [], [emit("first"), emit("second", form="binary")])
+    until(lambda: servers.deliveries("on", path) == 6)
+    assert servers.deliveries("on", other) == 0
