@@ -53,6 +53,8 @@ class Exchange(Wire):
     def on_step(self, header: _messages.Step, payload: bytes) -> None:
         if header["step"] == "message":
             self._inbox.append((header["isText"], payload))
+            if len(self._inbox) > 1:
+                return  # the first one has woken the reader
         elif header["step"] == "response":
             self.response = (header, payload)
         elif header["step"] == "writable":

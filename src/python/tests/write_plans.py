@@ -161,7 +161,9 @@ def play(site: Site, server: str, seed: int) -> list[list[Packet]]:
     for now in range(ROUNDS):
         steps = [["join", it, rng.choice(ROOMS)] for it in present]
         for number in range(30):
-            steps += _steps(rng, f"{now}.{number}", present, has_large=now == 1 and number < 20)
+            steps += _steps(rng, f"{now}.{number}", present)
+            if now == 1 and number % 10 == 0:
+                steps += _around_the_limit(rng, f"large {number}", count=rng.choice([1, 2, 4]) if number else 1)
         if now >= ROUNDS - 2:
             steps += [emit("farewell"), [["disconnect", "close"][now % 2], present.pop()]]
         clients[0].begin_call("play", [it.sid for it in clients], [*steps, emit(f"end of {now}")])
@@ -176,7 +178,7 @@ def play(site: Site, server: str, seed: int) -> list[list[Packet]]:
     return [client.packets for client in clients]
 
 
-def _steps(rng: random.Random, label: str, present: list[int], has_large: bool) -> list[list]:
+def _steps(rng: random.Random, label: str, present: list[int]) -> list[list]:
     client = rng.choice(present)
     to = rng.choice([None, None, rng.choice(ROOMS), rng.sample(ROOMS, 2), client])
     form = rng.choice(["text", "words", "binary"])
@@ -189,7 +191,11 @@ def _steps(rng: random.Random, label: str, present: list[int], has_large: bool) 
         [emit(label, to, form, rng.randint(100, 130), asks=rng.random() < 0.3)],
         [emit(f"{label}.{it}", to, form, rng.randrange(300), (rng.choice(present),)) for it in range(rng.randint(2, 14))],
     ]
-    if has_large:
-        count = rng.choice([1, 1, 4])
-        choices.append([emit(f"{label}.{it}", to, form, BATCH_BYTES // count - rng.randrange(40)) for it in range(count)])
     return rng.choice(choices)
+
+
+def _around_the_limit(rng: random.Random, label: str, count: int) -> list[list]:
+    """Messages that fill a batch, or just exceed it, between two small ones."""
+    form = rng.choice(["text", "binary"])
+    sizes = [0, *(BATCH_BYTES // count - rng.randrange(60) for _ in range(count)), 0]
+    return [emit(f"{label}.{it}", None, form, size) for it, size in enumerate(sizes)]
