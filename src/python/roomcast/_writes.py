@@ -2,14 +2,18 @@
 
 A session holds its messages until the turn ends, or until anything else enters its Engine.IO queue.
 They bypass that queue only while its writer is idle, so no packet overtakes another.
+
+A worker that spends its time on writes lets the batches of busy clients grow for further turns.
 """
 
+import time
 from collections.abc import Hashable
 from typing import TYPE_CHECKING
 
 from ._batch import Batch, Message
 from ._codec import Frame
 from ._node import Node
+from ._runtime import TICK_SECONDS
 
 if TYPE_CHECKING:
     from ._sessions import Session
@@ -18,6 +22,44 @@ if TYPE_CHECKING:
 BATCH_BYTES = 64 << 10
 # The limit for the batches that are kept for further recipients.
 SHARED_BATCHES = 128
+# A worker is busy after this many flushes whose pauses are shorter than `BUSY_PAUSE` flushes.
+BUSY_FLUSHES = 16
+BUSY_PAUSE = 3
+# It then collects for at most this long, and at most for the duration of `COLLECT_FLUSHES` flushes.
+COLLECT_SECONDS = 0.02
+COLLECT_FLUSHES = 4
+# It stops after this many turns without a message. Engine.IO needs several to read the next one.
+EMPTY_TURNS = 5
+
+
+class Load:
+    """Decides from the duration of recent flushes whether held messages wait for another turn."""
+
+    def __init__(self) -> None:
+        self.empty_turns = 0
+        self._busy_flushes = 0.0
+        self._flushed_at = 0.0
+        self._flush_seconds = 0.0
+        self._collects_until = 0.0
+
+    def on_first_message(self, now: float) -> None:
+        pauses = (now - self._flushed_at) / (BUSY_PAUSE * self._flush_seconds + 1e-6)
+        self._busy_flushes = min(max(self._busy_flushes + 1 - pauses, 0), 2 * BUSY_FLUSHES)
+        seconds = min(COLLECT_FLUSHES * self._flush_seconds, COLLECT_SECONDS)
+        self._collects_until = now + seconds if self._busy_flushes > BUSY_FLUSHES else 0
+
+    def on_turn(self, now: float) -> bool:
+        """Returns whether to collect for another turn."""
+        self.empty_turns += 1
+        return self.empty_turns <= EMPTY_TURNS and now < self._collects_until
+
+    def is_at_rest(self, now: float) -> bool:
+        return now > self._flushed_at + TICK_SECONDS
+
+    def on_flush(self, start: float, end: float) -> None:
+        self._flushed_at = end
+        self._flush_seconds = end - start
+        self._collects_until = 0
 
 
 class Writes:
@@ -30,11 +72,16 @@ class Writes:
         self.single = 0
         self._node = node
         self._holding: list[Session] = []
+        # Those of the last flush. No other session waits beyond its turn.
+        self._busy: set[Session] = set()
+        # How many of the holding sessions have been looked up there.
+        self._checked = 0
+        self._load = Load()
         self._held_bytes = 0
         self._batches: dict[Hashable, Batch] = {}
         self._is_scheduled = False
         # For the counts of a worker that holds nothing, and for an event loop that was replaced.
-        node.tickers.append(self._end_turn)
+        node.tickers.append(self._tick)
 
     def send(self, sessions: "list[Session]", frames: list[Frame]) -> None:
         size = 0
@@ -53,6 +100,9 @@ class Writes:
             else:
                 session.enqueue(frames)
         if self._holding:
+            if not self._held_bytes:
+                self._load.on_first_message(time.perf_counter())
+            self._load.empty_turns = 0
             self._held_bytes += size
             self._is_scheduled = self._is_scheduled or self._node.runtime.soon(self._end_turn)
             if not self._is_scheduled:
@@ -81,16 +131,35 @@ class Writes:
 
     def _end_turn(self) -> None:
         with self._node.lock:
-            self._is_scheduled = False
-            self._flush()
-            if self.batched or self.single:
-                self._node.native.count_deliveries(self.batched, self.single)
-                self.batched = self.single = 0
+            runtime = self._node.runtime
+            if not (self._load.on_turn(time.perf_counter()) and runtime.soon(self._end_turn)):
+                return self._finish()
+            for session in self._holding[self._checked :]:
+                if session not in self._busy:
+                    session.release(runtime.current_loop())
+            self._checked = len(self._holding)
+
+    def _tick(self) -> None:
+        with self._node.lock:
+            if self._load.is_at_rest(time.perf_counter()):
+                self._busy.clear()
+            self._finish()
+
+    def _finish(self) -> None:
+        self._is_scheduled = False
+        self._flush()
+        if self.batched or self.single:
+            self._node.native.count_deliveries(self.batched, self.single)
+            self.batched = self.single = 0
 
     def _flush(self) -> None:
-        holding, self._holding = self._holding, []
-        self._held_bytes = 0
-        loop = self._node.runtime.current_loop()
-        for session in holding:
-            session.release(loop)
+        if holding := self._holding:
+            start = time.perf_counter()
+            self._holding = []
+            self._held_bytes = self._checked = 0
+            self._busy = set(holding)
+            loop = self._node.runtime.current_loop()
+            for session in holding:
+                session.release(loop)
+            self._load.on_flush(start, time.perf_counter())
         self._batches.clear()

@@ -11,12 +11,15 @@ from pathlib import Path
 import pytest
 from harness import DEADLINE_SECONDS, free_port, scope, serve, until
 from roomcast._pacing import STEP_BYTES
+from roomcast._writes import BUSY_FLUSHES, COLLECT_SECONDS, EMPTY_TURNS, Load
 from write_plans import RawClient, Site, emit, play
 
 SLOW_SETUPS = {
     "wsproto": {"ws": "wsproto"},
     "legacy websockets": {"ws": "websockets"},
     "fastapi on uvloop": {"fastapi": True, "uvloop": True},
+    "busy": {"busy": True},
+    "busy on gevent": {"busy": True, "gevent": True},
     "msgpack": {"serializer": "msgpack"},
     "tls": {"tls": True},
     "tls on uvloop": {"tls": True, "uvloop": True},
@@ -90,6 +93,32 @@ def test_clients_get_the_same_packets_under_gevent():
 def test_clients_get_the_same_packets_in_other_setups(name: str, tmp_path: Path):
     setup = SLOW_SETUPS[name]
     compare(Servers(setup, self_signed(tmp_path / "test.pem") if "tls" in setup else None), 8)
+
+
+def load_after(flushes: int, pause: float) -> tuple[Load, float]:
+    """Each flush takes 10 ms. Also returns the time of the next message."""
+    load = Load()
+    now = 1.0
+    for _ in range(flushes):
+        load.on_flush(now, now + 0.01)
+        now += 0.01 + pause
+        load.on_first_message(now)
+    return load, now
+
+
+@pytest.mark.parametrize(("flushes", "pause", "collects"), [(BUSY_FLUSHES, 0, False), (100, 0.04, False), (100, 0.01, True)])
+def test_only_a_worker_that_keeps_writing_collects_further_turns(flushes: int, pause: float, collects: bool):
+    load, now = load_after(flushes, pause)
+    assert load.on_turn(now) == collects
+
+
+def test_a_busy_worker_stops_collecting_without_messages_at_its_limit_and_after_a_rest():
+    load, now = load_after(100, 0)
+    assert [load.on_turn(now) for _ in range(EMPTY_TURNS + 1)] == [True] * EMPTY_TURNS + [False]
+    load, now = load_after(100, 0)
+    assert not load.on_turn(now + COLLECT_SECONDS)
+    load.on_first_message(now + 1)
+    assert not load.on_turn(now + 1)
 
 
 def test_middleware_sees_every_message(uvicorn: Servers):

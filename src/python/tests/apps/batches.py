@@ -13,6 +13,7 @@ import socket
 
 import roomcast
 import socketio
+from roomcast import _writes
 from roomcast._runtime import call, run
 
 SETUP = json.loads(os.environ["SETUP"])
@@ -22,6 +23,10 @@ IS_GEVENT = "gevent" in SETUP
 servers = {}
 tasks = []
 observed = []
+if "busy" in SETUP:
+    # It always collects further turns.
+    _writes.BUSY_FLUSHES = 0.25
+    _writes.BUSY_PAUSE = _writes.COLLECT_FLUSHES = 1e9
 
 
 def create(name: str, number: int) -> None:
