@@ -121,6 +121,17 @@ def test_a_busy_worker_stops_collecting_without_messages_at_its_limit_and_after_
     assert not load.on_turn(now + 1)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", [{}, {"uvloop": True}, {"gevent": True}], ids=str)
+def test_the_backlog_limit_disconnects_only_the_client_that_does_not_read(setup: dict):
+    servers = Servers({**setup, "memory": "1MiB"})
+    reader, stalled = (RawClient(servers.site, "on") for _ in range(2))
+    for _ in range(200):
+        reader.call("play", [], [emit("news", size=700)] * 15)
+    until(lambda: reader.call("connected", stalled.sid) == [False])
+    assert sum("news" in packet for packet in reader.packets) == 3000
+
+
 def test_middleware_sees_every_message(uvicorn: Servers):
     client = RawClient(uvicorn.site, "on", query="&observed")
     client.call("play", [], [emit(str(it)) for it in range(20)])

@@ -32,6 +32,7 @@ if "busy" in SETUP:
 def create(name: str, number: int) -> None:
     manager = (roomcast.Manager if IS_GEVENT else roomcast.AsyncManager)(
         batch_writes=name.startswith("on"),
+        client_memory_bytes=SETUP.get("memory"),
         keep_missed=True,
         find_workers=False,
         secret="5f" * 32,
@@ -55,6 +56,7 @@ def create(name: str, number: int) -> None:
                 tasks.append(sio.start_background_task(function, *args))
 
     sio.on("play", (lambda *args: run(play(*args))) if IS_GEVENT else play)
+    sio.on("connected", lambda _, sid: manager.is_connected(sid, "/"))
     sio.on("observed", lambda _: observed)
     sio.on("servers", lambda _: sum(member.state == "live" for member in manager.members()))
     if "admin" in SETUP and number == 0:
