@@ -11,7 +11,7 @@ const OLDER = [
   "examples/nodejs/server.js",
   "src/nodejs/{addon,pack}.mjs",
   "src/nodejs/lib/{adapter,clients,emitter,index,native,node,options,packets}.ts",
-  "src/nodejs/lib/{patience,records,rooms,serving,values,warnings,writes}.ts",
+  "src/nodejs/lib/{patience,records,rooms,serving,values,warnings}.ts",
   "src/nodejs/tests/{asked-server,child,cluster,rolling-server}.mjs",
   "src/nodejs/tests/{adapter,arrives,copies,costs,crash,ends,log,namespaces,pack,process}.test.mjs",
   "src/nodejs/tests/{recovery,rolling,rust,several,start}.test.mjs",

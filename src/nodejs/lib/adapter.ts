@@ -16,7 +16,6 @@ import { ESCAPE, type LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
 import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
-import { joinWrites } from "./writes";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
 import { clearTimeout, performance, setTimeout } from "./timers";
@@ -95,6 +94,7 @@ export class RoomcastAdapter extends ServingAdapter {
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
         this.joins.add(id, room, this.sinceUs ?? this.native.now());
       }
+      this.broadcasts.members[event === "join-room" ? "joined" : "left"](room, id);
       this.telling.membershipChanged(room, id, event === "leave-room");
     }
     return super.emit(event, ...args);
@@ -113,7 +113,7 @@ export class RoomcastAdapter extends ServingAdapter {
         this.node.warnings.warn("closed", `clients of ${this.nsp.name} get nothing from other servers: this namespace was closed`);
       }
       this.node.uploads.check(this.nsp.server);
-      joinWrites(this.nsp.server.engine);
+      this.node.writes.watch(this.nsp.server.engine);
       this.node.backlogs.watch(this.nsp.server.engine);
       this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);
       const socket = this.socket(id);
@@ -122,6 +122,7 @@ export class RoomcastAdapter extends ServingAdapter {
       }
     }
     if (rooms.has(id)) {
+      this.broadcasts.members.connected(id);
       this.telling.connected(id);
       const socket = this.nsp.sockets.get(id);
       if (socket) {
@@ -148,6 +149,7 @@ export class RoomcastAdapter extends ServingAdapter {
     }
     const staysConnected = this.replay.leaveAll(id);
     super.delAll(id);
+    this.broadcasts.members.removed(id);
     if (staysConnected) {
       // Otherwise it would miss the broadcasts to the whole namespace, whose replay stays complete.
       super.addAll(id, new Set());
@@ -226,8 +228,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
     if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
       sendElsewhere?.();
-      this.node.outgoing.flushBeforeFanOut(this.recipients(opts));
-      return super.broadcast({ ...packet, data: end === null ? [...data, end] : data }, opts);
+      return this.broadcasts.send({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
     const payload = this.packets.encode(data);
     const to = this.selection(opts, payload);
@@ -245,7 +246,6 @@ export class RoomcastAdapter extends ServingAdapter {
       this.order(number === undefined ? { emit: head } : { publish: [number, head] }, text);
     }
     const recipients = this.recipients(opts);
-    this.node.outgoing.flushBeforeFanOut(recipients);
     try {
       sendElsewhere?.(offset);
     } finally {

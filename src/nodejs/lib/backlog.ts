@@ -6,6 +6,8 @@
 import { type Session, hangUp } from "./hang-up";
 import type { NativeNode } from "./native";
 import { performance, setTimeout } from "./timers";
+import { Batch } from "./writes/batch";
+import { allowFlushListener } from "./writes/internals";
 
 /** The minimum interval between two measurements, in milliseconds. */
 const MIN_INTERVAL_MS = 50;
@@ -132,6 +134,7 @@ export class Backlogs {
         connection.on("upgrading", () => this.trackUpgrade(connection));
       }
     });
+    allowFlushListener(engine);
     engine.on("flush", (connection, packets) => {
       // A listener of the application may have flushed this connection before the previous one has drained.
       this.trackWriting();
@@ -257,11 +260,17 @@ function limitLingering(response: Response | undefined): void {
 function measure(connection: Connection, { packets, response, compresses }: Flush, shared: Map<object, Shared>): Size {
   const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
   const add = (packet: Packet, isCopy: boolean): void => {
+    if (packet instanceof Batch) {
+      return packet.buffers().forEach((buffer) => hold(buffer.length, buffer));
+    }
     const { data, options } = packet;
     const { heldBytes, encodedBytes } = sizeOf(packet);
     // A pre-encoded frame is a second copy of the text.
     const bytes = isCopy ? Math.max(heldBytes, encodedBytes) : heldBytes + (options?.wsPreEncodedFrame ? encodedBytes : 0);
-    const key = isCopy ? undefined : typeof data === "object" ? data : options;
+    hold(bytes, isCopy ? undefined : typeof data === "object" ? data : options);
+  };
+  /** Clients with the same `key` share these bytes. */
+  const hold = (bytes: number, key: object | undefined): void => {
     backlog.bytes += bytes + PACKET_BYTES;
     backlog.ownBytes += (key ? 0 : bytes) + PACKET_BYTES;
     if (key) {

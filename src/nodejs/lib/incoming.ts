@@ -1,4 +1,4 @@
-// Reads the records from the engine, and dispatches them in order. Messages that are read together are batched into one write per client.
+// Reads the records from the engine, and dispatches them in order.
 
 import type { Displacement } from "./displacement";
 import type { AnyServer } from "./forwarding/index";
@@ -8,11 +8,10 @@ import type { Packets } from "./packets";
 import { Reader } from "./records";
 import type { Replay } from "./replay";
 import { performance, setImmediate } from "./timers";
+import type { Writes } from "./writes/index";
 
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;
-/** The value of `transport.writable` while a batch is collected for it. To engine.io, the transport is busy. */
-const CORKED = 0;
 
 /** The adapter of one namespace, as its node sees it. */
 export interface Receiver {
@@ -47,6 +46,7 @@ interface IncomingHost {
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
   readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe"> | undefined;
   readonly displacement: Displacement;
+  readonly writes: Pick<Writes, "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
   end(id: number, missing: string[], error?: string): void;
   /** Emits a cluster event. */
@@ -58,16 +58,8 @@ interface IncomingHost {
 
 export class Incoming {
   private readonly reader = new Reader();
-  /** The client connections whose messages are buffered until reading ends. */
-  private corked: any[] = [];
-  /** The connections that were written to since reading began. */
-  private readonly written = new Set<any>();
 
-  constructor(
-    private readonly node: IncomingHost,
-    /** Runs code that can call listeners of the application. */
-    private readonly callUser: (code: () => void) => void,
-  ) {}
+  constructor(private readonly node: IncomingHost) {}
 
   /** Reads the queued records. After the deadline `end`, it continues in the next turn of the event loop. */
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
@@ -78,8 +70,7 @@ export class Incoming {
         break;
       }
     }
-    this.uncork();
-    this.written.clear();
+    this.node.writes.endReading();
   }
 
   /** Handles a record that its receiver has deferred. */
@@ -89,25 +80,7 @@ export class Incoming {
     } catch (error) {
       this.node.dropped(error, true);
     }
-    this.uncork();
-  }
-
-  /** Corks a client connection until reading ends. Returns whether the client accepts this message, which may be volatile. */
-  gather(connection: any, isVolatile: boolean): boolean {
-    const { transport } = connection;
-    if (!transport.writable) {
-      // Messages that are read together were not sent together, so the client is as ready as before the first one.
-      return !isVolatile || transport.writable === CORKED || this.written.has(connection);
-    }
-    if (transport.name !== "websocket" || transport.socket._socket) {
-      // All messages for this client stay in order, in engine.io's write buffer for a busy client.
-      transport.writable = CORKED;
-      this.corked.push(connection);
-    } else {
-      // uWebSockets.js batches writes by itself.
-      this.written.add(connection);
-    }
-    return true;
+    this.node.writes.uncork();
   }
 
   /** Dispatches a record to its receiver. */
@@ -118,7 +91,7 @@ export class Incoming {
       if (replay === "direct") {
         const session = node.receivers.get(receiver)?.replay.session(rooms[0]);
         if (session) {
-          this.gather(session.socket.conn, false);
+          node.writes.cork(session.socket.client.conn);
           session.write([{ body: payload, attachments }]);
         }
       } else {
@@ -126,9 +99,7 @@ export class Incoming {
       }
       return;
     }
-    // All other records can call application code, which may take long.
-    this.corked.forEach((connection) => this.written.add(connection));
-    this.uncork();
+    node.writes.interruptReading();
     // `bridge/messages.rs` defines the types.
     switch (head.type) {
       case "answer":
@@ -171,15 +142,6 @@ export class Incoming {
     } catch (error) {
       this.node.dropped(error, isForClients);
       return true;
-    }
-  }
-
-  private uncork(): void {
-    const connections = this.corked;
-    this.corked = [];
-    for (const connection of connections) {
-      connection.transport.writable = true;
-      this.callUser(() => connection.flush());
     }
   }
 }

@@ -86,6 +86,7 @@ export interface NativeNode {
   connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;
   countUnreadable(): void;
+  countDeliveries(batched: number, single: number): void;
   backlogLimit(): number;
   drainTimeoutMs(): number;
   queueBytes(): number;

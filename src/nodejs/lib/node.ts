@@ -22,6 +22,7 @@ import { Uploads } from "./uploads";
 import { Warnings } from "./warnings";
 import { type WorkerSlot, findWorkerSlot, warnOfOtherInstances } from "./workers";
 import { clearInterval, performance, setInterval, sleep } from "./timers";
+import { Writes } from "./writes/index";
 
 const debug = debugModule("roomcast");
 /** So long after clients have gone, what their handlers emit goes out before this server leaves, in milliseconds. */
@@ -118,7 +119,9 @@ export class Node extends EventEmitter {
   /** @internal */
   readonly outgoing = new Outgoing(this);
   /** @internal */
-  readonly incoming = new Incoming(this, callUser);
+  readonly incoming = new Incoming(this);
+  /** @internal */
+  readonly writes: Writes;
   private readonly flushes = new Flushes(this, (request, timeoutMs) => this.engine.flushServer(request, timeoutMs));
   /** @internal The adapters here, by number. Several Socket.IO servers may have one for the same namespace. */
   readonly receivers = new Map<number, Receiver>();
@@ -169,7 +172,7 @@ export class Node extends EventEmitter {
   ) {
     super();
     const { requestsTimeout = 5000, partialSockets = false, anyServer = true, presenceData = ({ data }) => data, ...sizes } = readOptions(options);
-    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, findWorkers = true, logger, seeds, ...others } = sizes;
+    const { keepMissed = false, recoveryBytes = 64 << 20, queueBytes, maxDataBytes = 1024, findWorkers = true, batchWrites = true, logger, seeds, ...others } = sizes;
     const rest = typeof seeds === "function" ? { ...others, hasSeedFunction: true } : { ...others, seeds };
     this.seedFunction = typeof seeds === "function" ? seeds : undefined;
     // The engine keeps this function as long as it lives. With `this` in it, both would stay in memory for ever.
@@ -197,6 +200,8 @@ export class Node extends EventEmitter {
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
+    const countDeliveries = (batched: number, single: number) => this.engine.countDeliveries(batched, single);
+    this.writes = new Writes({ callUser, countDeliveries, flushOutgoing: () => this.outgoing.flush() }, batchWrites);
     running.add(this);
     watchProcess();
     if (!isEmitter) {
@@ -303,6 +308,7 @@ export class Node extends EventEmitter {
       this.departure.leave(() => new Node(options, true, remaining.map(({ address }) => address), this.workerSlot?.key));
     }
     await this.wait((id) => this.engine.drain(id));
+    this.writes.stopBatching();
     running.delete(this);
     watchProcess();
     this.closeLog();
@@ -326,6 +332,7 @@ export class Node extends EventEmitter {
 
   /** @internal The process ends: the other servers get what was emitted, also without `close()`. */
   exit(hasFailed = false): void {
+    this.writes.exit();
     if (!this.isLinked && !this.outgoing.isEmpty()) {
       this.isLinked = this.engine.linkNow(exitMs);
       if (!this.isLinked) {

@@ -119,6 +119,12 @@ export interface RoomcastOptions {
    */
   anyServer?: boolean | undefined;
   /**
+   * Whether the broadcasts that a busy room gets in one turn of the event loop reach each WebSocket client with one write, from a shared buffer.
+   * Clients receive the same messages in the same order. Quiet rooms and `socket.emit` are never delayed.
+   * @default true
+   */
+  batchWrites?: boolean | undefined;
+  /**
    * Whether the workers of one application under PM2 or `node:cluster` find each other. Without `listen`, `seeds` and `secret`, they form a
    * cluster on loopback. With them, they can all have the same id and ports. An explicit `true` hides the warning about workers that listen on
    * different ports.
@@ -179,6 +185,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   presenceData: FUNCTION,
   maxNamespaces: WHOLE,
   anyServer: BOOLEAN,
+  batchWrites: BOOLEAN,
   findWorkers: BOOLEAN,
   logger: LOGGER,
 };

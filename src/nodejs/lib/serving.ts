@@ -16,6 +16,8 @@ import { meant, nameOf, textOf } from "./rooms";
 import { acceptsUploads } from "./uploads";
 import { fromJson, toJson } from "./values";
 import { setImmediate } from "./timers";
+import { Broadcasts } from "./writes/broadcasts";
+import { textFrame } from "./writes/frames";
 
 /** Flags of a broadcast, as the engine has them. */
 export const BROADCAST = 2;
@@ -77,8 +79,8 @@ export abstract class ServingAdapter extends Adapter {
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
   protected readonly joins = new RecentJoins();
-  /** The flags of the message that is delivered now, if it comes from another server. */
-  private delivering: number | undefined;
+  /** @internal */
+  readonly broadcasts: Broadcasts;
 
   constructor(
     nsp: any,
@@ -91,26 +93,16 @@ export abstract class ServingAdapter extends Adapter {
     const _encode = (packet: any, options: { wsPreEncodedFrame?: Buffer[] }) => {
       const encoded = encode(packet);
       if (encoded.length === 1 && typeof encoded[0] === "string") {
-        options.wsPreEncodedFrame = [frame(`4${encoded[0]}`)];
+        options.wsPreEncodedFrame = [textFrame(`4${encoded[0]}`)];
       }
       return encoded;
     };
-    const { apply } = Adapter.prototype as any;
-    const gather = (action: (socket: any) => void, flags: number) => (socket: any) => {
-      if (node.incoming.gather(socket.client.conn, (flags & VOLATILE) !== 0)) {
-        action(socket);
-      }
-    };
+    this.broadcasts = new Broadcasts(this, node.writes, { encode: _encode, beforeFanOut: (count) => node.outgoing.flushBeforeFanOut(count) });
     // Private in the types only.
     Object.assign(this, {
       encoder: { encode },
       _encode,
-      apply: (opts: BroadcastOptions, action: any) => {
-        const flags = this.delivering;
-        // Listeners of the user may send something else meanwhile.
-        this.delivering = undefined;
-        apply.call(this, opts, flags === undefined ? action : gather(action, flags));
-      },
+      apply: (opts: BroadcastOptions, action: any) => this.broadcasts.apply(opts, action),
     });
   }
 
@@ -160,12 +152,7 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   private delivered({ flags }: Selected, deliver: () => void): void {
-    this.delivering = flags;
-    try {
-      deliver();
-    } finally {
-      this.delivering = undefined;
-    }
+    this.broadcasts.from(flags & VOLATILE ? "remote volatile" : "remote", deliver);
   }
 
   /**
@@ -183,10 +170,10 @@ export abstract class ServingAdapter extends Adapter {
       return (hasConnected || hasJoined) && !(isKept && this.replay.isReplayed(id, rooms.size > 0 ? nameOf(room) : null));
     };
     if (rooms.size === 0) {
-      return this.sids.forEach((_, id) => isNewer(id, null) && except!.add(id));
+      return joins.forEachCandidate(this.sids, beforeUs, (id) => isNewer(id, null) && except!.add(id));
     }
     const newer = new Set<string>();
-    rooms.forEach((room) => this.rooms.get(room)?.forEach((id) => isNewer(id, room) && newer.add(id)));
+    rooms.forEach((room) => joins.forEachCandidate(this.rooms.get(room), beforeUs, (id) => isNewer(id, room) && newer.add(id)));
     if (rooms.size > 1 && newer.size > 0) {
       rooms.forEach((room) => this.rooms.get(room)?.forEach((id) => newer.has(id) && !isNewer(id, room) && newer.delete(id)));
     }
@@ -346,7 +333,7 @@ export abstract class ServingAdapter extends Adapter {
   /** Asks the clients here for an acknowledgement. `payload` is that of a packet from another server, which is not decoded without need. */
   protected broadcastWithAckHere(packet: any, opts: BroadcastOptions, count: (clients: number) => void, ack: (...args: any[]) => void, payload?: Payload): void {
     if ((payload && !endsInMark(this.packets, { payload })) || !this.replay.isAmbiguous(packet.data)) {
-      return super.broadcastWithAck(packet, opts, count, ack);
+      return this.broadcasts.from("local", () => super.broadcastWithAck(packet, opts, count, ack));
     }
     const { data } = packet;
     packet.id = this.nsp._ids++;
@@ -510,28 +497,6 @@ function dataWithHandshake(socket: any): string {
   // Middleware puts its `sessionStore` there, which may refer to itself.
   const { sessionStore: _, ...handshake } = socket.handshake;
   return `${HANDSHAKE}{"data":${dataAlone(socket)},"handshake":${plainJson(handshake)}}`;
-}
-
-/**
- * A text as a WebSocket server sends it, made once for all clients (RFC 6455, section 5.2). In one buffer: the one of `ws` has two,
- * which costs each client more.
- */
-function frame(text: string): Buffer {
-  const length = Buffer.byteLength(text);
-  const start = length < 126 ? 2 : length < 1 << 16 ? 4 : 10;
-  const frame = Buffer.allocUnsafe(start + length);
-  frame[0] = 0x81;
-  if (start === 2) {
-    frame[1] = length;
-  } else if (start === 4) {
-    frame[1] = 126;
-    frame.writeUInt16BE(length, 2);
-  } else {
-    frame[1] = 127;
-    frame.writeBigUInt64BE(BigInt(length), 2);
-  }
-  frame.write(text, start);
-  return frame;
 }
 
 /** As Rust servers know the id of a socket. For a client of version 2, it begins with the namespace. */

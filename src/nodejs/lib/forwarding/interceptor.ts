@@ -8,6 +8,7 @@ import type { Forward, Forwarder } from "./forwarder";
 import { warnSticky } from "./sticky-warning";
 import { canRelay, relayWebSocket } from "./websocket-relay";
 import { clearTimeout, performance, setTimeout, sleep } from "../timers";
+import { allowFlushListener } from "../writes/internals";
 
 /** The engine.io packet that ends a session. */
 const CLOSE = "1";
@@ -52,6 +53,7 @@ export class EngineIoInterceptor {
       handleUpgrade: engine.handleUpgrade.bind(engine),
       onWebSocket: engine.onWebSocket?.bind(engine),
     };
+    allowFlushListener(engine);
     engine.on("flush", (socket, [packet]) => {
       // Socket.IO 2 clients also use the session id as their socket id.
       if (packet.type === "open" && socket.protocol === 4) {

@@ -1,9 +1,10 @@
 // Implements the `Host` of replay on an adapter. The namespace is hooked only if `keepMissed` is set.
 
-import { Adapter } from "socket.io-adapter";
+import type { Adapter } from "socket.io-adapter";
 import type { NativeNamespace } from "../native";
 import type { Node } from "../node";
 import type { Packets } from "../packets";
+import type { Broadcasts } from "../writes/broadcasts";
 import { admit } from "./admission";
 import type { Host, Socket } from "./host";
 
@@ -11,6 +12,7 @@ import type { Host, Socket } from "./host";
 interface AdapterParts extends Adapter {
   readonly node: Pick<Node, "options" | "ask" | "outgoing" | "warnings">;
   readonly packets: Packets;
+  readonly broadcasts: Pick<Broadcasts, "send" | "begin">;
   readonly native: Pick<NativeNamespace, "session"> | undefined;
   readonly isClosed: boolean;
   readonly recovery: object | undefined;
@@ -32,13 +34,8 @@ export function hostOf(adapter: AdapterParts): Host {
     openSession: (id, handshake) => (adapter.isClosed ? undefined : adapter.native?.session(id, handshake)),
     request: (end) => node.ask({ end }),
     flush: () => node.outgoing.flush(),
-    broadcast: (packet, opts) => Adapter.prototype.broadcast.call(adapter, packet, opts),
-    forEach: (opts, visit) => (adapter as any).apply(opts, visit),
-    writer: (packet, flags) => {
-      const options = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
-      const parts = (adapter as any)._encode(packet, options);
-      return (socket) => socket.client.writeToEngine(parts, options);
-    },
+    broadcast: (packet, opts) => adapter.broadcasts.send(packet, opts),
+    deliver: (opts) => adapter.broadcasts.begin<Socket>(opts),
     warn: (kind, text) => node.warnings.warn(kind, text),
   };
 }

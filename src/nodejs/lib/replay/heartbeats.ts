@@ -14,21 +14,41 @@ export interface PingedConnection {
   sendPacket?(type: "ping"): void;
 }
 
-const pinged = new WeakSet<PingedConnection>();
+/** Counts the bytes that a connection has queued since its last ping. */
+export class Pings {
+  private bytes = 0;
+
+  count(bytes: number): void {
+    this.bytes += bytes;
+  }
+
+  /** Whether the caller has to queue a ping now, if it cannot do so within the next `aheadBytes`. */
+  takeDue(aheadBytes = 0): boolean {
+    const isDue = this.bytes + aheadBytes >= PING_EVERY_BYTES;
+    this.bytes = isDue ? 0 : this.bytes;
+    return isDue;
+  }
+}
+
+const pinged = new WeakMap<object, Pings>();
+
+/** For writes that bypass `packetCreate`. A connection with a counter has one listener of that event. */
+export function pingsOf(conn: object): Pings | undefined {
+  return pinged.get(conn);
+}
 
 export function interleavePings(conn: PingedConnection): void {
   // In the older protocol, it is the client that pings.
   if (conn.protocol !== 4 || pinged.has(conn)) {
     return;
   }
-  pinged.add(conn);
-  let bytes = 0;
+  const pings = new Pings();
+  pinged.set(conn, pings);
   // Live messages count too, because they queue behind the replay.
   conn.on("packetCreate", ({ data = "" }) => {
-    if (bytes >= PING_EVERY_BYTES && conn.transport.name !== "polling") {
-      bytes = 0;
+    if (conn.transport.name !== "polling" && pings.takeDue()) {
       conn.sendPacket?.("ping");
     }
-    bytes += typeof data === "string" ? data.length : data.byteLength;
+    pings.count(typeof data === "string" ? data.length : data.byteLength);
   });
 }

@@ -3,6 +3,8 @@
 import type { BroadcastOptions } from "socket.io-adapter";
 import type { NativeSession } from "../native";
 import type { Packets, Received } from "../packets";
+import type { Delivery } from "../writes/broadcasts";
+import type { Client } from "../writes/internals";
 import type { Connection } from "./dropped-writes";
 import type { PingedConnection } from "./heartbeats";
 
@@ -19,7 +21,7 @@ export interface Socket {
     writeBuffer: unknown[];
     off(event: string, listener: () => void): unknown;
   };
-  client: { writeToEngine(parts: unknown[], options: object): void };
+  client: Client;
   join(rooms: unknown[]): unknown;
   disconnect(close?: boolean): unknown;
   packet(packet: { type: number; data?: any }, options?: object): void;
@@ -47,9 +49,7 @@ export interface Host {
   flush(): void;
   /** Writes one packet to all selected sockets, as Socket.IO does. */
   broadcast(packet: Received, opts: BroadcastOptions): void;
-  /** Visits the selected sockets. */
-  forEach(opts: BroadcastOptions, visit: (socket: Socket) => void): void;
-  /** Encodes a packet once, and returns a function that writes it to a socket. */
-  writer(packet: Received, flags: BroadcastOptions["flags"]): (socket: Socket) => void;
+  /** Begins a broadcast whose recipients get different packets. */
+  deliver(opts: BroadcastOptions): Delivery<Socket>;
   warn(kind: string, text: string): void;
 }

@@ -11,11 +11,13 @@ import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payl
 import type { Host, Socket } from "./host";
 import { type RoomName, Session } from "./session";
 import { setImmediate } from "../timers";
+import type { Visitor } from "../writes/broadcasts";
+import type { Outlet } from "../writes/outlet";
 
 /** An event as clients of one protocol version get it. */
 interface Form {
   packet: Received;
-  write(socket: Socket): void;
+  write: Visitor<Socket>;
 }
 
 /** The replay sessions of one namespace, as its adapter calls them. */
@@ -192,31 +194,32 @@ export class Replay {
     const { host } = this;
     const held = event.held === true ? true : new Set(event.held);
     const forms: Form[] = [];
-    const listening: { socket: Socket; form: Form; isWritten: boolean }[] = [];
-    host.forEach(opts, (socket) => {
+    const listening: { socket: Socket; outlet?: Outlet; form: Form; isWritten: boolean }[] = [];
+    const delivery = host.deliver(opts);
+    delivery.forEach((socket, outlet) => {
       const session = this.sessions.get(socket.id);
       const isKept = session !== undefined && event.offset !== undefined;
-      if (isKept && (held === true || held.has(socket.id) || session.isGated(opts.rooms, event.held === undefined))) {
+      if (isKept && (held === true || (held.size > 0 && held.has(socket.id)) || session.isGated(opts.rooms, event.held === undefined))) {
         return;
       }
       const version = session?.version ?? 0;
       if (!forms[version]) {
         const packet = packetFor(host.packets, event, version);
-        forms[version] = { packet, write: host.writer(packet, opts.flags) };
+        forms[version] = { packet, write: delivery.writer(packet) };
       }
       beforeWrite?.(socket);
       const [form, hasListeners] = [forms[version], !!socket._anyOutgoingListeners?.length];
       if (isKept || !hasListeners) {
-        form.write(socket);
+        form.write(socket, outlet);
       }
       if (hasListeners) {
-        listening.push({ socket, form, isWritten: isKept });
+        listening.push({ socket, outlet, form, isWritten: isKept });
       }
     });
-    for (const { socket, form, isWritten } of listening) {
+    for (const { socket, outlet, form, isWritten } of listening) {
       socket.notifyOutgoingListeners?.(form.packet);
       if (!isWritten) {
-        form.write(socket);
+        form.write(socket, outlet);
       }
     }
   }

@@ -1,0 +1,38 @@
+// Tells busy rooms from quiet ones. (pure)
+
+/** A room is busy after this many broadcasts, until it has none for `PAUSE_MS`. */
+const QUIET_BROADCASTS = 8;
+const PAUSE_MS = 250;
+/** In a long turn, a broadcast is written at once if earlier ones have been held for this many milliseconds. */
+const HOLD_MS = 50;
+
+/** A broadcast goes as ordinary packets, as a batch that is written at once, or as one that waits for the end of the turn. */
+export type Pace = "single" | "prompt" | "held";
+
+export class Activity {
+  private broadcasts = 0;
+  private lastMs = -Infinity;
+  private turn = -1;
+  private heldSinceMs = Infinity;
+
+  /** Records a broadcast. Only the application's own are prompt: it may block right after them. */
+  next(turn: number, nowMs: number, isLocal: boolean): Pace {
+    const isFirst = turn !== this.turn;
+    if (isFirst) {
+      this.turn = turn;
+      this.heldSinceMs = Infinity;
+      this.broadcasts = nowMs - this.lastMs > PAUSE_MS ? 0 : this.broadcasts;
+    }
+    this.lastMs = nowMs;
+    if (this.broadcasts < QUIET_BROADCASTS) {
+      this.broadcasts += 1;
+      return "single";
+    }
+    if (isLocal && (isFirst || nowMs - this.heldSinceMs > HOLD_MS)) {
+      this.heldSinceMs = Infinity;
+      return "prompt";
+    }
+    this.heldSinceMs = Math.min(this.heldSinceMs, nowMs);
+    return "held";
+  }
+}

@@ -1,0 +1,197 @@
+// Delivers the broadcasts of one namespace to its local clients: in batches if the room is busy, and otherwise through Socket.IO.
+
+import { Adapter, type BroadcastOptions } from "socket.io-adapter";
+import { performance } from "../timers";
+import { Activity, type Pace } from "./activity";
+import { Message } from "./batch";
+import type { Part } from "./frames";
+import type { Writes } from "./index";
+import { type Socket, isOriginalBroadcast } from "./internals";
+import { type Ids, Members } from "./members";
+import type { Outlet } from "./outlet";
+
+/** Fewer local recipients share too little. Such selections, like the sockets of one user, are never delayed. */
+const MIN_RECIPIENTS = 4;
+
+/** Where a broadcast comes from. The options of a remote one have no volatile flag, because Socket.IO would drop it for a corked client. */
+export type Source = "local" | "remote" | "remote volatile";
+
+/** Only the recipients in a busy room come with an outlet. */
+export type Visitor<S = Socket> = (socket: S, outlet?: Outlet) => void;
+
+/** One broadcast, whose recipients may get different packets. */
+export interface Delivery<S = Socket> {
+  forEach(visit: Visitor<S>): void;
+  /** Encodes a packet once, and returns a function that writes it to a recipient. */
+  writer(packet: object): Visitor<S>;
+}
+
+interface PacketOptions {
+  preEncoded: true;
+  volatile: boolean | undefined;
+  compress: boolean | undefined;
+  wsPreEncodedFrame?: Buffer[];
+}
+
+interface BroadcastsHost {
+  encode(packet: object, options: PacketOptions): Part[];
+  /** Called before a local broadcast is written at once, with an upper bound for its recipients. */
+  beforeFanOut(recipients: number): void;
+}
+
+/** A broadcast to a busy room. */
+interface Busy {
+  ids: Ids;
+  source: Source;
+  isPrompt: boolean;
+}
+
+export class Broadcasts {
+  readonly members: Members;
+  private readonly activities = new WeakMap<Ids, Activity>();
+  /** The source of the broadcast that is about to visit its recipients. The visit clears it, because listeners may select sockets too. */
+  private source: Source | undefined;
+  private readonly select: (opts: BroadcastOptions, action: Visitor) => void = Adapter.prototype["apply"];
+
+  constructor(
+    private readonly adapter: Adapter,
+    private readonly writes: Writes,
+    private readonly host: BroadcastsHost,
+  ) {
+    this.members = new Members(adapter, (client) => writes.outletOf(client));
+  }
+
+  /** Runs code that delivers one broadcast. In nested calls, the outer source applies. */
+  from(source: Source, deliver: () => void): void {
+    this.source ??= source;
+    try {
+      deliver();
+    } finally {
+      this.source = undefined;
+    }
+  }
+
+  /** Replaces `Adapter.apply`. For a broadcast, it also corks and counts the recipients. */
+  apply(opts: BroadcastOptions, action: Visitor): void {
+    const { source, writes } = this;
+    this.source = undefined;
+    if (!source) {
+      return this.select.call(this.adapter, opts, action);
+    }
+    this.select.call(this.adapter, opts, (socket) => {
+      if (source === "remote volatile" && !writes.wasReady(socket.client.conn)) {
+        return;
+      }
+      if (source !== "local") {
+        writes.cork(socket.client.conn);
+      }
+      writes.count(0, opts.flags?.volatile && !socket.client.conn.transport.writable ? 0 : 1);
+      action(socket);
+    });
+  }
+
+  /** Replaces `Adapter.broadcast`. */
+  send(packet: { nsp: string }, opts: BroadcastOptions): void {
+    const busy = this.choosePath(opts);
+    if (!busy) {
+      return this.from("local", () => Adapter.prototype.broadcast.call(this.adapter, packet, opts));
+    }
+    packet.nsp = this.adapter.nsp.name;
+    const write = this.writer(packet, opts, busy);
+    this.forEach(opts, busy, (socket, outlet) => {
+      socket.notifyOutgoingListeners?.(packet);
+      write(socket, outlet);
+    });
+  }
+
+  /** `S` is the caller's view of a Socket.IO socket. */
+  begin<S extends Socket>(opts: BroadcastOptions): Delivery<S> {
+    const busy = this.choosePath(opts);
+    return {
+      forEach: (visit) => (busy ? this.forEach(opts, busy, visit as Visitor) : this.from("local", () => this.apply(opts, visit as Visitor))),
+      writer: (packet) => this.writer(packet, opts, busy),
+    };
+  }
+
+  /** A broadcast to several rooms counts for the largest. */
+  private choosePath({ rooms }: BroadcastOptions): Busy | undefined {
+    const { adapter, writes, source = "local" } = this;
+    let largest: Ids | undefined = rooms.size === 0 ? adapter.sids : undefined;
+    let recipients = largest?.size ?? 0;
+    for (const room of rooms) {
+      const ids = adapter.rooms.get(room);
+      recipients += ids?.size ?? 0;
+      largest = ids && ids.size > (largest?.size ?? 0) ? ids : largest;
+    }
+    if (!largest || recipients < MIN_RECIPIENTS) {
+      return undefined;
+    }
+    // On uWebSockets.js, Socket.IO replaces `broadcast` to publish natively.
+    const canBatch = writes.isBatching && !this.members.isVisiting && isOriginalBroadcast(Adapter.prototype.broadcast);
+    const pace = canBatch ? this.record(largest, source) : "single";
+    if (pace !== "held" && source === "local") {
+      this.host.beforeFanOut(recipients);
+    }
+    if (pace === "single") {
+      return undefined;
+    }
+    this.source = undefined;
+    writes.holdsRemote ||= source !== "local";
+    return { ids: largest, source, isPrompt: pace === "prompt" };
+  }
+
+  private record(ids: Ids, source: Source): Pace {
+    let activity = this.activities.get(ids);
+    if (!activity) {
+      this.activities.set(ids, (activity = new Activity()));
+    }
+    this.writes.watchTurn();
+    const pace = activity.next(this.writes.turn, performance.now(), source === "local");
+    if (pace === "single") {
+      this.members.forget(ids);
+    }
+    return pace;
+  }
+
+  private forEach(opts: BroadcastOptions, { ids, source }: Busy, visit: Visitor): void {
+    const { writes } = this;
+    this.members.forEach(opts, ids, (socket, outlet) => {
+      if (source === "remote volatile" && !writes.wasReady(outlet.conn)) {
+        return;
+      }
+      if (source !== "local" && socket._anyOutgoingListeners?.length) {
+        // An emit of a listener must not make the client miss the next volatile message.
+        writes.cork(outlet.conn);
+      }
+      visit(socket, outlet);
+    });
+  }
+
+  private writer(packet: object, { flags }: BroadcastOptions, busy: Busy | undefined): Visitor {
+    const { writes } = this;
+    const options: PacketOptions = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
+    const parts = this.host.encode(packet, options);
+    if (!busy) {
+      return (socket) => socket.client.writeToEngine(parts, options);
+    }
+    const message = Message.of(parts, options.wsPreEncodedFrame?.[0]);
+    let isFanningOut = busy.isPrompt;
+    return (socket, outlet) => {
+      if (options.volatile && !socket.client.conn.transport.writable) {
+        return;
+      }
+      if (message && outlet?.append(message)) {
+        writes.count(1, 0);
+        return busy.isPrompt ? outlet.conn.flush() : undefined;
+      }
+      if (busy.source !== "local") {
+        writes.cork(socket.client.conn);
+      } else if (!isFanningOut) {
+        isFanningOut = true;
+        this.host.beforeFanOut(busy.ids.size);
+      }
+      writes.count(0, 1);
+      socket.client.writeToEngine(parts, options);
+    };
+  }
+}

@@ -1,0 +1,140 @@
+// Plays random programs with `batchWrites` on and off, and compares the packets of each client and what its listeners on the server saw.
+// `BATCH_SEED=7` plays one seed. Volatile messages depend on timing, so they are in `batches.test.mjs`.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import msgpack from "socket.io-msgpack-parser";
+import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, streamOf } from "./batches.mjs";
+import { startClient, startServer, until } from "./cluster.mjs";
+
+const { BATCH_SEED, ROOMCAST_SLOW } = process.env;
+const SEEDS = BATCH_SEED ? [Number(BATCH_SEED)] : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
+const STEPS = 250;
+const CLIENTS = 8;
+/** So many of them start with long-polling. */
+const POLLING = 2;
+const ROOMS = ["a", "a", "a", "b", "c"];
+/** Just below the limits of a short frame header, a joined message and a batched message. */
+const LENGTHS = [0, 0, 0, 0, 70, 70, 70, 960, 960, 10_180];
+const [DISCONNECT, EVENT] = [1, 2];
+
+for (const seed of SEEDS) {
+  test(`seed ${seed}`, { timeout: 200_000 }, async (t) => {
+    const [on, off] = await Promise.all([play(t, seed, true), play(t, seed, false)]);
+    on.logs.forEach((log, index) => assert.deepEqual(log, off.logs[index]));
+    assert.ok(on.paths.batched > 0 && on.paths.single > 0, "both paths are taken");
+    assert.deepEqual(off.paths, { batched: 0, single: on.paths.batched + on.paths.single });
+  });
+}
+
+async function play(t, seed, batchWrites) {
+  let draws = 0;
+  const below = (limit) => createHash("sha256").update(`${seed} ${draws++}`).digest().readUInt32LE() % limit;
+  const pick = (values) => values[below(values.length)];
+  const parser = seed % 3 === 0 ? { parser: msgpack } : {};
+  const recovery = seed % 4 >= 2 ? { connectionStateRecovery: {} } : {};
+  const server = await startServer([], { ...parser, ...recovery, roomcast: { batchWrites, keepMissed: seed % 2 === 0 } });
+  const { io } = server;
+  const peers = [];
+  t.after(() => {
+    peers.forEach(({ client }) => client.io.engine.close());
+    return io.close();
+  });
+  while (peers.length < CLIENTS) {
+    const transports = peers.length < POLLING ? ["polling", "websocket"] : ["websocket"];
+    peers.push(await connect(server, { ...parser, transports, upgrade: false, auth: pick([{}, REPLAY_AUTH]) }));
+  }
+  const paths = countPaths(server);
+  const polling = peers.slice(0, POLLING);
+  const webSockets = peers.slice(POLLING);
+  const stalled = [];
+  const anySocket = (peer = pick(peers)) => peer.sockets[below(5) === 0 ? 1 : 0];
+  let number = 0;
+  const event = (length = pick(LENGTHS)) => {
+    const binary = below(6) === 0 ? [Buffer.alloc(pick([0, 125, 126]), number)] : [];
+    return ["said", number++, pick(["x", "é", "😀"]).padEnd(length + below(60), "y"), ...binary];
+  };
+  const selection = (socket = anySocket(), { nsp } = socket, room = pick(ROOMS)) =>
+    pick([nsp, nsp.to(room), nsp.to(room), socket.to(room), socket.broadcast, nsp.to([room, "b", socket.id]), nsp.to(room).except("c"), nsp.local.to(room)]);
+  const burst = (target) => Array.from({ length: 45 }, () => target.emit(...event(850)));
+  const common = [
+    ...Array(6).fill(() => selection().emit(...event())),
+    ...Array(2).fill(() => deliverRemote(anySocket().nsp, [pick(ROOMS)], event())),
+    () => anySocket().emit(...event()),
+    () => anySocket().join(pick(ROOMS)),
+    () => anySocket().leave(pick(ROOMS)),
+    () => {
+      // The size of the room may stay the same.
+      anySocket().leave("a");
+      anySocket().join("a");
+    },
+    nextTick,
+    nextTick,
+  ];
+  const rare = [
+    ...Array(4).fill(() => nextTurn()),
+    () => below(3) === 0 && burst(selection()),
+    () => selection().local.timeout(1).emit(...event(), () => {}),
+    () => polling.pop()?.client.io.engine._probe("websocket"),
+    () => {
+      stalled.push(streamOf(anySocket(pick(webSockets))));
+      stalled.at(-1).cork();
+    },
+    () => stalled.shift()?.uncork(),
+    () => below(3) === 0 && anySocket(pick(webSockets)).disconnect(below(2) === 0),
+    (peer = pick(peers)) => {
+      const [socket, other, args] = [anySocket(peer), anySocket(), event()];
+      const reactions = [pick([() => other.leave("a"), () => other.join("a"), () => other.emit(...args), () => io.to("a").emit(...args)])];
+      socket.onAnyOutgoing((_, said) => {
+        peer.log.outgoing.push(typeof said === "number" ? said : null);
+        reactions.pop()?.();
+      });
+    },
+    ({ sockets: [{ conn }], log } = pick(peers)) => {
+      const observe = ({ data }) => {
+        if (String(data).includes("said") && ++log.created % 5 === 0) conn.off("packetCreate", observe);
+      };
+      conn.on("packetCreate", observe);
+    },
+  ];
+
+  burst(io.to("a"));
+  for (let step = 0; step < STEPS; step++) {
+    const result = pick(below(5) === 0 ? rare : common)();
+    if (result instanceof Promise) await result;
+  }
+  stalled.forEach((stream) => stream.uncork());
+  const sockets = peers.flatMap((peer) => peer.sockets).filter(({ connected }) => connected);
+  sockets.forEach((socket) => socket.offAnyOutgoing().emit("end"));
+  await until("all packets have arrived", () => peers.every(({ ended, client }) => ended.size === 2 || client.io.engine.readyState === "closed"));
+  return { logs: peers.map(({ log }) => log), paths };
+}
+
+/** A client with a socket in each of two namespaces. */
+async function connect(server, options) {
+  const { client, socket } = await startClient(server, "/", options);
+  const [[second]] = await Promise.all([once(server.io.of("/second"), "connection"), once(client.io.socket("/second", options), "connect")]);
+  const peer = { client, sockets: [socket, second], ended: new Set(), log: { packets: [], outgoing: [], created: 0 } };
+  peer.sockets.forEach((socket) => socket.join(["a", "b"]));
+  client.io.on("packet", ({ type, nsp, id, data }) => {
+    if (type === DISCONNECT || data[0] === "end") {
+      peer.ended.add(nsp);
+    }
+    // The engine sends replay controls in its own time. A client that is disconnected from all namespaces stops reading.
+    const isControl = type === EVENT && data[0] === "~rc" && typeof data[1] !== "string";
+    if (!isControl && peer.ended.size < 2) {
+      peer.log.packets.push(JSON.stringify([type, nsp, id, data?.map(comparable)]));
+    }
+  });
+  return peer;
+}
+
+/** Offsets contain the random name of their server, and those of recovery also a time. */
+function comparable(value, index, data) {
+  if (index === 1 && data[0] === "~rc") return value.split(".")[1];
+  if (typeof value === "string") return /^(said|end|~rc|(x|é|😀)y*)$/u.test(value) ? `${value.slice(0, 4)} ${value.length}` : "offset";
+  return typeof value === "object" && value !== null ? Buffer.from(value).toString("base64") : value;
+}

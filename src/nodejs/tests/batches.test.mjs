@@ -1,0 +1,237 @@
+// When broadcasts are written, and which connections get batches. `batches-differential.test.mjs` compares their content and order.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { after, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { Adapter } from "socket.io-adapter";
+import { Server as Oldest } from "socket.io-oldest";
+import { RecentJoins } from "../dist/joins.js";
+import { VOLATILE } from "../dist/serving.js";
+import { Activity } from "../dist/writes/activity.js";
+import { BATCH_BYTES } from "../dist/writes/batch.js";
+import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, streamOf } from "./batches.mjs";
+import { listen, metrics, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+
+const MEMBERS = 4;
+const servers = [];
+after(() => Promise.all(servers.map(({ io }) => io.close())));
+
+const range = (length) => Array.from({ length }, (_, number) => number);
+
+async function startRoom(server, clientOptions) {
+  servers.push((server ??= await startServer()));
+  const members = [];
+  while (members.length < MEMBERS) {
+    const { client, socket } = await startClient(server, "/", clientOptions);
+    socket.join(["room", "quiet"]);
+    members.push({ client, socket, got: listen(client, "said") });
+  }
+  const room = server.io.to("room");
+  /** Makes the room busy. The last of these broadcasts is held. */
+  const warmUp = async () => {
+    await nextTurn();
+    for (let count = 0; count < 9; count++) {
+      room.emit("warm");
+      await nextTick();
+    }
+  };
+  return { ...server, ...members[0], members, room, warmUp, paths: countPaths(server) };
+}
+
+async function receives(got, expected) {
+  await until("the client has the last message", () => got.at(-1)?.[0] === expected.at(-1));
+  assert.deepEqual(got.map(([first]) => first), expected);
+}
+
+async function metric(status, name) {
+  return Number((await metrics(status)).split("\n").find((line) => line.startsWith(`roomcast_${name} `))?.split(" ")[1]);
+}
+
+/** A pause of the process then neither makes a room quiet nor ends a hold. */
+function stopClock(t) {
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+}
+
+test("a room is busy from its ninth broadcast until a pause, and a long turn does not hold it for ever", () => {
+  const activity = new Activity();
+  range(8).forEach((turn) => assert.equal(activity.next(turn, turn, true), "single"));
+  for (const { turn, ms, isLocal = true, pace } of [
+    { turn: 8, ms: 10, pace: "prompt" },
+    { turn: 8, ms: 100, pace: "held" },
+    { turn: 8, ms: 150, pace: "held" },
+    { turn: 8, ms: 151, pace: "prompt" },
+    { turn: 9, ms: 400, isLocal: false, pace: "held" },
+    { turn: 10, ms: 651, pace: "single" },
+  ]) {
+    assert.equal(activity.next(turn, ms, isLocal), pace, `at ${ms} ms`);
+  }
+});
+
+test("only the later broadcasts of a busy room wait for the end of the turn", async (t) => {
+  const { io, room, socket, warmUp } = await startRoom();
+  stopClock(t);
+  const isWritten = async (action) => {
+    await nextTick();
+    const before = streamOf(socket).bytesWritten;
+    await action();
+    return streamOf(socket).bytesWritten > before && socket.conn.writeBuffer.length === 0;
+  };
+  await warmUp();
+  for (const target of [socket, io.to("quiet"), io.to("quiet"), ...Array(10).fill(io.to(socket.id))]) {
+    assert.equal(await isWritten(() => room.emit("said")), false);
+    assert.equal(await isWritten(() => target.emit("said")), true);
+  }
+  assert.equal(await isWritten(() => room.emit("said")), false);
+  assert.equal(await isWritten(nextTurn), true);
+  assert.equal(await isWritten(() => room.emit("said")), true, "the first of a turn");
+});
+
+test("a held batch drops no volatile message, and a stalled client gets none", async (t) => {
+  const { io, room, socket, got, warmUp } = await startRoom();
+  stopClock(t);
+  const emitAll = (first) => {
+    room.emit("said", first);
+    room.volatile.emit("said", first + 1);
+    deliverRemote(io.sockets, ["room"], ["said", first + 2], VOLATILE);
+    socket.volatile.emit("said", first + 3);
+  };
+  await warmUp();
+  streamOf(socket).cork();
+  emitAll(0);
+  await nextTurn();
+  emitAll(10);
+  streamOf(socket).uncork();
+  socket.emit("said", "end");
+  await receives(got, [0, 1, 2, 3, 10, "end"]);
+});
+
+test("every way to close a connection writes its held batch first", async () => {
+  const { io, room, members, warmUp } = await startRoom();
+  await warmUp();
+  room.emit("said", "last");
+  members[0].socket.conn.close(true);
+  members[1].socket.conn.close();
+  members[2].socket.disconnect(true);
+  await io.close();
+  await until("all have gone", () => members.every(({ client }) => client.disconnected));
+  members.forEach(({ got }) => assert.deepEqual(got, [["last"]]));
+});
+
+test("process.exit writes the held batches", async (t) => {
+  const child = spawn(process.execPath, [fileURLToPath(new URL("fixtures/busy-exit.mjs", import.meta.url))], { stdio: ["ignore", "pipe", "inherit"] });
+  t.after(() => child.kill());
+  const url = String(await once(child.stdout, "data")).trim();
+  const clients = range(MEMBERS).map(() => startConnecting(url));
+  const got = clients.map((client) => listen(client, "said"));
+  await Promise.all(clients.map((client) => once(client, "disconnect")));
+  got.forEach((list) => assert.deepEqual(list.flat(), range(21)));
+});
+
+test("an observer sees every packet", async () => {
+  const { io, room, socket, warmUp, paths } = await startRoom();
+  const { conn, client } = socket;
+  let seen;
+  const see = (...args) => seen.push(...(JSON.stringify(args.filter((arg) => arg !== conn)).match(/seen \d/g) ?? []));
+  const on = (emitter, event) => () => {
+    emitter.on(event, see);
+    return () => emitter.off(event, see);
+  };
+  const wrap = (object, name) => () => {
+    const original = object[name];
+    object[name] = function (...args) {
+      see(args[0]);
+      return original.apply(this, args);
+    };
+    return () => (object[name] = original);
+  };
+  // The first four begin while a batch is held.
+  const observers = [on(conn, "packetCreate"), on(conn, "flush"), on(io.engine, "flush"), wrap(conn, "write")];
+  observers.push(wrap(client, "writeToEngine"), wrap(conn.transport, "send"), wrap(Adapter.prototype, "broadcast"));
+  for (const [index, observe] of observers.entries()) {
+    const { batched } = paths;
+    await warmUp();
+    assert.ok(paths.batched > batched);
+    if (index >= 4) await nextTurn();
+    seen = [];
+    const stop = observe();
+    range(3).forEach((number) => room.emit("said", `seen ${number}`));
+    await nextTurn();
+    stop();
+    assert.deepEqual([...new Set(seen)], ["seen 0", "seen 1", "seen 2"], `observer ${index}`);
+  }
+});
+
+for (const [name, options, clientOptions] of [
+  ["compression", { perMessageDeflate: true }],
+  ["the oldest Socket.IO", { Server: Oldest }],
+  ["base64", {}, { query: { b64: 1 } }],
+]) {
+  test(`clients with ${name} get ordinary packets`, async () => {
+    const { room, got, paths } = await startRoom(await startServer([], options), clientOptions);
+    range(20).forEach((number) => room.emit("said", number, Buffer.alloc(1)));
+    await receives(got, range(20));
+    assert.deepEqual(paths, { batched: 0, single: 20 * MEMBERS });
+  });
+}
+
+test("broadcasts from another server are batched, and the metric counts both paths", async (t) => {
+  const [here, there] = await startCluster(2);
+  servers.push(there);
+  const { got, node, paths } = await startRoom(here);
+  stopClock(t);
+  await until("the room is busy", () => there.io.to("room").emit("warm") && paths.batched > 0);
+  range(20).forEach((number) => there.io.to("room").emit("said", number));
+  await receives(got, range(20));
+  assert.ok(paths.batched > 20 * MEMBERS && paths.single > 0);
+  const status = node.serveStatus("127.0.0.1:0");
+  for (const path of ["batched", "single"]) {
+    await until(`the metric has the ${path} ones`, async () => (await metric(status, `client_deliveries_total{path="${path}"}`)) === paths[path]);
+  }
+});
+
+test("batches are shared and limited, and count once toward the backlog limit", async () => {
+  const { node, room, members } = await startRoom(await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }));
+  const status = node.serveStatus("127.0.0.1:0");
+  members.forEach(({ socket }) => streamOf(socket).cork());
+  const emit = () => range(600).forEach(() => room.emit("said", "x".repeat(900)));
+  emit();
+  const [first, second] = members.map(({ socket }) => socket.conn.writeBuffer.at(-2));
+  const { length } = Buffer.concat(first.buffers());
+  assert.ok(first === second && length > BATCH_BYTES - 1000 && length <= BATCH_BYTES);
+  await until("the backlog is measured", async () => (await metric(status, "client_backlog_bytes")) > 600 * 900);
+  assert.ok((await metric(status, "client_backlog_bytes")) < 1 << 20);
+  emit();
+  await until("all are evicted", async () => (await metric(status, "slow_clients_total")) === MEMBERS);
+});
+
+test("a replay client gets a ping within every 64 KiB of batches", async () => {
+  const { room, client, paths } = await startRoom(await startServer([], { roomcast: { keepMissed: true } }), { auth: REPLAY_AUTH });
+  const stretches = [0];
+  let count = 0;
+  client.io.engine.on("packet", ({ type, data }) => {
+    if (type === "ping") return stretches.push(0);
+    stretches[stretches.length - 1] += data.length;
+    count += Number(data.includes('"said"'));
+  });
+  range(300).forEach(() => room.emit("said", "x".repeat(900)));
+  await until("all have arrived", () => count === 300);
+  assert.equal(paths.batched, 292 * MEMBERS);
+  assert.ok(Math.max(...stretches) <= 64 << 10, String(stretches));
+});
+
+test("the candidates for a late join include every one, in rooms of any size", () => {
+  const joins = new RecentJoins();
+  // Commands from other servers make the times unordered.
+  range(1500).forEach((id) => joins.add(id, "room", id - (id % 7) * 5));
+  for (const ids of [[1499], [3, 1470, 1498], range(1500)]) {
+    for (const us of [0, 500, 1400, 1469, 1490, 1498]) {
+      const visited = new Set();
+      joins.forEachCandidate(new Set(ids), us, (id) => visited.add(id));
+      assert.deepEqual(ids.filter((id) => joins.isAfter(id, "room", us) && !visited.has(id)), []);
+    }
+  }
+});
