@@ -132,9 +132,8 @@ async function connect(server, options) {
   return peer;
 }
 
-/** Offsets contain the random name of their server, and those of recovery also a time. */
-function comparable(value, index, data) {
-  if (index === 1 && data[0] === "~rc") return value.split(".")[1];
+/** Offsets contain the random name of their server, and a time. */
+function comparable(value) {
   if (typeof value === "string") return /^(said|end|~rc|(x|é|😀)y*)$/u.test(value) ? `${value.slice(0, 4)} ${value.length}` : "offset";
   return typeof value === "object" && value !== null ? Buffer.from(value).toString("base64") : value;
 }

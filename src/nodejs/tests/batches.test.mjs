@@ -135,7 +135,7 @@ test("an observer sees every packet", async () => {
   const { io, room, socket, warmUp, paths } = await startRoom();
   const { conn, client } = socket;
   let seen;
-  const see = (...args) => seen.push(...(JSON.stringify(args.filter((arg) => arg !== conn)).match(/seen \d/g) ?? []));
+  const see = (...args) => seen.push(...(JSON.stringify(args.filter((arg) => !arg.transport)).match(/seen \d/g) ?? []));
   const on = (emitter, event) => () => {
     emitter.on(event, see);
     return () => emitter.off(event, see);
