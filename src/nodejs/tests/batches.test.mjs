@@ -165,6 +165,20 @@ test("an observer sees every packet", async () => {
   }
 });
 
+test("a new flush listener sees the queued batches as ordinary packets", async () => {
+  const { room, socket, warmUp } = await startRoom();
+  await warmUp();
+  streamOf(socket).cork();
+  socket.emit("stalls");
+  const [text, bytes] = ["é".repeat(100), Buffer.from([1, 2])];
+  room.emit("said", text);
+  room.emit("said", bytes);
+  const flushed = once(socket.conn, "flush");
+  streamOf(socket).uncork();
+  const [packets] = await flushed;
+  assert.deepEqual(packets.map(({ data }) => data), [`2["said","${text}"]`, '51-["said",{"_placeholder":true,"num":0}]', bytes]);
+});
+
 for (const [name, options, clientOptions] of [
   ["compression", { perMessageDeflate: true }],
   ["the oldest Socket.IO", { Server: Oldest }],
