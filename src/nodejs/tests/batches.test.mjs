@@ -66,6 +66,9 @@ test("a room is busy from its ninth broadcast until a pause, and a long turn doe
     { turn: 8, ms: 151, pace: "prompt" },
     { turn: 9, ms: 400, isLocal: false, pace: "held" },
     { turn: 10, ms: 651, pace: "single" },
+    ...Array(7).fill({ turn: 10, ms: 652, pace: "single" }),
+    { turn: 11, ms: 2000, pace: "prompt" },
+    { turn: 12, ms: 2251, pace: "single" },
   ]) {
     assert.equal(activity.next(turn, ms, isLocal), pace, `at ${ms} ms`);
   }

@@ -3,6 +3,8 @@
 /** A room is busy after this many broadcasts, until it has none for `PAUSE_MS`. */
 const QUIET_BROADCASTS = 8;
 const PAUSE_MS = 250;
+/** The pause after a turn with that many broadcasts. Otherwise the long turns of an overloaded server would make its rooms quiet. */
+const BURST_PAUSE_MS = 2000;
 /** In a long turn, a broadcast is written at once if earlier ones have been held for this many milliseconds. */
 const HOLD_MS = 50;
 
@@ -11,6 +13,7 @@ export type Pace = "single" | "prompt" | "held";
 
 export class Activity {
   private broadcasts = 0;
+  private broadcastsInTurn = 0;
   private lastMs = -Infinity;
   private turn = -1;
   private heldSinceMs = Infinity;
@@ -21,8 +24,11 @@ export class Activity {
     if (isFirst) {
       this.turn = turn;
       this.heldSinceMs = Infinity;
-      this.broadcasts = nowMs - this.lastMs > PAUSE_MS ? 0 : this.broadcasts;
+      const pauseMs = this.broadcastsInTurn < QUIET_BROADCASTS ? PAUSE_MS : BURST_PAUSE_MS;
+      this.broadcasts = nowMs - this.lastMs > pauseMs ? 0 : this.broadcasts;
+      this.broadcastsInTurn = 0;
     }
+    this.broadcastsInTurn += 1;
     this.lastMs = nowMs;
     if (this.broadcasts < QUIET_BROADCASTS) {
       this.broadcasts += 1;

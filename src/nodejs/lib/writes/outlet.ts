@@ -64,7 +64,8 @@ export class Outlet {
 
   private begin(message: Message): boolean {
     const { conn } = this;
-    if (!takesFrames(conn) || isObserved(this.client, (this.pings ??= pingsOf(conn)) ? 1 : 0)) {
+    this.pings ??= pingsOf(conn);
+    if (!takesFrames(conn) || isObserved(this.client, this.pings ? 1 : 0)) {
       return false;
     }
     if (!this.isHooked) {
