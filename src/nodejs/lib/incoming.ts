@@ -12,6 +12,8 @@ import type { Writes } from "./writes/index";
 
 /** How long to read before yielding to the event loop, in milliseconds. */
 const TURN_MS = 10;
+/** How much longer while it fills batches. Each turn ends with a write to every member, so short reads would fall behind the local broadcasts. */
+const BATCHING_MS = 90;
 
 /** The adapter of one namespace, as its node sees it. */
 export interface Receiver {
@@ -46,7 +48,7 @@ interface IncomingHost {
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
   readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe"> | undefined;
   readonly displacement: Displacement;
-  readonly writes: Pick<Writes, "cork" | "uncork" | "interruptReading" | "endReading">;
+  readonly writes: Pick<Writes, "holdsRemote" | "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
   end(id: number, missing: string[], error?: string): void;
   /** Emits a cluster event. */
@@ -65,7 +67,7 @@ export class Incoming {
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
     this.reader.refill((memory) => native.take(memory));
     while (this.readOne()) {
-      if (performance.now() > end) {
+      if (performance.now() > end + (this.node.writes.holdsRemote ? BATCHING_MS : 0)) {
         setImmediate(() => this.read(native));
         break;
       }
