@@ -62,13 +62,13 @@ test("a room is busy from its ninth broadcast until a pause, and a long turn doe
   for (const { turn, ms, isLocal = true, pace } of [
     { turn: 8, ms: 10, pace: "prompt" },
     { turn: 8, ms: 100, pace: "held" },
-    { turn: 8, ms: 150, pace: "held" },
-    { turn: 8, ms: 151, pace: "prompt" },
-    { turn: 9, ms: 400, isLocal: false, pace: "held" },
-    { turn: 10, ms: 651, pace: "single" },
-    ...Array(7).fill({ turn: 10, ms: 652, pace: "single" }),
-    { turn: 11, ms: 2000, pace: "prompt" },
-    { turn: 12, ms: 2251, pace: "single" },
+    { turn: 8, ms: 1100, pace: "held" },
+    { turn: 8, ms: 1101, pace: "prompt" },
+    { turn: 9, ms: 1350, isLocal: false, pace: "held" },
+    { turn: 10, ms: 1601, pace: "single" },
+    ...Array(7).fill({ turn: 10, ms: 1602, pace: "single" }),
+    { turn: 11, ms: 3000, pace: "prompt" },
+    { turn: 12, ms: 3251, pace: "single" },
   ]) {
     assert.equal(activity.next(turn, ms, isLocal), pace, `at ${ms} ms`);
   }

@@ -5,8 +5,8 @@ const QUIET_BROADCASTS = 8;
 const PAUSE_MS = 250;
 /** The pause after a turn with that many broadcasts. Otherwise the long turns of an overloaded server would make its rooms quiet. */
 const BURST_PAUSE_MS = 2000;
-/** In a long turn, a broadcast is written at once if earlier ones have been held for this many milliseconds. */
-const HOLD_MS = 50;
+/** In a long turn, a local broadcast ends a hold of this age. It must far exceed the time to write to all members, or each write causes the next. */
+const HOLD_MS = 1000;
 
 /** A broadcast goes as ordinary packets, as a batch that is written at once, or as one that waits for the end of the turn. */
 export type Pace = "single" | "prompt" | "held";
