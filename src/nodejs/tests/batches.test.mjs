@@ -74,6 +74,12 @@ test("a room is busy from its ninth broadcast until a pause, and a long turn doe
   }
 });
 
+test("the first broadcast of a turn is held only during sustained bursts", () => {
+  const activity = new Activity();
+  const firsts = [8, 8, 8, 7, 8].map((count, turn) => range(count).map(() => activity.next(turn, turn, true))[0]);
+  assert.deepEqual(firsts, ["single", "prompt", "held", "held", "prompt"]);
+});
+
 test("only the later broadcasts of a busy room wait for the end of the turn", async (t) => {
   const { io, room, socket, warmUp } = await startRoom();
   stopClock(t);
@@ -208,6 +214,18 @@ test("broadcasts from another server are batched, and the metric counts both pat
   for (const path of ["batched", "single"]) {
     await until(`the metric has the ${path} ones`, async () => (await metric(status, `client_deliveries_total{path="${path}"}`)) === paths[path]);
   }
+});
+
+test("forwarded WebSockets get batches", async () => {
+  const [owner, other] = await startCluster(2);
+  servers.push(other);
+  const { room, got, members, paths } = await startRoom(owner, { transports: ["polling", "websocket"], upgrade: false });
+  members.forEach(({ client }) => Object.assign(client.io.engine, { port: new URL(other.url).port })._probe("websocket"));
+  await until("all have upgraded", () => members.every(({ socket }) => socket.conn.upgraded));
+  assert.ok(members.every(({ client }) => new URL(client.io.engine.transport.ws.url).port === new URL(other.url).port));
+  range(20).forEach((number) => room.emit("said", number));
+  await receives(got, range(20));
+  assert.equal(paths.batched, 12 * MEMBERS);
 });
 
 test("batches are shared and limited, and count once toward the backlog limit", async () => {

@@ -5,6 +5,8 @@ const QUIET_BROADCASTS = 8;
 const PAUSE_MS = 250;
 /** The pause after a turn with that many broadcasts. Otherwise the long turns of an overloaded server would make its rooms quiet. */
 const BURST_PAUSE_MS = 2000;
+/** After this many such turns in a row, the first broadcast of a turn is held too. A turn then costs one write for each member instead of three. */
+const SUSTAINED_BURSTS = 2;
 /** In a long turn, a local broadcast ends a hold of this age. It must far exceed the time to write to all members, or each write causes the next. */
 const HOLD_MS = 1000;
 
@@ -14,6 +16,7 @@ export type Pace = "single" | "prompt" | "held";
 export class Activity {
   private broadcasts = 0;
   private broadcastsInTurn = 0;
+  private bursts = 0;
   private lastMs = -Infinity;
   private turn = -1;
   private heldSinceMs = Infinity;
@@ -24,8 +27,10 @@ export class Activity {
     if (isFirst) {
       this.turn = turn;
       this.heldSinceMs = Infinity;
-      const pauseMs = this.broadcastsInTurn < QUIET_BROADCASTS ? PAUSE_MS : BURST_PAUSE_MS;
-      this.broadcasts = nowMs - this.lastMs > pauseMs ? 0 : this.broadcasts;
+      const wasBurst = this.broadcastsInTurn >= QUIET_BROADCASTS;
+      const pauseMs = nowMs - this.lastMs;
+      this.broadcasts = pauseMs > (wasBurst ? BURST_PAUSE_MS : PAUSE_MS) ? 0 : this.broadcasts;
+      this.bursts = wasBurst && pauseMs <= PAUSE_MS ? this.bursts + 1 : 0;
       this.broadcastsInTurn = 0;
     }
     this.broadcastsInTurn += 1;
@@ -34,7 +39,7 @@ export class Activity {
       this.broadcasts += 1;
       return "single";
     }
-    if (isLocal && (isFirst || nowMs - this.heldSinceMs > HOLD_MS)) {
+    if (isLocal && ((isFirst && this.bursts < SUSTAINED_BURSTS) || nowMs - this.heldSinceMs > HOLD_MS)) {
       this.heldSinceMs = Infinity;
       return "prompt";
     }
