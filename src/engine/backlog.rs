@@ -552,6 +552,8 @@ mod tests {
         let all = &server().backlogs;
         assert!(all.lease(100).is_none());
         let full = client(all, true);
+        let idle = client(all, false);
+        assert!(full.counts(100) && !idle.counts(100) && idle.counts(SMALL_BYTES));
         let lease = all.lease(100).unwrap();
         full.charge(&lease);
         full.refund(&lease);

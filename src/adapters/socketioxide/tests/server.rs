@@ -75,13 +75,17 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) async fn connect(server: &Server) -> Self {
+        Self::with_auth(server, "").await
+    }
+
+    async fn with_auth(server: &Server, auth: &str) -> Self {
         let mut client = Self { addr: server.addr, path: "/socket.io/?EIO=4&transport=polling".to_owned() };
         let open = client.http("GET", "").await;
         let sid = open.split("\"sid\":\"").nth(1).unwrap().split('"').next().unwrap();
         client.path = format!("{}&sid={sid}", client.path);
         // The first ping comes within a millisecond, and would end a session whose buffer a test has filled by then.
         assert_eq!(client.receive().await, "2");
-        client.send("3\x1e40").await;
+        client.send(&format!("3\x1e40{auth}")).await;
         client
     }
 
@@ -92,6 +96,14 @@ impl Client {
     pub(super) async fn receive(&self) -> String {
         let packets = self.http("GET", "").await;
         assert!(packets.starts_with(char::is_numeric), "the session has ended: {packets}");
+        packets
+    }
+
+    async fn receive_until(&self, text: &str) -> String {
+        let mut packets = String::new();
+        while !packets.contains(text) {
+            packets += &timeout(Duration::from_secs(30), self.receive()).await.expect(&packets);
+        }
         packets
     }
 
@@ -526,4 +538,29 @@ async fn a_socket_that_has_gone_changes_nothing_for_one_that_is_connecting() {
     }
     let sockets = Namespace::open(&server.engine, "/").unwrap().all().sockets().await.unwrap().value;
     assert_eq!((&sockets[0].data[..], socket.rooms()), (&b"new"[..], vec!["lobby".into()]));
+}
+
+/// From three members without replay on, they share a broadcast.
+#[tokio::test]
+async fn members_with_and_without_replay_get_their_own_form_once() {
+    let server = Server::with(|ctr| ctr.keep_missed()).await;
+    let enter = async |socket: SocketRef| {
+        socket.rejoin("lobby").await.ok();
+        socket.emit("entered", &()).unwrap();
+    };
+    server.io.ns("/", enter).await.unwrap();
+    let mut clients = Vec::new();
+    for auth in [r#"{"roomcast":{"v":2,"was":[],"tickets":[],"groups":[]}}"#, "", "", "", ""] {
+        let client = Client::with_auth(&server, auth).await;
+        client.receive_until("entered").await;
+        clients.push(client);
+        for event in ["the news", "the end"] {
+            server.io.to("lobby").emit(event, &1).await.unwrap();
+        }
+        for (number, client) in clients.iter().enumerate() {
+            let packets = client.receive_until("the end").await;
+            assert_eq!(packets.matches("the news").count(), 1, "{packets}");
+            assert_eq!(packets.contains(r#"42["the news",1]"#), number > 0, "{packets}");
+        }
+    }
 }
