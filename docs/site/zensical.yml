@@ -112,6 +112,7 @@ nav:
       - Design:
           - docs/design/membership.md
           - docs/design/links.md
+          - docs/design/client-writes.md
           - docs/design/rooms.md
           - docs/design/replay.md
       - Protocol: docs/protocol.md
