@@ -20,6 +20,8 @@ pub(crate) struct Fill {
     messages: AtomicUsize,
     /// The bytes that the transport has not taken yet. Packets that bypass the adapter make it too low.
     bytes: AtomicUsize,
+    /// socketioxide's `max_buffer_size`, once the adapter has seen a socket of the session.
+    capacity: AtomicUsize,
     /// The sockets of the session that have further messages in an overflow.
     pub(crate) overflows: AtomicUsize,
     /// Whether messages have waited for the window. From then on, a WebSocket keeps `flight`.
@@ -47,6 +49,15 @@ impl Fill {
 
     pub(crate) fn messages(&self) -> usize {
         self.messages.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_capacity(&self, messages: usize) {
+        self.capacity.store(messages, Ordering::Relaxed);
+    }
+
+    /// The margin is for packets that bypass the adapter.
+    pub(crate) fn may_be_full(&self) -> bool {
+        self.messages() >= self.capacity.load(Ordering::Relaxed) / 4
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -54,6 +54,9 @@ impl Recipient {
         socket: Weak<dyn Connection>,
         buffer: usize,
     ) -> Self {
+        if let Some(backlog) = &backlog {
+            backlog.fill.set_capacity(buffer);
+        }
         let (overflow, has_overflow, is_closed, left_at) = Default::default();
         Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed, left_at }
     }
@@ -76,10 +79,9 @@ impl Recipient {
         self.is_closed.store(true, Ordering::Release);
     }
 
-    /// Costs two loads, so broadcasts ask this before they probe. The margin is for packets that bypass the adapter.
+    /// Takes no lock, so broadcasts ask this before they probe.
     pub(super) fn may_be_full(&self) -> bool {
-        let unprobed = self.buffer / 4;
-        self.has_overflow() || self.backlog.as_ref().is_none_or(|backlog| backlog.fill.messages() >= unprobed)
+        self.has_overflow() || self.backlog.as_ref().is_none_or(|backlog| backlog.fill.may_be_full())
     }
 
     /// Whether a message can be queued in order, and without the reserve.

@@ -158,9 +158,9 @@ impl<I: AsyncWrite> Writer<I> {
         let Some(backlog) = &self.backlog else { return Poll::Ready(()) };
         let closable = &mut self.io.0.lock().io;
         if !closable.is_open() {
-            self.turn = Turn::Granted;
+            self.turn.skip();
         }
-        let turn = self.turn.poll(cx, &self.connections.line, backlog.fill.messages());
+        let turn = self.turn.poll(cx, &self.connections.line, backlog);
         closable.awaits_turn = turn.is_pending();
         self.has_blocked |= turn.is_pending();
         turn

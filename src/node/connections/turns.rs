@@ -2,9 +2,10 @@
 //!
 //! A broadcast wakes one task for each client, and each makes a system call. Every other task then waits for all of them, and a message
 //! passes through about ten tasks on its way between servers. So a connection that writes batches waits here instead of in the runtime's
-//! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once.
+//! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once. Nor does it wait
+//! while its queue may fill up, because `socket.emit` would then fail.
 
-use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -12,9 +13,9 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::yield_now;
 
 use crate::base::tasks;
+use crate::engine::backlog::Backlog;
 
 /// A write of this many messages shows that they come faster than the connection's task runs.
 const BATCH_MESSAGES: usize = 3;
@@ -23,9 +24,16 @@ const WRITERS_PER_THREAD: usize = 16;
 /// A long line still moves up by this fraction of its length.
 const PASSES: usize = 16;
 
-/// The waiting connections, each at most once. Dropping a sender gives its connection the turn. `None` while no task serves the line.
+/// The waiting connections, each at most once. `None` while no task serves the line.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Line(Arc<Mutex<Option<VecDeque<oneshot::Sender<()>>>>>);
+pub(super) struct Line(Arc<Mutex<Option<Vec<Waiter>>>>);
+
+/// Dropping it gives its connection the turn.
+#[derive(Debug)]
+struct Waiter {
+    backlog: Arc<Backlog>,
+    _grant: oneshot::Sender<()>,
+}
 
 /// The place of one connection.
 #[derive(Debug)]
@@ -42,16 +50,24 @@ pub(super) enum Turn {
 struct Serving(Option<Line>);
 
 impl Turn {
-    /// Whether the connection may write this many messages now.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, line: &Line, messages: usize) -> Poll<()> {
-        if matches!((&*self, messages), (Self::Busy, _) | (Self::Quiet, BATCH_MESSAGES..)) {
-            *self = Self::Waiting(line.join());
+    /// Whether the connection may write now.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, line: &Line, backlog: &Arc<Backlog>) -> Poll<()> {
+        if matches!((&*self, backlog.fill.messages()), (Self::Busy, _) | (Self::Quiet, BATCH_MESSAGES..)) {
+            *self =
+                if backlog.fill.may_be_full() { Self::Granted } else { Self::Waiting(line.join(backlog)) };
         }
         if let Self::Waiting(granted) = self {
             let _ = ready!(Pin::new(granted).poll(cx));
             *self = Self::Granted;
         }
         Poll::Ready(())
+    }
+
+    /// Keeps the connection from joining the line. One that waits stays in it, because another of its tasks may need the wake-up.
+    pub(super) fn skip(&mut self) {
+        if !matches!(self, Self::Waiting(_)) {
+            *self = Self::Granted;
+        }
     }
 
     /// The connection's queue is empty, after this many messages.
@@ -61,12 +77,12 @@ impl Turn {
 }
 
 impl Line {
-    fn join(&self) -> oneshot::Receiver<()> {
+    fn join(&self, backlog: &Arc<Backlog>) -> oneshot::Receiver<()> {
         let (grant, granted) = oneshot::channel();
         let Ok(runtime) = Handle::try_current() else { return granted };
         let mut waiting = self.0.lock();
         let is_served = waiting.is_some();
-        waiting.get_or_insert_default().push_back(grant);
+        waiting.get_or_insert_default().push(Waiter { backlog: Arc::clone(backlog), _grant: grant });
         drop(waiting);
         if !is_served {
             let writers = WRITERS_PER_THREAD * runtime.metrics().num_workers();
@@ -76,12 +92,14 @@ impl Line {
     }
 
     /// The next connections to write. After `None`, the line needs a new task.
-    fn next(&self, writers: usize) -> Option<Vec<oneshot::Sender<()>>> {
+    fn next(&self, writers: usize) -> Option<Vec<Waiter>> {
         let mut waiting = self.0.lock();
         waiting.take_if(|line| line.is_empty());
         let line = waiting.as_mut()?;
         let count = writers.max(line.len() / PASSES).min(line.len());
-        Some(line.drain(..count).collect())
+        let mut next: Vec<_> = line.drain(..count).collect();
+        next.extend(line.extract_if(.., |waiter| waiter.backlog.fill.may_be_full()));
+        Some(next)
     }
 }
 
@@ -89,7 +107,7 @@ impl Serving {
     async fn run(mut self, writers: usize) {
         while let Some(grants) = self.0.as_ref().and_then(|line| line.next(writers)) {
             drop(grants);
-            yield_now().await;
+            requeue().await;
         }
         self.0 = None;
     }
@@ -101,46 +119,87 @@ impl Drop for Serving {
     }
 }
 
+/// Unlike `yield_now`, this lets other threads take the task over, so a handler that blocks this thread does not stop the line.
+async fn requeue() {
+    let mut is_queued = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut is_queued, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::Waker;
 
     use super::*;
+    use crate::engine::tests::server;
 
-    fn may_write(turn: &mut Turn, line: &Line, messages: usize) -> bool {
-        turn.poll(&mut Context::from_waker(Waker::noop()), line, messages).is_ready()
+    const CAPACITY: usize = 128;
+
+    /// The backlog of a connection with this many queued messages.
+    fn queued(messages: usize) -> Arc<Backlog> {
+        let backlog = server("a", 8, 8).backlogs.open();
+        backlog.fill.set_capacity(CAPACITY);
+        (0..messages).for_each(|_| backlog.fill.add(1));
+        backlog
+    }
+
+    fn may_write(turn: &mut Turn, line: &Line, backlog: &Arc<Backlog>) -> bool {
+        turn.poll(&mut Context::from_waker(Waker::noop()), line, backlog).is_ready()
+    }
+
+    /// A line that only the test serves, and the connections in it.
+    fn line(length: usize) -> (Line, Vec<Turn>) {
+        let (line, batch) = (Line(Arc::new(Mutex::new(Some(Vec::new())))), queued(BATCH_MESSAGES));
+        let mut turns: Vec<_> = (0..length).map(|_| Turn::Quiet).collect();
+        assert!(!turns.iter_mut().any(|turn| may_write(turn, &line, &batch)));
+        (line, turns)
     }
 
     #[tokio::test]
     async fn busy_connections_write_in_order_and_a_quiet_one_passes_them() {
-        let line = Line::default();
-        let mut turns: Vec<_> = (0..4 * WRITERS_PER_THREAD).map(|_| Turn::Quiet).collect();
-        assert!(!turns.iter_mut().any(|turn| may_write(turn, &line, BATCH_MESSAGES)));
-        assert!(may_write(&mut Turn::Quiet, &line, BATCH_MESSAGES - 1));
-        // Connections that end while they wait hold nobody up.
-        turns.drain(..WRITERS_PER_THREAD);
-        let mut counts = Vec::new();
-        while line.0.lock().is_some() {
-            yield_now().await;
-            let waits: Vec<_> = turns.iter_mut().map(|turn| !may_write(turn, &line, 100)).collect();
-            assert!(waits.is_sorted());
-            counts.push(waits.iter().filter(|waits| **waits).count());
-        }
-        assert!(counts.iter().any(|count| (1..turns.len()).contains(count)), "{counts:?}");
-        assert_eq!(counts.last(), Some(&0));
+        let ((line, mut turns), one) = (line(3), queued(1));
+        assert!(may_write(&mut Turn::Quiet, &line, &one));
+        line.next(2);
+        let writes: Vec<_> = turns.iter_mut().map(|turn| may_write(turn, &line, &one)).collect();
+        assert_eq!(writes, [true, true, false]);
         turns[0].end(1);
         turns[1].end(BATCH_MESSAGES);
-        assert!(may_write(&mut turns[0], &line, 1) && !may_write(&mut turns[1], &line, 1));
+        assert!(may_write(&mut turns[0], &line, &one) && !may_write(&mut turns[1], &line, &one));
+    }
+
+    #[tokio::test]
+    async fn a_connection_does_not_wait_while_its_queue_fills_up() {
+        let ((line, _ahead), backlog, mut turn) = (line(3), queued(CAPACITY / 4 - 1), Turn::Quiet);
+        assert!(!may_write(&mut turn, &line, &backlog));
+        backlog.fill.add(1);
+        line.next(1);
+        assert!(may_write(&mut turn, &line, &backlog) && may_write(&mut Turn::Busy, &line, &backlog));
+    }
+
+    #[tokio::test]
+    async fn connections_that_end_in_the_line_hold_nobody_up() {
+        let (line, one) = (Line::default(), queued(1));
+        for _ in 0..2 {
+            assert!(!(0..3 * WRITERS_PER_THREAD).any(|_| may_write(&mut Turn::Busy, &line, &one)));
+            let mut last = Turn::Busy;
+            poll_fn(|cx| last.poll(cx, &line, &one)).await;
+        }
     }
 
     #[test]
     fn nobody_waits_for_a_runtime_that_has_ended() {
-        let (line, mut turn) = (Line::default(), Turn::Busy);
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let entered = runtime.enter();
-        assert!(!may_write(&mut turn, &line, 1));
+        let (line, mut turn, one) = (Line::default(), Turn::Busy, queued(1));
+        assert!(!may_write(&mut turn, &line, &one));
         drop(entered);
         drop(runtime);
-        assert!(may_write(&mut turn, &line, 1) && may_write(&mut Turn::Busy, &line, 1));
+        assert!(may_write(&mut turn, &line, &one) && may_write(&mut Turn::Busy, &line, &one));
     }
 }

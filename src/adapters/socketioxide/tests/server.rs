@@ -545,7 +545,7 @@ async fn a_socket_that_has_gone_changes_nothing_for_one_that_is_connecting() {
 async fn members_with_and_without_replay_get_their_own_form_once() {
     let server = Server::with(|ctr| ctr.keep_missed()).await;
     let enter = async |socket: SocketRef| {
-        socket.rejoin("lobby").await.ok();
+        socket.rejoin("lobby").await;
         socket.emit("entered", &()).unwrap();
     };
     server.io.ns("/", enter).await.unwrap();
