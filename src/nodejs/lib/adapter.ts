@@ -94,7 +94,6 @@ export class RoomcastAdapter extends ServingAdapter {
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
         this.joins.add(id, room, this.sinceUs ?? this.native.now());
       }
-      this.broadcasts.members[event === "join-room" ? "joined" : "left"](room, id);
       this.telling.membershipChanged(room, id, event === "leave-room");
     }
     return super.emit(event, ...args);

@@ -102,7 +102,7 @@ export abstract class ServingAdapter extends Adapter {
     Object.assign(this, {
       encoder: { encode },
       _encode,
-      apply: (opts: BroadcastOptions, action: any) => this.broadcasts.apply(opts, action),
+      apply: this.broadcasts.apply,
     });
   }
 

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { Agent, createServer } from "node:https";
 import { after, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
@@ -118,8 +119,9 @@ test("a held batch drops no volatile message, and a stalled client gets none", a
   await receives(got, [0, 1, 2, 3, 10, "end"]);
 });
 
-test("every way to close a connection writes its held batch first", async () => {
+test("every way to close a connection writes its held batch first", async (t) => {
   const { io, room, members, warmUp } = await startRoom();
+  stopClock(t);
   await warmUp();
   room.emit("said", "last");
   members[0].socket.conn.close(true);
@@ -128,6 +130,76 @@ test("every way to close a connection writes its held batch first", async () => 
   await io.close();
   await until("all have gone", () => members.every(({ client }) => client.disconnected));
   members.forEach(({ got }) => assert.deepEqual(got, [["last"]]));
+});
+
+test("closing the transport or its WebSocket writes the held batch first", async (t) => {
+  const { room, members, warmUp } = await startRoom();
+  stopClock(t);
+  await warmUp();
+  room.emit("said", "last");
+  const transports = members.map(({ socket }) => socket.conn.transport);
+  transports[0].close();
+  transports[1].socket.close();
+  transports[2].socket.close(4001, "banned");
+  transports[3].socket.terminate();
+  await until("all have gone", () => members.every(({ client }) => client.disconnected));
+  members.forEach(({ got }) => assert.deepEqual(got, [["last"]]));
+});
+
+test("over TLS, a written batch drops no volatile message, and a stalled client gets none", async (t) => {
+  // A pre-shared key needs no certificate.
+  const psk = Buffer.alloc(16, 1);
+  const tls = { ciphers: "PSK", maxVersion: "TLSv1.2" };
+  const server = await startServer([], { http: createServer({ ...tls, pskCallback: () => psk }) });
+  const agent = new Agent({ ...tls, pskCallback: () => ({ psk, identity: "test" }), checkServerIdentity: () => undefined });
+  const { io, socket, got, warmUp } = await startRoom({ ...server, url: server.url.replace("http", "https") }, { agent });
+  stopClock(t);
+  await warmUp();
+  await until("all is written", () => socket.conn.writeBuffer.length + streamOf(socket).writableLength === 0);
+  for (const number of range(5)) {
+    deliverRemote(io.sockets, ["room"], ["said", number], VOLATILE);
+    await nextTurn();
+  }
+  streamOf(socket).cork();
+  socket.volatile.emit("said", 5);
+  await nextTurn();
+  socket.volatile.emit("said", "dropped");
+  streamOf(socket).uncork();
+  socket.emit("said", "end");
+  await receives(got, [...range(6), "end"]);
+});
+
+test("a busy room follows direct edits of its members", async () => {
+  const server = await startRoom();
+  const { io, room, socket, got, warmUp } = server;
+  const other = await startClient(server);
+  const otherGot = listen(other.client, "said");
+  const ids = io.sockets.adapter.rooms.get("room");
+  const original = new Set(ids);
+  await warmUp();
+  ids.delete(socket.id);
+  ids.add(other.socket.id);
+  room.emit("said", "swapped");
+  ids.clear();
+  original.forEach((id) => ids.add(id));
+  room.emit("said", "restored");
+  io.emit("said", "end");
+  await receives(got, ["restored", "end"]);
+  await receives(otherGot, ["swapped", "end"]);
+  assert.deepEqual(ids, original);
+});
+
+test("wrappers of the adapter's methods get every broadcast, also with replay", async (t) => {
+  for (const keepMissed of [false, true]) {
+    const { io, room, warmUp } = await startRoom(await startServer([], { roomcast: { keepMissed } }), { auth: REPLAY_AUTH });
+    for (const name of ["apply", "computeExceptSids", "_encode"]) {
+      await warmUp();
+      const { mock } = t.mock.method(io.sockets.adapter, name);
+      room.emit("said");
+      assert.equal(mock.callCount(), 1, name);
+      mock.restore();
+    }
+  }
 });
 
 test("process.exit writes the held batches", async (t) => {

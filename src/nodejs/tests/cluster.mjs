@@ -34,8 +34,7 @@ export async function metrics(status) {
 }
 
 /** A server that runs, with its address for other servers and its URL for clients. */
-export async function startServer(seeds = [], { Server: Class = Server, port = 0, before, roomcast = {}, ...options } = {}) {
-  const http = createServer();
+export async function startServer(seeds = [], { Server: Class = Server, http = createServer(), port = 0, before, roomcast = {}, ...options } = {}) {
   const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds, ...roomcast });
   const io = new Class(http, { adapter, ...options });
   const { node } = io.of("/").adapter;

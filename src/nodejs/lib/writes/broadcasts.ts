@@ -6,7 +6,7 @@ import { Activity, type Pace } from "./activity";
 import { Message } from "./batch";
 import type { Part } from "./frames";
 import type { Writes } from "./index";
-import { type Socket, isOriginalBroadcast } from "./internals";
+import { type Socket, isOriginalApply, isOriginalBroadcast, isOriginalExcept } from "./internals";
 import { type Ids, Members } from "./members";
 import type { Outlet } from "./outlet";
 
@@ -34,6 +34,7 @@ interface PacketOptions {
 }
 
 interface BroadcastsHost {
+  /** The adapter's own `_encode`. */
   encode(packet: object, options: PacketOptions): Part[];
   /** Called before a local broadcast is written at once, with an upper bound for its recipients. */
   beforeFanOut(recipients: number): void;
@@ -72,7 +73,7 @@ export class Broadcasts {
   }
 
   /** Replaces `Adapter.apply`. For a broadcast, it also corks and counts the recipients. */
-  apply(opts: BroadcastOptions, action: Visitor): void {
+  readonly apply = (opts: BroadcastOptions, action: Visitor): void => {
     const { source, writes } = this;
     this.source = undefined;
     if (!source) {
@@ -88,7 +89,7 @@ export class Broadcasts {
       writes.count(0, opts.flags?.volatile && !socket.client.conn.transport.writable ? 0 : 1);
       action(socket);
     });
-  }
+  };
 
   /** Replaces `Adapter.broadcast`. */
   send(packet: { nsp: string }, opts: BroadcastOptions): void {
@@ -108,7 +109,7 @@ export class Broadcasts {
   begin<S extends Socket>(opts: BroadcastOptions): Delivery<S> {
     const busy = this.choosePath(opts);
     return {
-      forEach: (visit) => (busy ? this.forEach(opts, busy, visit as Visitor) : this.from("local", () => this.apply(opts, visit as Visitor))),
+      forEach: (visit) => (busy ? this.forEach(opts, busy, visit as Visitor) : this.from("local", () => this.adapter["apply"](opts, visit))),
       writer: (packet) => this.writer(packet, opts, busy),
     };
   }
@@ -126,8 +127,7 @@ export class Broadcasts {
     if (!largest || recipients < MIN_RECIPIENTS) {
       return undefined;
     }
-    // On uWebSockets.js, Socket.IO replaces `broadcast` to publish natively.
-    const canBatch = writes.isBatching && !this.members.isVisiting && isOriginalBroadcast(Adapter.prototype.broadcast);
+    const canBatch = writes.isBatching && !this.members.isVisiting && this.isAdapterOriginal();
     const pace = canBatch ? this.record(largest, source) : "single";
     if (pace !== "held" && source === "local") {
       this.host.beforeFanOut(recipients);
@@ -138,6 +138,18 @@ export class Broadcasts {
     this.source = undefined;
     writes.holdsRemote ||= source !== "local";
     return { ids: largest, source, isPrompt: pace === "prompt" };
+  }
+
+  /** Batches bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
+  private isAdapterOriginal(): boolean {
+    const { adapter } = this;
+    return (
+      adapter["apply"] === this.apply &&
+      adapter["_encode"] === this.host.encode &&
+      isOriginalApply(this.select) &&
+      isOriginalExcept(adapter["computeExceptSids"]) &&
+      isOriginalBroadcast(Adapter.prototype.broadcast)
+    );
   }
 
   private record(ids: Ids, source: Source): Pace {
@@ -170,7 +182,7 @@ export class Broadcasts {
   private writer(packet: object, { flags }: BroadcastOptions, busy: Busy | undefined): Visitor {
     const { writes } = this;
     const options: PacketOptions = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
-    const parts = this.host.encode(packet, options);
+    const parts: Part[] = this.adapter["_encode"](packet, options);
     if (!busy) {
       return (socket) => socket.client.writeToEngine(parts, options);
     }

@@ -30,16 +30,23 @@ export interface Connection extends EventEmitter {
   close(discard?: boolean): unknown;
 }
 
-interface Transport {
+interface Transport extends EventEmitter {
   name: string;
   writable: boolean | 0;
   supportsBinary?: boolean;
   socket?: { readyState?: number; _socket?: Stream; _sender?: { _socket?: Stream } };
   send: unknown;
+  /** Since engine.io 6.6, which also has the event `ready`. */
+  _onSentLast?: unknown;
   _canSendPreEncodedFrame?(packet: Packet): boolean;
 }
 
 export interface Stream {
+  encrypted?: boolean;
+  writableLength?: number;
+  writableCorked?: number;
+  /** With TLS, the parent is the TCP handle. Its queue has the bytes that the kernel has not taken. */
+  _handle?: { _parent?: { writeQueueSize?: number } } | null;
   cork?(): void;
   uncork(): void;
 }
@@ -51,6 +58,8 @@ const PRE_ENCODED: Packet = { type: "message", options: { wsPreEncodedFrame: [] 
 const ownListeners = new WeakMap<object, number>();
 
 export const isOriginalBroadcast = recognizer(".notifyOutgoingListeners(");
+export const isOriginalApply = recognizer("this.computeExceptSids(");
+export const isOriginalExcept = recognizer("this.rooms.get(");
 const isOriginalWriteToEngine = recognizer("this.conn.write(");
 const isOriginalWrite = recognizer("this.sendPacket(");
 const isOriginalSendPacket = recognizer("this.packetsFn.push(");
@@ -68,6 +77,7 @@ export function takesFrames(conn: Connection): boolean {
   return (
     transport._canSendPreEncodedFrame?.(PRE_ENCODED) === true &&
     transport.socket?._sender?._socket !== undefined &&
+    (!transport.socket._socket?.encrypted || transport._onSentLast !== undefined) &&
     transport.supportsBinary === true &&
     conn.protocol === 4 &&
     conn.readyState === "open" &&

@@ -23,20 +23,12 @@ export class Members {
   private lastVisit = 0;
   private readonly byId = new Map<string, Member>();
   private readonly mirrors = new WeakMap<Ids, Map<string, Member>>();
+  private readonly followed = new WeakSet<Ids>();
 
   constructor(
     private readonly adapter: Adapter,
     private readonly outletOf: (client: Client) => Outlet,
   ) {}
-
-  joined(room: string, id: string): void {
-    this.mirrors.get(this.adapter.sids)?.set(id, this.member(id));
-    this.mirrors.get(this.adapter.rooms.get(room)!)?.set(id, this.member(id));
-  }
-
-  left(room: string, id: string): void {
-    this.mirrors.get(this.adapter.rooms.get(room)!)?.delete(id);
-  }
 
   /** Connection state recovery gives a new socket the id of an old one. */
   connected(id: string): void {
@@ -47,7 +39,6 @@ export class Members {
   }
 
   removed(id: string): void {
-    this.mirrors.get(this.adapter.sids)?.delete(id);
     this.byId.delete(id);
   }
 
@@ -81,14 +72,25 @@ export class Members {
 
   private visitMirror(ids: Ids, action: (socket: Socket, outlet: Outlet) => void): void {
     let mirror = this.mirrors.get(ids);
-    // The sizes differ after a change without an event, such as a socket that stays in the namespace without any room.
     if (mirror?.size !== ids.size) {
       mirror = new Map(Array.from(ids.keys(), (id) => [id, this.member(id)]));
       this.mirrors.set(ids, mirror);
+      this.follow(ids);
     }
     for (const member of mirror.values()) {
       this.visit(member, action);
     }
+  }
+
+  /** Hooks the collection itself, because applications also edit `adapter.rooms` and `adapter.sids` directly, which emits no event. */
+  private follow(ids: Ids): void {
+    if (this.followed.has(ids)) {
+      return;
+    }
+    this.followed.add(ids);
+    beforeCall(ids, "add" in ids ? "add" : "set", (id) => this.mirrors.get(ids)?.set(id, this.member(id)));
+    beforeCall(ids, "delete", (id) => this.mirrors.get(ids)?.delete(id));
+    beforeCall(ids, "clear", () => this.mirrors.get(ids)?.clear());
   }
 
   private visit(member: Member, action: (socket: Socket, outlet: Outlet) => void): void {
@@ -110,4 +112,14 @@ export class Members {
     }
     return member;
   }
+}
+
+/** The wrapper is not enumerable, so the collection is logged and compared as before. */
+function beforeCall(ids: Ids, name: string, listener: (id: string) => void): void {
+  const method = Reflect.get(ids, name) as (...args: unknown[]) => unknown;
+  const value = (id: string, rooms?: unknown): unknown => {
+    listener(id);
+    return method.call(ids, id, rooms);
+  };
+  Object.defineProperty(ids, name, { value, writable: true, configurable: true });
 }

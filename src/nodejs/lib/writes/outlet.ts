@@ -4,6 +4,7 @@ import { type Pings, pingsOf } from "../replay/heartbeats";
 import { BATCH_BYTES, Batch, type Message, type Packet } from "./batch";
 import { textFrame } from "./frames";
 import { type Client, type Connection, isObserved, isWebSocketOpen, takesFrames } from "./internals";
+import { TlsFlusher } from "./tls";
 
 const PING: Packet = { type: "ping", options: { wsPreEncodedFrame: [textFrame("2")] } };
 
@@ -21,6 +22,7 @@ export class Outlet {
   /** `conn.write` when that batch began. */
   private write: unknown;
   private pings: Pings | undefined;
+  private tls: TlsFlusher | undefined;
   private isHeld = false;
   private isHooked = false;
 
@@ -51,7 +53,7 @@ export class Outlet {
     this.isHeld = false;
     // Nothing may follow a close frame.
     if (isWebSocketOpen(this.conn)) {
-      this.conn.flush();
+      (this.tls ?? this.conn).flush();
     }
   }
 
@@ -87,15 +89,25 @@ export class Outlet {
 
   private hook(): void {
     const { conn } = this;
-    const { close } = conn;
     this.isHooked = true;
+    this.tls = TlsFlusher.of(conn);
     // `close(true)` discards the queue, and `close()` would take effect later than without batches.
-    conn.close = (...args) => {
-      if (this.isHeld) {
-        this.release();
-      }
-      return close.apply(conn, args);
-    };
+    this.releaseBefore(conn, "close");
+    // Applications close the WebSocket itself to send a close code.
+    this.releaseBefore(conn.transport.socket!, "close");
+    this.releaseBefore(conn.transport.socket!, "terminate");
     conn.on("newListener", (event) => (event === "packetCreate" || event === "flush") && this.unpack());
+  }
+
+  private releaseBefore(target: object, name: string): void {
+    const method: unknown = Reflect.get(target, name);
+    if (typeof method === "function") {
+      Reflect.set(target, name, (...args: unknown[]): unknown => {
+        if (this.isHeld) {
+          this.release();
+        }
+        return method.apply(target, args);
+      });
+    }
   }
 }
