@@ -187,6 +187,33 @@ def test_uwsgi_closes_its_sockets_and_finishes_a_request_before_it_has_joined(wi
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("mode", "option"), [("threading", "--enable-threads"), ("gevent", "--gevent=10")])
+def test_subprocesses_of_uwsgi_can_be_interrupted(mode, option):
+    server = serve("uwsgi", "web.interrupts:app", option, env={"ASYNC_MODE": mode})
+    server.get("/spawn")
+    server.wait_for("SigBlk", 4)
+    assert re.findall(r"SigBlk:\s(\w+)", server.output) == ["0" * 16] * 4
+
+
+@pytest.mark.parametrize("library", slow("signal", "gevent"))
+def test_the_applications_handler_gets_the_interrupt_of_uwsgi(library):
+    server = serve("uwsgi", "web.interrupts:app", "--gevent=10", "--gevent-early-monkey-patch", env={"ASYNC_MODE": "gevent"})
+    server.get(f"/{library}")
+    server.signal()
+    assert server.wait() == 0
+    assert server.output.count("interrupted") == 1
+    assert server.tracebacks == []
+
+
+@pytest.mark.slow
+def test_uwsgi_keeps_its_port_when_it_ends_idle_workers():
+    server = serve("uwsgi", "web.interrupts:app", "--threads=2", "--idle=1", env={"ASYNC_MODE": "threading"})
+    worker = server.get("/")
+    until(lambda: not os.path.exists(f"/proc/{worker}"), "the end of the worker")
+    assert server.get("/") != worker
+
+
+@pytest.mark.slow
 def test_an_upload_to_aiohttp_finishes():
     server = start_joined("aiohttp", "handler", PATIENT)
     link = link_to(server, server.pids[0])

@@ -17,7 +17,7 @@ import time
 
 from .. import _native
 from .._runtime import TICK_SECONDS, run
-from . import supervisor, uwsgi_master
+from . import blocked_interrupt, supervisor, uwsgi_master
 from .base import Found, Scene, WebServer, loaded, workers
 from .last_requests import STEP_SECONDS, drain_seconds, finish_requests
 
@@ -33,6 +33,7 @@ class Uwsgi(WebServer):
         self._watched_pid: int | None = None
         self._is_interrupted = False
         self._is_master_interrupted = False
+        self._has_passed_interrupt = False
         # The first caller of `close_ports` takes it for good.
         self._closing = threading.Lock()
         self._is_exiting = False
@@ -76,6 +77,10 @@ class Uwsgi(WebServer):
             self._delay_exit()
             await self._stop_accepting(deadline)
         await finish_requests(self._is_busy, deadline, _sleep)
+        if self._watched_pid and _has_gevent():
+            # The held signal may be SIGINT: see `_pass_interrupt_on`.
+            self._take_interrupt()
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
 
     def _start_watching(self) -> None:
         """Blocks SIGINT, as uWSGI does on its other threads, in order to learn who has sent it.
@@ -88,6 +93,7 @@ class Uwsgi(WebServer):
         with uwsgi_master.own_listeners() as listeners:
             for listener in listeners:
                 supervisor.enlist_on(listener)
+        blocked_interrupt.spare_subprocesses(self._take_interrupt)
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         if _has_gevent():
             importlib.import_module("gevent").spawn(run, self._watch())
@@ -105,9 +111,19 @@ class Uwsgi(WebServer):
                 _native.Signals.hold(_signals())
             if not _native.Signals.is_pending():
                 if self._is_interrupted:
-                    os.kill(os.getpid(), signal.SIGTERM)
+                    self._pass_interrupt_on()
             elif not workers.served(is_async=False) and not self._closing.locked():
                 await self._end_without_server()
+
+    def _pass_interrupt_on(self) -> None:
+        """With gevent, the application can have handlers too, so it must be the same signal."""
+        if not _has_gevent():
+            os.kill(os.getpid(), signal.SIGTERM)
+        elif not self._has_passed_interrupt:
+            self._has_passed_interrupt = True
+            with blocked_interrupt.unblocked():
+                if not _native.Signals.is_pending():
+                    signal.raise_signal(signal.SIGINT)
 
     def _take_interrupt(self) -> None:
         if sys.platform == "linux" and (taken := signal.sigtimedwait([signal.SIGINT], 0)):
@@ -128,7 +144,13 @@ class Uwsgi(WebServer):
         if not self._watched_pid:
             return False
         self._take_interrupt()
+        if self._is_ended_as_idle():
+            return False
         return self._is_master_interrupted or uwsgi_master.is_ending_gracefully()
+
+    def _is_ended_as_idle(self) -> bool:
+        """With `--idle`, the master interrupts workers without requests, and keeps its port."""
+        return self._is_master_interrupted and _status() == "cheap" and uwsgi_master.may_idle()
 
     async def _stop_accepting(self, deadline: float) -> None:
         """The last worker serves the accept queue, unless a reload leaves that to its successor."""
@@ -162,23 +184,35 @@ class Uwsgi(WebServer):
         users_hook = loaded("uwsgi", "atexit")
 
         def at_exit() -> None:
-            # That signal would interrupt the exit handlers. Only the main thread may ignore it.
-            with contextlib.suppress(ValueError):
-                for number in _signals():
-                    signal.signal(number, signal.SIG_IGN)
+            if not _has_gevent():
+                _ignore_signals()
             self._is_exiting = True
-            while _native.Signals.is_pending():
+            # With gevent, the application's own handler runs meanwhile.
+            with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                while _native.Signals.is_pending():
+                    run(_sleep(STEP_SECONDS))
                 run(_sleep(STEP_SECONDS))
+            _ignore_signals()
             if users_hook:
                 users_hook()
 
         vars(sys.modules["uwsgi"])["atexit"] = at_exit
 
     def _is_busy(self) -> bool:
-        uwsgi = sys.modules["uwsgi"]
-        status = os.fsdecode(uwsgi.workers()[uwsgi.worker_id() - 1]["status"])
         # The status "cheap" hides whether requests are running.
-        return not self._is_exiting and status != "idle"
+        return not (self._is_exiting or _status() == "idle" or self._is_ended_as_idle())
+
+
+def _status() -> str:
+    uwsgi = sys.modules["uwsgi"]
+    return os.fsdecode(uwsgi.workers()[uwsgi.worker_id() - 1]["status"])
+
+
+def _ignore_signals() -> None:
+    """They would interrupt the exit handlers. Only the main thread may ignore them."""
+    with contextlib.suppress(ValueError):
+        for number in _signals():
+            signal.signal(number, signal.SIG_IGN)
 
 
 def _is_worker() -> bool:

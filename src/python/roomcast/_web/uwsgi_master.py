@@ -40,6 +40,10 @@ def own_listeners() -> Iterator[list[socket.socket]]:
             listener.detach()
 
 
+def may_idle() -> bool:
+    return bool(options("idle"))
+
+
 def is_ending_gracefully() -> bool:
     """`gracefully_kill_them_all` sends SIGHUP, as a reload does.
 
