@@ -26,6 +26,8 @@ SHARED_BATCHES = 128
 # A worker is busy after this many flushes whose pauses are shorter than `BUSY_PAUSE` flushes.
 BUSY_FLUSHES = 16
 BUSY_PAUSE = 3
+# A shorter burst does not count: its handler may block next, and has yielded to get it written.
+BUSY_SECONDS = 0.25
 # It then collects for at most this long, and at most for the duration of `COLLECT_FLUSHES` flushes.
 COLLECT_SECONDS = 0.02
 COLLECT_FLUSHES = 4
@@ -39,6 +41,7 @@ class Load:
     def __init__(self) -> None:
         self.empty_turns = 0
         self._busy_flushes = 0.0
+        self._quiet_at = 0.0
         self._flushed_at = 0.0
         self._flush_seconds = 0.0
         self._collects_until = 0.0
@@ -46,8 +49,11 @@ class Load:
     def on_first_message(self, now: float) -> None:
         pauses = (now - self._flushed_at) / (BUSY_PAUSE * self._flush_seconds + 1e-6)
         self._busy_flushes = min(max(self._busy_flushes + 1 - pauses, 0), 2 * BUSY_FLUSHES)
+        if not self._busy_flushes:
+            self._quiet_at = now
+        is_busy = self._busy_flushes > BUSY_FLUSHES and now >= self._quiet_at + BUSY_SECONDS
         seconds = min(COLLECT_FLUSHES * self._flush_seconds, COLLECT_SECONDS)
-        self._collects_until = now + seconds if self._busy_flushes > BUSY_FLUSHES else 0
+        self._collects_until = now + seconds if is_busy else 0
 
     def on_turn(self, now: float) -> bool:
         """Returns whether to collect for another turn."""

@@ -95,13 +95,25 @@ def test_clients_get_the_same_packets_in_other_setups(name: str, tmp_path: Path)
     compare(Servers(setup, self_signed(tmp_path / "test.pem") if "tls" in setup else None), 8)
 
 
-def load_after(flushes: int, pause: float) -> tuple[Load, float]:
-    """Each flush takes 10 ms. Also returns the time of the next message."""
+@pytest.mark.slow
+@pytest.mark.parametrize("server", ["on", "off"])
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_one_yield_to_gevent_writes_a_message(server: str, has_tls: bool, tmp_path: Path):
+    servers = Servers({"gevent": True}, self_signed(tmp_path / "test.pem") if has_tls else None)
+    client = RawClient(servers.site, server)
+    client.begin_call("emit and block")
+    client.read_until("progress")
+    assert client.packets == ['42["progress"]']
+
+
+def load_after(flushes: int, pause: float, duration: float = 0.01) -> tuple[Load, float]:
+    """Also returns the time of the next message."""
     load = Load()
     now = 1.0
+    load.on_first_message(now)
     for _ in range(flushes):
-        load.on_flush(now, now + 0.01)
-        now += 0.01 + pause
+        load.on_flush(now, now + duration)
+        now += duration + pause
         load.on_first_message(now)
     return load, now
 
@@ -110,6 +122,12 @@ def load_after(flushes: int, pause: float) -> tuple[Load, float]:
 def test_only_a_worker_that_keeps_writing_collects_further_turns(flushes: int, pause: float, collects: bool):
     load, now = load_after(flushes, pause)
     assert load.on_turn(now) == collects
+
+
+@pytest.mark.parametrize(("flushes", "duration"), [(100, 0.001), (BUSY_FLUSHES, 0.1)])
+def test_a_short_burst_is_not_collected(flushes: int, duration: float):
+    load, now = load_after(flushes, 0, duration)
+    assert not load.on_turn(now)
 
 
 def test_a_busy_worker_stops_collecting_without_messages_at_its_limit_and_after_a_rest():

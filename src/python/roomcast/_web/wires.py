@@ -4,6 +4,7 @@ A connection has no wire if a private member is missing, or if foreign code woul
 """
 
 import contextlib
+import functools
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
@@ -60,8 +61,12 @@ class _GeventWire(Wire):
         self._socket = socket
         self._is_open = is_open
         self._deflate = deflate
-        self._is_plain = type(socket) is gevent.socket.socket
-        # The greenlet that writes what the system did not take at once, and with TLS everything.
+        self._send_now: Callable[[bytes], int] = (
+            functools.partial(socket.send, timeout=0.0)
+            if type(socket) is gevent.socket.socket
+            else self._encrypt_now
+        )
+        # The greenlet that writes what the system did not take at once.
         self._sender: Any = None
 
     def write(self, batch: Batch) -> bool:
@@ -69,18 +74,24 @@ class _GeventWire(Wire):
             return False
         data = batch.encode(self._deflate)
         try:
-            sent = self._socket.send(data, timeout=0.0) if self._is_plain else 0
+            # TLS takes one record at a time.
+            while data:
+                data = data[self._send_now(data) :]
         except OSError:
-            sent = 0
-        if sent < len(data):
             import gevent
 
-            self._sender = gevent.spawn(self._send_rest, data[sent:])
+            self._sender = gevent.spawn(self._send_rest, data)
         return True
 
     def drain(self) -> None:
         if self._sender is not None:
             self._sender.join()
+
+    def _encrypt_now(self, data: bytes) -> int:
+        """With TLS, gevent's `send` waits despite its timeout."""
+        if (tls := getattr(self._socket, "_sslobj", None)) is None:
+            raise BlockingIOError
+        return int(tls.write(data))
 
     def _send_rest(self, data: bytes) -> None:
         try:

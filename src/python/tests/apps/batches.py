@@ -26,6 +26,7 @@ observed = []
 if "busy" in SETUP:
     # It always collects further turns.
     _writes.BUSY_FLUSHES = 0.25
+    _writes.BUSY_SECONDS = 0
     _writes.BUSY_PAUSE = _writes.COLLECT_FLUSHES = 1e9
 
 
@@ -55,6 +56,13 @@ def create(name: str, number: int) -> None:
                 function, *args = step(sio, sids, kind, args)
                 tasks.append(sio.start_background_task(function, *args))
 
+    def emit_and_block(sid: str) -> None:
+        sio.sleep(0.01)
+        sio.emit("progress", to=sid)
+        sio.sleep(0)
+        input()
+
+    sio.on("emit and block", emit_and_block)
     sio.on("play", (lambda *args: run(play(*args))) if IS_GEVENT else play)
     sio.on("connected", lambda _, sid: manager.is_connected(sid, "/"))
     sio.on("observed", lambda _: observed)
