@@ -5,9 +5,9 @@
 #![expect(unsafe_code, reason = "a signal handler")]
 
 use std::ptr::{null, null_mut};
-use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU32, Ordering::SeqCst};
 
-use libc::{c_int, sigaction};
+use libc::{c_int, c_void, sigaction, siginfo_t};
 use pyo3::prelude::*;
 
 /// Enough to close all clients, to finish requests and to drain.
@@ -23,6 +23,9 @@ static PREVIOUS: [(c_int, AtomicPtr<sigaction>); 3] = [
 static PROCESS: AtomicU32 = AtomicU32::new(0);
 /// The signal that has arrived, or 0.
 static PENDING: AtomicI32 = AtomicI32::new(0);
+/// The process that ends this one with SIGINT, or 0.
+static MASTER: AtomicI32 = AtomicI32::new(0);
+static IS_MASTER_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 #[pyclass(frozen)]
 pub(crate) struct Signals;
@@ -44,10 +47,22 @@ impl Signals {
             let current = current(*signal);
             if ![libc::SIG_IGN, own_handler()].contains(&current.sa_sigaction) {
                 previous.store(Box::into_raw(Box::new(current)), SeqCst);
-                let sa_flags = libc::SA_RESTART | libc::SA_ONSTACK;
+                let sa_flags = libc::SA_RESTART | libc::SA_ONSTACK | libc::SA_SIGINFO;
                 install(*signal, &sigaction { sa_sigaction: own_handler(), sa_flags, ..current });
             }
         }
+    }
+
+    /// From now on, SIGINT is never a second signal, because this master also sends it after all processes have got SIGTERM.
+    #[staticmethod]
+    fn watch_master(process: i32) {
+        MASTER.store(process, SeqCst);
+    }
+
+    /// Whether a held SIGINT came from that master, or from the terminal, which interrupts the master too.
+    #[staticmethod]
+    fn is_master_interrupted() -> bool {
+        IS_MASTER_INTERRUPTED.load(SeqCst)
     }
 
     /// Raises the longest time for which a signal is held back.
@@ -70,7 +85,7 @@ impl Signals {
     /// Holds nothing back any more, and delivers a pending signal.
     #[staticmethod]
     fn release() {
-        restore();
+        restore(None);
         if PROCESS.swap(0, SeqCst) == std::process::id() {
             deliver(PENDING.swap(0, SeqCst));
         }
@@ -90,21 +105,31 @@ pub(crate) async fn limit_delay() {
 }
 
 /// Uses only atomics and async-signal-safe calls.
-extern "C" fn handle(signal: c_int) {
-    // Otherwise a later handler has passed the signal on, so it has been delivered.
-    if current(signal).sa_sigaction == own_handler() {
-        restore();
-        if PROCESS.load(SeqCst) == std::process::id() {
-            PENDING.store(signal, SeqCst)
-        } else {
-            deliver(signal)
-        }
+extern "C" fn handle(signal: c_int, info: *const siginfo_t, _context: *mut c_void) {
+    let action = current(signal);
+    if action.sa_sigaction != own_handler() {
+        // A later handler has passed the signal on, so it has been delivered.
+        return;
     }
+    if PROCESS.load(SeqCst) != std::process::id() {
+        restore(None);
+        return deliver(signal);
+    }
+    let master = MASTER.load(SeqCst);
+    // Code that saves and restores a handler may drop the flag.
+    if master != 0 && signal == libc::SIGINT && action.sa_flags & libc::SA_SIGINFO != 0 {
+        // SAFETY: with that flag, the system passes a valid pointer.
+        let (sender, code) = unsafe { ((*info).si_pid(), (*info).si_code) };
+        // A positive code stands for the kernel.
+        IS_MASTER_INTERRUPTED.fetch_or(sender == master || code > 0, SeqCst);
+    }
+    restore((master != 0).then_some(libc::SIGINT));
+    let _ = PENDING.compare_exchange(0, signal, SeqCst, SeqCst);
 }
 
 /// Puts the previous actions back, except where another one has replaced this module's.
-fn restore() {
-    for (signal, previous) in &PREVIOUS {
+fn restore(except: Option<c_int>) {
+    for (signal, previous) in PREVIOUS.iter().filter(|(signal, _)| Some(*signal) != except) {
         // SAFETY: the pointer is null or comes from a leaked box.
         let previous = unsafe { previous.load(SeqCst).as_ref() };
         if let Some(previous) = previous.filter(|_| current(*signal).sa_sigaction == own_handler()) {

@@ -17,12 +17,9 @@ import time
 
 from .. import _native
 from .._runtime import TICK_SECONDS, run
-from . import blocked_interrupt, supervisor, uwsgi_master
+from . import supervisor, uwsgi_master
 from .base import Found, Scene, WebServer, loaded, workers
 from .last_requests import STEP_SECONDS, drain_seconds, finish_requests
-
-# The `si_code` of a signal from the terminal, which the master gets too.
-SI_KERNEL = 0x80
 
 
 class Uwsgi(WebServer):
@@ -31,9 +28,6 @@ class Uwsgi(WebServer):
     def __init__(self) -> None:
         self._has_fork_hook = False
         self._watched_pid: int | None = None
-        self._is_interrupted = False
-        self._is_master_interrupted = False
-        self._has_passed_interrupt = False
         # The first caller of `close_ports` takes it for good.
         self._closing = threading.Lock()
         self._is_exiting = False
@@ -58,10 +52,6 @@ class Uwsgi(WebServer):
         sockets = loaded("uwsgi", "sockets")
         return Found(None if sockets is None else list(sockets), _is_worker())
 
-    def on_fork(self) -> None:
-        if self._watched_pid not in (None, os.getpid()):
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
-
     def signals_to_hold(self) -> list[int] | None:
         return _signals() if _is_worker() else None
 
@@ -77,24 +67,16 @@ class Uwsgi(WebServer):
             self._delay_exit()
             await self._stop_accepting(deadline)
         await finish_requests(self._is_busy, deadline, _sleep)
-        if self._watched_pid and _has_gevent():
-            # The held signal may be SIGINT: see `_pass_interrupt_on`.
-            self._take_interrupt()
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
 
     def _start_watching(self) -> None:
-        """Blocks SIGINT, as uWSGI does on its other threads, in order to learn who has sent it.
-
-        It is then no second signal either, if all processes have got SIGTERM before.
-        """
+        """A worker that has not joined the cluster has requests to finish too."""
         if self._watched_pid or not _may_watch():
             return
         self._watched_pid = os.getpid()
         with uwsgi_master.own_listeners() as listeners:
             for listener in listeners:
                 supervisor.enlist_on(listener)
-        blocked_interrupt.spare_subprocesses(self._take_interrupt)
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        _native.Signals.watch_master(uwsgi_master.pid())
         if _has_gevent():
             importlib.import_module("gevent").spawn(run, self._watch())
         else:
@@ -104,32 +86,11 @@ class Uwsgi(WebServer):
         while True:
             await _sleep(TICK_SECONDS)
             # Unlike a thread, a greenlet survives a fork.
-            if self._watched_pid != os.getpid() or self._is_exiting:
+            if self._watched_pid != os.getpid() or self._closing.locked():
                 return
-            self._take_interrupt()
-            if not self._closing.locked():
-                _native.Signals.hold(_signals())
-            if not _native.Signals.is_pending():
-                if self._is_interrupted:
-                    self._pass_interrupt_on()
-            elif not workers.served(is_async=False) and not self._closing.locked():
+            _native.Signals.hold(_signals())
+            if _native.Signals.is_pending() and not workers.served(is_async=False):
                 await self._end_without_server()
-
-    def _pass_interrupt_on(self) -> None:
-        """With gevent, the application can have handlers too, so it must be the same signal."""
-        if not _has_gevent():
-            os.kill(os.getpid(), signal.SIGTERM)
-        elif not self._has_passed_interrupt:
-            self._has_passed_interrupt = True
-            with blocked_interrupt.unblocked():
-                if not _native.Signals.is_pending():
-                    signal.raise_signal(signal.SIGINT)
-
-    def _take_interrupt(self) -> None:
-        if sys.platform == "linux" and (taken := signal.sigtimedwait([signal.SIGINT], 0)):
-            self._is_interrupted = True
-            if taken.si_pid == uwsgi_master.pid() or taken.si_code == SI_KERNEL:
-                self._is_master_interrupted = True
 
     async def _end_without_server(self) -> None:
         """The worker has not joined the cluster, but one of its last requests may do so."""
@@ -141,16 +102,17 @@ class Uwsgi(WebServer):
             _native.Signals.release()
 
     def _is_master_ending(self) -> bool:
-        if not self._watched_pid:
+        if not self._watched_pid or self._is_ended_as_idle():
             return False
-        self._take_interrupt()
-        if self._is_ended_as_idle():
-            return False
-        return self._is_master_interrupted or uwsgi_master.is_ending_gracefully()
+        return _native.Signals.is_master_interrupted() or uwsgi_master.is_ending_gracefully()
 
     def _is_ended_as_idle(self) -> bool:
         """With `--idle`, the master interrupts workers without requests, and keeps its port."""
-        return self._is_master_interrupted and _status() == "cheap" and uwsgi_master.may_idle()
+        return (
+            _native.Signals.is_master_interrupted()
+            and _status() == "cheap"
+            and uwsgi_master.may_idle()
+        )
 
     async def _stop_accepting(self, deadline: float) -> None:
         """The last worker serves the accept queue, unless a reload leaves that to its successor."""
