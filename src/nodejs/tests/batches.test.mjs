@@ -119,6 +119,18 @@ test("a held batch drops no volatile message, and a stalled client gets none", a
   await receives(got, [0, 1, 2, 3, 10, "end"]);
 });
 
+test("a loop of volatile broadcasts delivers one for each tick", async (t) => {
+  const { room, got, warmUp } = await startRoom();
+  stopClock(t);
+  await warmUp();
+  for (const first of [0, 10]) {
+    range(5).forEach((number) => room.volatile.emit("said", first + number));
+    await nextTick();
+  }
+  room.emit("said", "end");
+  await receives(got, [0, 10, "end"]);
+});
+
 test("every way to close a connection writes its held batch first", async (t) => {
   const { io, room, members, warmUp } = await startRoom();
   stopClock(t);

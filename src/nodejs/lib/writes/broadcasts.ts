@@ -189,7 +189,7 @@ export class Broadcasts {
     const message = Message.of(parts, options.wsPreEncodedFrame?.[0]);
     let isFanningOut = busy.isPrompt;
     return (socket, outlet) => {
-      if (options.volatile && !socket.client.conn.transport.writable) {
+      if (options.volatile && !writes.admitVolatile(socket.client.conn)) {
         return;
       }
       if (message && outlet?.append(message)) {

@@ -37,6 +37,8 @@ export class Writes {
   private corked: Connection[] = [];
   /** The connections that were ready, and were written to since reading began. */
   private readonly written = new Set<Connection>();
+  /** The connections that have got a volatile message in this tick. */
+  private readonly throttled = new Set<Connection>();
   /** The deliveries that are not reported yet. */
   private batched = 0;
   private single = 0;
@@ -107,6 +109,18 @@ export class Writes {
   wasReady(conn: Connection): boolean {
     const { writable } = conn.transport;
     return writable || writable === CORKED || this.written.has(conn);
+  }
+
+  /** Whether a client accepts a local volatile broadcast. Without batches, the previous one would occupy its transport until the next tick. */
+  admitVolatile(conn: Connection): boolean {
+    const { throttled } = this;
+    if (!conn.transport.writable || throttled.has(conn)) {
+      return false;
+    }
+    if (throttled.add(conn).size === 1) {
+      process.nextTick(() => throttled.clear());
+    }
+    return true;
   }
 
   /** Makes engine.io queue the packets for a connection until `uncork`. */
