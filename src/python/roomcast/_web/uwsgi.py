@@ -83,8 +83,11 @@ class Uwsgi(WebServer):
             threading.Thread(target=run, args=[self._watch()], name="roomcast", daemon=True).start()
 
     async def _watch(self) -> None:
+        # uWSGI sets its own handlers just after the fork hook, so the first looks come quickly.
+        pause = 0.001
         while True:
-            await _sleep(TICK_SECONDS)
+            await _sleep(pause)
+            pause = min(1.2 * pause, TICK_SECONDS)
             # Unlike a thread, a greenlet survives a fork.
             if self._watched_pid != os.getpid() or self._closing.locked():
                 return
