@@ -10,6 +10,9 @@ use crate::node::Node;
 
 /// After this time, a worker ends without its turn: the replacement of a sibling may be unable to start.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A new worker and an old one become each other's heirs at the same moment. The old one gets this head start, or a series of replacements
+/// could keep it from its turn.
+const HEAD_START: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The subject under which a worker lists its turn.
 const RECYCLED: &str = "recycled";
@@ -17,6 +20,8 @@ const RECYCLED: &str = "recycled";
 /// Waits until another server has been live for `settle_time`, and no sibling has its turn. The turn lasts until this server stops.
 pub(in crate::bridge) async fn take_turn(node: &Node, worker: Option<&Worker>, settle_time: Duration) {
     let waiting = async {
+        let uptime = Duration::from_millis(node.engine().router.clock.now_ms());
+        sleep((settle_time + HEAD_START).saturating_sub(uptime)).await;
         while !(has_heir(node, settle_time) && claim(node, worker, settle_time).await) {
             sleep(POLL_INTERVAL).await;
         }

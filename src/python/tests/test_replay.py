@@ -358,6 +358,8 @@ def test_workers_that_reach_their_limit_together_take_turns(name):
     with ThreadPoolExecutor(8) as pool:
         assert_the_log_survives(server, replace_workers)
     assert "without its turn" not in server.output
+    if "uvicorn" in name:
+        assert set(re.findall(r"Finished server process \[(\d+)", server.output)[:2]) == set(first)
 
 
 @pytest.mark.slow
