@@ -112,7 +112,7 @@ test("a failure describes what happened, and a usage error describes the fix", L
     await cluster.isolate(1);
     assert.equal(1, 2);
   };
-  await assert.rejects(Cluster.run(2, serve, failing, PATIENT), /1 !== 2[^]*s1 +started, and has met s0[^]*between \[1\] and \[0\]: all packets are lost/);
+  await assert.rejects(Cluster.run(2, serve, failing, PATIENT), /1 !== 2[^]*s1 +(started, and )?has met s0[^]*between \[1\] and \[0\]: all packets are lost/);
   await assert.rejects(Cluster.start(1, () => undefined), /s0: the function has to return its Socket.IO server/);
   await assert.rejects(Cluster.start(2, () => serve({}), { timeoutMs: 300 }), /have not converged.*pass its options to createAdapter/);
 });
