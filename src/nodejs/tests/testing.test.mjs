@@ -11,6 +11,7 @@ import { Server } from "socket.io";
 import { keepUp } from "../dist/client.js";
 import { createAdapter, rejoin } from "../dist/index.js";
 import { Cluster } from "../dist/testing/index.js";
+import { until } from "./cluster.mjs";
 import { PACKAGE, REPOSITORY } from "./project.mjs";
 
 const LIMIT = { timeout: 250_000 };
@@ -112,7 +113,13 @@ test("a failure describes what happened, and a usage error describes the fix", L
     await cluster.isolate(1);
     assert.equal(1, 2);
   };
-  await assert.rejects(Cluster.run(2, serve, failing, PATIENT), /1 !== 2[^]*s1 +(started, and )?has met s0[^]*between \[1\] and \[0\]: all packets are lost/);
+  // On a busy machine, `createAdapter` can return before the seed has answered.
+  const serveLinked = async (options) => {
+    const { io } = serve(options);
+    await until("the seeds are known", () => io.of("/").adapter.node.members().length === options.seeds.length);
+    return { io };
+  };
+  await assert.rejects(Cluster.run(2, serveLinked, failing, PATIENT), /1 !== 2[^]*s1 +started, and has met s0[^]*between \[1\] and \[0\]: all packets are lost/);
   await assert.rejects(Cluster.start(1, () => undefined), /s0: the function has to return its Socket.IO server/);
   await assert.rejects(Cluster.start(2, () => serve({}), { timeoutMs: 300 }), /have not converged.*pass its options to createAdapter/);
 });
