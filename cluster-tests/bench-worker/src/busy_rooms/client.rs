@@ -168,7 +168,7 @@ impl Session {
         ledger.deliver(&mut self.recipient, packets::stamp(body)?, now_us)
     }
 
-    /// Handles a packet that is no text event.
+    /// Handles all packets other than text events.
     fn handle_other(&mut self, packet: &[u8], outbox: &mut Vec<u8>) -> Outcome<()> {
         let connect = if self.variant == Variant::Replay { CONNECT_WITH_REPLAY } else { "40" };
         let mut send = |packet: &str| frames::write(TEXT, packet.as_bytes(), outbox);

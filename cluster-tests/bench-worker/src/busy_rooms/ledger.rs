@@ -131,7 +131,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// The upper end of the bucket with this quantile; NaN if there are no values.
+    /// The quantile in milliseconds, rounded up to a bucket boundary. NaN for an empty histogram.
     pub(super) fn quantile_ms(&self, share: f64) -> f64 {
         let rank = (self.0.iter().sum::<u64>() as f64 * share).max(1.0);
         let mut seen = 0;
