@@ -26,6 +26,8 @@ export class Network {
    */
   conditions;
   hasBrokenUpgrade = false;
+  /** For each upgrade, the seconds until its last packet or its end. Servers give up after 10 s. */
+  upgradeSeconds = [];
   #sockets = new Set();
   #server = createServer({ noDelay: true, allowHalfOpen: true }, (near) => {
     this.#own(near).once("data", (first) => this.#route(near.pause(), first));
@@ -50,14 +52,16 @@ export class Network {
     const { conditions } = this;
     const [line] = first.toString("latin1").split("\r\n");
     const hasSession = line.includes("sid=");
+    const isUpgrade = hasSession && line.includes("transport=websocket");
     const [host, port] = ((hasSession && conditions.forwarder) || conditions.owner).split(":");
     const relay = (judge) => {
       const far = this.#own(connect({ host, port, noDelay: true, allowHalfOpen: true }));
       near.unshift(first);
       carry(near, far, { roundTripMs: conditions.roundTripMs });
+      if (isUpgrade) this.#timeUpgrade(near, far);
       carry(far, near, conditions, judge);
     };
-    if (hasSession && line.includes("transport=websocket")) {
+    if (isUpgrade) {
       await conditions.beforeUpgrade?.();
       if (conditions.fault && !this.hasBrokenUpgrade) {
         this.hasBrokenUpgrade = true;
@@ -65,6 +69,17 @@ export class Network {
       }
     }
     if (!near.destroyed) relay();
+  }
+
+  /** The client sends its request, the probe and the last packet, each after an answer. */
+  #timeUpgrade(near, far) {
+    const delayMs = (this.conditions.roundTripMs ?? 0) / 2;
+    const began = performance.now() + delayMs;
+    let chunks = 0;
+    new Promise((resolve) => {
+      near.on("data", () => ++chunks === 3 && setTimeout(resolve, delayMs));
+      far.once("end", resolve);
+    }).then(() => this.upgradeSeconds.push(Math.round((performance.now() - began) / 100) / 10));
   }
 
   #own(socket) {

@@ -4,6 +4,7 @@
 // of JSON, with a `problem` if the scene has failed.
 
 import { createRequire } from "node:module";
+import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 import { keepUp } from "../../../client/client.mjs";
 import { Emitter } from "../../../nodejs/dist/index.js";
@@ -23,6 +24,10 @@ const BURST_SLICES = 20;
 
 const { addresses, forwarders, scenes } = JSON.parse(process.argv[2]);
 const author = new Emitter({ keepMissed: true });
+
+/** All clients and networks stall with this process, which the servers' timeouts may notice. */
+const stalls = monitorEventLoopDelay({ resolution: 100 });
+stalls.enable();
 
 /** A client, and all that it has noticed. */
 class Reader {
@@ -107,7 +112,8 @@ async function act(room, plan, network, reader) {
     reader.socket.connect();
     await reader.until("the first visit", () => reader.isSettled && reader.transport === transport);
     reader.socket.disconnect();
-    await publish(room, plan, 0, missed);
+    // In slices, because the clients of the other scenes have to answer pings meanwhile.
+    await publish(room, plan, 0, missed, BURST_SLICES);
   }
   let isOver = false;
   const beforeUpgrade = async () => {
@@ -153,7 +159,8 @@ async function play({ owner, seed, plan, room }) {
   );
   const { numbers, incomplete, disconnects, transport } = reader;
   const seconds = Math.round((performance.now() - began) / 100) / 10;
-  console.log(JSON.stringify({ owner, seed, problem, received: numbers.length, incomplete, disconnects, transport, seconds, plan }));
+  const times = { seconds, upgradeSeconds: network.upgradeSeconds, stallSeconds: Math.round(stalls.max / 1e8) / 10 };
+  console.log(JSON.stringify({ owner, seed, problem, received: numbers.length, incomplete, disconnects, transport, ...times, plan }));
   reader.socket.disconnect();
   // The server should hear that the client has left.
   sleep(plan.roundTripMs + 500).then(() => network.close());
