@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import msgpack from "socket.io-msgpack-parser";
-import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, streamOf } from "./batches.mjs";
+import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, readTogether, streamOf } from "./batches.mjs";
 import { startClient, startServer, until } from "./cluster.mjs";
 
 const { BATCH_SEED, ROOMCAST_SLOW } = process.env;
@@ -60,6 +60,11 @@ async function play(t, seed, batchWrites) {
   const selection = (socket = anySocket(), { nsp } = socket, room = pick(ROOMS)) =>
     pick([nsp, nsp.to(room), nsp.to(room), socket.to(room), socket.broadcast, nsp.to([room, "b", socket.id]), nsp.to(room).except("c"), nsp.local.to(room)]);
   const burst = (target) => Array.from({ length: 45 }, () => target.emit(...event(850)));
+  const remoteBurst = () => {
+    const usual = { nsp: io.sockets, rooms: pick([["a"], ["a"], []]) };
+    const deviation = () => pick([{ nsp: anySocket().nsp }, { rooms: ["b"] }, { rooms: ["a", "c"] }, { except: [anySocket().id] }, { event: event() }]);
+    readTogether(Array.from({ length: pick([5, 60]) }, () => ({ ...usual, event: event(850), ...(below(12) === 0 && deviation()) })));
+  };
   const common = [
     ...Array(6).fill(() => selection().emit(...event())),
     ...Array(2).fill(() => deliverRemote(anySocket().nsp, [pick(ROOMS)], event())),
@@ -77,6 +82,7 @@ async function play(t, seed, batchWrites) {
   const rare = [
     ...Array(4).fill(() => nextTurn()),
     () => below(3) === 0 && burst(selection()),
+    remoteBurst,
     () => selection().local.timeout(1).emit(...event(), () => {}),
     () => polling.pop()?.client.io.engine._probe("websocket"),
     () => {
@@ -102,6 +108,11 @@ async function play(t, seed, batchWrites) {
   ];
 
   burst(io.to("a"));
+  // Messages that are read together skip the visit only if every member takes batches.
+  polling.forEach(({ sockets }) => sockets[0].leave("a"));
+  remoteBurst();
+  remoteBurst();
+  polling.forEach(({ sockets }) => below(2) === 0 && sockets[0].join("a"));
   for (let step = 0; step < STEPS; step++) {
     const result = pick(below(5) === 0 ? rare : common)();
     if (result instanceof Promise) await result;

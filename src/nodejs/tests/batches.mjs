@@ -26,8 +26,15 @@ export function countPaths({ node: { writes } }) {
 }
 
 /** Delivers an event as if it arrived from another server at this moment. */
-export function deliverRemote({ adapter }, rooms, event, flags = 0) {
-  const { body, attachments } = adapter.packets.encode(event);
-  const head = { kind: adapter.packets.kind, flags, rooms, except: [], socket: null, attachments };
-  adapter.node.incoming.dispatchDeferred(() => adapter.deliver(head, body, Infinity));
+export function deliverRemote(nsp, rooms, event, flags = 0) {
+  readTogether([{ nsp, rooms, event, flags }]);
+}
+
+/** The same for messages that are read in one go. */
+export function readTogether(messages) {
+  const deliver = ({ nsp: { adapter }, rooms, except = [], event, flags = 0 }) => {
+    const { body, attachments } = adapter.packets.encode(event);
+    adapter.deliver({ kind: adapter.packets.kind, flags, rooms, except, socket: null, attachments }, body, Infinity);
+  };
+  messages[0].nsp.adapter.node.incoming.dispatchDeferred(() => messages.forEach(deliver));
 }

@@ -19,7 +19,7 @@ export interface Packet {
 
 let lastMessage = 0;
 
-/** Its content never changes: appending creates another batch, which refers to this one until it is written. */
+/** Appending for one client creates another batch, which refers to this one until it is written. */
 export class Batch implements Packet {
   readonly type = "message";
   /** The last message that was appended, and the index of the result there. A reference would let a stalled client retain later batches. */
@@ -32,7 +32,7 @@ export class Batch implements Packet {
     private before: Batch | undefined,
     private frames: Buffer,
     /** The bytes that may still be appended. */
-    readonly freeBytes: number,
+    public freeBytes: number,
   ) {}
 
   /** The transport reads this when it writes the batch. */
@@ -42,6 +42,18 @@ export class Batch implements Packet {
       this.before = undefined;
     }
     return (this.joined ??= { wsPreEncodedFrame: [this.frames] });
+  }
+
+  /** Whether a transport or an observer has taken its content. */
+  get isSealed(): boolean {
+    return this.joined !== undefined || this.unpacked !== undefined;
+  }
+
+  /** Appends for all clients that have this batch. It must be the last packet of each, and not sealed. */
+  extend(frames: Buffer): void {
+    this.before = new Batch(this.before, this.frames, 0);
+    this.frames = frames;
+    this.freeBytes -= frames.length;
   }
 
   /** The memory that it holds, in the order of the wire. */
@@ -80,6 +92,16 @@ export class Message {
 
   fits(batch: Batch): boolean {
     return this.bytes <= batch.freeBytes && this.bytes <= JOINED_BYTES;
+  }
+
+  /** Appends this to every batch that ends in `previous` or in what was appended in this way. Returns false if one of them is full or sealed. */
+  follow(previous: Message): boolean {
+    const batches = [previous.alone, ...previous.results];
+    const fits = batches.every((batch) => this.fits(batch) && !batch.isSealed);
+    if (fits) {
+      batches.forEach((batch) => batch.extend(this.frames));
+    }
+    return fits;
   }
 
   /** Returns the same result for all clients that have this batch. */

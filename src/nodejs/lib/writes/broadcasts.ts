@@ -33,6 +33,13 @@ interface PacketOptions {
   wsPreEncodedFrame?: Buffer[];
 }
 
+interface Encoded {
+  parts: Part[];
+  options: PacketOptions;
+  /** Missing if it cannot be batched. */
+  message: Message | undefined;
+}
+
 interface BroadcastsHost {
   /** The adapter's own `_encode`. */
   encode(packet: object, options: PacketOptions): Part[];
@@ -93,16 +100,31 @@ export class Broadcasts {
 
   /** Replaces `Adapter.broadcast`. */
   send(packet: { nsp: string }, opts: BroadcastOptions): void {
+    const { writes } = this;
+    const { run } = writes;
     const busy = this.choosePath(opts);
     if (!busy) {
       return this.from("local", () => Adapter.prototype.broadcast.call(this.adapter, packet, opts));
     }
     packet.nsp = this.adapter.nsp.name;
-    const write = this.writer(packet, opts, busy);
+    const encoded = this.encode(packet, opts, busy);
+    const { message } = encoded;
+    let isRun = busy.source === "remote" && this.isWholeRoom(opts);
+    // Visiting the members takes over a third of the CPU time in the large room of `just bench-busy-rooms`.
+    if (isRun && run?.ids === busy.ids && message?.follow(run.message)) {
+      writes.run = run;
+      return writes.count(run.recipients, 0);
+    }
+    const write = this.writer(encoded, busy);
+    let recipients = 0;
     this.forEach(opts, busy, (socket, outlet) => {
+      isRun &&= !socket._anyOutgoingListeners?.length;
       socket.notifyOutgoingListeners?.(packet);
-      write(socket, outlet);
+      const isBatched = write(socket, outlet);
+      isRun &&= isBatched && !outlet?.countsBytes;
+      recipients += 1;
     });
+    writes.run = isRun && message ? { ids: busy.ids, message, recipients } : undefined;
   }
 
   /** `S` is the caller's view of a Socket.IO socket. */
@@ -110,13 +132,14 @@ export class Broadcasts {
     const busy = this.choosePath(opts);
     return {
       forEach: (visit) => (busy ? this.forEach(opts, busy, visit as Visitor) : this.from("local", () => this.adapter["apply"](opts, visit))),
-      writer: (packet) => this.writer(packet, opts, busy),
+      writer: (packet) => this.writer(this.encode(packet, opts, busy), busy),
     };
   }
 
   /** A broadcast to several rooms counts for the largest. */
   private choosePath({ rooms }: BroadcastOptions): Busy | undefined {
     const { adapter, writes, source = "local" } = this;
+    writes.run = undefined;
     let largest: Ids | undefined = rooms.size === 0 ? adapter.sids : undefined;
     let recipients = largest?.size ?? 0;
     for (const room of rooms) {
@@ -179,22 +202,36 @@ export class Broadcasts {
     });
   }
 
-  private writer(packet: object, { flags }: BroadcastOptions, busy: Busy | undefined): Visitor {
-    const { writes } = this;
+  private isWholeRoom({ rooms, except = new Set() }: BroadcastOptions): boolean {
+    return rooms.size <= 1 && ![...except].some((room) => this.adapter.rooms.has(room));
+  }
+
+  private encode(packet: object, { flags }: BroadcastOptions, busy: Busy | undefined): Encoded {
     const options: PacketOptions = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
     const parts: Part[] = this.adapter["_encode"](packet, options);
+    return { parts, options, message: busy && Message.of(parts, options.wsPreEncodedFrame?.[0]) };
+  }
+
+  /** The function returns whether the message went into a batch. */
+  private writer({ parts, options, message }: Encoded, busy: Busy | undefined): (socket: Socket, outlet?: Outlet) => boolean {
+    const { writes } = this;
     if (!busy) {
-      return (socket) => socket.client.writeToEngine(parts, options);
+      return (socket) => {
+        socket.client.writeToEngine(parts, options);
+        return false;
+      };
     }
-    const message = Message.of(parts, options.wsPreEncodedFrame?.[0]);
     let isFanningOut = busy.isPrompt;
     return (socket, outlet) => {
       if (options.volatile && !writes.admitVolatile(socket.client.conn)) {
-        return;
+        return false;
       }
       if (message && outlet?.append(message)) {
         writes.count(1, 0);
-        return busy.isPrompt ? outlet.conn.flush() : undefined;
+        if (busy.isPrompt) {
+          outlet.conn.flush();
+        }
+        return true;
       }
       if (busy.source !== "local") {
         writes.cork(socket.client.conn);
@@ -204,6 +241,7 @@ export class Broadcasts {
       }
       writes.count(0, 1);
       socket.client.writeToEngine(parts, options);
+      return false;
     };
   }
 }

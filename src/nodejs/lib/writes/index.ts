@@ -9,7 +9,9 @@
 import type { EventEmitter } from "node:events";
 import { clientsOf } from "../connections";
 import { setImmediate, setTimeout } from "../timers";
+import type { Message } from "./batch";
 import { type Client, type Connection, type Stream, allowFlushListener } from "./internals";
+import type { Ids } from "./members";
 import { Outlet } from "./outlet";
 
 /** The value of `transport.writable` while it is corked. To engine.io, the transport is busy. */
@@ -25,11 +27,20 @@ interface WritesHost {
   countDeliveries(batched: number, single: number): void;
 }
 
+/** A message from another server that is the last packet of all members of a room, none of whom has to see each message. */
+export interface Run {
+  ids: Ids;
+  message: Message;
+  recipients: number;
+}
+
 export class Writes {
   /** Changes at the end of each turn in which `watchTurn` was called. */
   turn = 0;
   /** Whether a held batch may have a message from another server. */
   holdsRemote = false;
+  /** Lasts while only further messages to that room are read, so that no code of the application runs in between. */
+  run: Run | undefined;
   private isTurnWatched = false;
   private readonly engines = new WeakSet<object>();
   private readonly outlets = new WeakMap<Connection, Outlet>();
@@ -84,6 +95,7 @@ export class Writes {
   private release(): void {
     const { held, host } = this;
     this.holdsRemote = false;
+    this.run = undefined;
     if (held.length > 0) {
       this.held = [];
       // First, so that the other servers deliver at the same time.
@@ -126,6 +138,7 @@ export class Writes {
   /** Makes engine.io queue the packets for a connection until `uncork`. */
   cork(conn: Connection): void {
     const { transport } = conn;
+    this.run = undefined;
     if (!transport.writable) {
       return;
     }
@@ -141,6 +154,7 @@ export class Writes {
   uncork(): void {
     const { corked } = this;
     this.corked = [];
+    this.run = undefined;
     for (const conn of corked) {
       conn.transport.writable = true;
       this.host.callUser(() => conn.flush());

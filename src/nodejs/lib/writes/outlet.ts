@@ -47,6 +47,10 @@ export class Outlet {
     return true;
   }
 
+  get countsBytes(): boolean {
+    return this.pings !== undefined;
+  }
+
   /** Writes the queue, unless the transport is busy. engine.io then writes it when the transport is ready. */
   release(): void {
     this.batch = undefined;
