@@ -142,7 +142,7 @@ fn measure(
     let servers =
         Servers::start(load.stack, run.program, system, count, Setup::BusyRooms { core: cores.servers })?;
     // JavaScript engines have to compile the hot code first.
-    let warm_up_seconds: f64 = if load.stack == Stack::NodeJs { 2.0 } else { 0.5 };
+    let warm_up_seconds: f64 = if load.stack == Stack::NodeJs { 5.0 } else { 0.5 };
     let plan = json!({
         "servers": servers.addresses,
         "processes": servers.processes(),
