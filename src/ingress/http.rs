@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use crate::base::parse::plain;
 use crate::engine::router::Receipt;
-use crate::ingress::command::{Action, Command, Event, is_token, wait_for_bootstrap};
+use crate::ingress::command::{Action, Command, Event, Lane, is_token, wait_for_bootstrap};
 use crate::node::Node;
 use crate::quic::wire::events::SocketIoParser;
 
@@ -68,15 +68,15 @@ pub(crate) async fn emit(
     let body = to_bytes(request.into_body(), limit).await;
     let body =
         body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {limit} bytes")))?;
-    let body: Result<Body<'_>, _> = serde_json::from_slice(&body);
-    let flushes = body.as_ref().is_ok_and(|body| body.flush);
-    let command =
-        body.map_err(|error| format!("invalid JSON: {error}")).and_then(|body| body.into_command(&node));
-    let receipt = command.and_then(|command| {
-        let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
-        command.execute(&namespace).map_err(|error| error.to_string())
-    });
-    let Receipt { queued, dropped, .. } = receipt.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
+    let (bytes, server) = (body.len(), node.clone());
+    let execute = move || {
+        let body: Body<'_> =
+            serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}"))?;
+        Ok((body.flush, body.into_command(&server)?.execute_on(&server)?))
+    };
+    let done = Lane::enter(&node, bytes).await.run(execute).await;
+    let (flushes, Receipt { queued, dropped, .. }) =
+        done.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
     if flushes {
         node.flush().await.map_err(|error| (StatusCode::GATEWAY_TIMEOUT, error.to_string()))?;
     }

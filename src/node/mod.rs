@@ -74,6 +74,9 @@ pub(crate) struct Inner {
     pub(crate) discovery: Arc<Discovery>,
     /// The token for `POST /emit` on the status endpoint. `None` disables that route.
     pub(crate) emit_token: Option<String>,
+    /// The turn to convert a large command from an emit port.
+    #[cfg(feature = "status")]
+    pub(crate) large_commands: Arc<tokio::sync::Semaphore>,
     pub(crate) application: Arc<application::Application>,
     #[cfg(feature = "status")]
     pub(crate) surveys: survey::Surveys,

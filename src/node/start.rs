@@ -192,6 +192,8 @@ impl NodeBuilder {
             readiness,
             discovery,
             emit_token: self.emit_token,
+            #[cfg(feature = "status")]
+            large_commands: Arc::new(tokio::sync::Semaphore::new(1)),
             application: Default::default(),
             #[cfg(feature = "status")]
             surveys: Default::default(),

@@ -2,6 +2,7 @@
 
 mod event;
 pub(super) mod from_json;
+mod lane;
 pub(super) mod msgpack;
 mod to_json;
 
@@ -12,6 +13,7 @@ use ring::hmac;
 use tokio::time::timeout;
 
 pub(crate) use self::event::Event;
+pub(super) use self::lane::Lane;
 use crate::adapters::native::{EmitError, Namespace};
 use crate::engine::router::Receipt;
 use crate::node::Node;
@@ -60,6 +62,12 @@ impl Command {
             && !self.namespace.starts_with('/')
             && !self.namespace.is_empty();
         format!("{}{}", if is_short { "/" } else { "" }, self.namespace)
+    }
+
+    /// Executes the command on a server.
+    pub(super) fn execute_on(&self, node: &Node) -> Result<Receipt, String> {
+        let namespace = node.namespace(self.path()).map_err(|error| error.to_string())?;
+        self.execute(&namespace).map_err(|error| error.to_string())
     }
 
     /// Executes the command in [its namespace](Self::path).

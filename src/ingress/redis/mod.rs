@@ -8,7 +8,7 @@ pub(crate) mod resp;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use self::emitter_payloads::{decode_publish, decode_stream_entry, excerpt};
 use self::resp::{Decoder, Limits, Reply, RespCommand};
-use super::command::{Action, Command, is_token, wait_for_bootstrap};
+use super::command::{Action, Command, Lane, is_token, wait_for_bootstrap};
 use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
@@ -42,6 +42,11 @@ const READY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The reply to `INFO`, which Redis clients read before they send anything.
 const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nloading:0\r\n# Replication\r\nrole:master\r\n";
+
+/// Decodes a command, perhaps on another thread.
+trait Decode: FnOnce() -> Result<Command, String> + Send + 'static {}
+
+impl<F: FnOnce() -> Result<Command, String> + Send + 'static> Decode for F {}
 
 struct Port {
     node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
@@ -121,7 +126,7 @@ impl Port {
             decoder: Decoder::default(),
             version: 2,
             is_authenticated: false,
-            is_warned: false,
+            is_warned: Arc::default(),
             is_closing: false,
         };
         let (mut received, mut replies) = (BytesMut::new(), Vec::new());
@@ -143,18 +148,15 @@ impl Port {
     }
 
     /// Executes a command from `XADD`. The reply is the id of the stream entry.
-    async fn add_entry(&self, command: Result<Command, String>) -> Reply {
-        let servers = self.execute(command).await;
+    async fn add_entry(&self, bytes: usize, decode: impl Decode) -> Reply {
+        let servers = self.execute(bytes, decode).await;
         Reply::text(format!("{}-{servers}", self.next_id()))
     }
 
-    /// Executes a command. Returns the number of servers involved.
-    async fn execute(&self, command: Result<Command, String>) -> u64 {
+    /// Executes a command of this size. Returns the number of servers involved.
+    async fn execute(&self, bytes: usize, decode: impl Decode) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
-        let done = match command {
-            Ok(command) => execute(&node, command).await,
-            Err(error) => Err(error),
-        };
+        let done = execute(&node, bytes, decode).await;
         let counters = &node.engine().router.counters;
         done.unwrap_or_else(|error| {
             count(&counters.commands_refused, 1);
@@ -166,7 +168,9 @@ impl Port {
     }
 }
 
-async fn execute(node: &Node, mut command: Command) -> Result<u64, String> {
+async fn execute(node: &Node, bytes: usize, decode: impl Decode) -> Result<u64, String> {
+    let lane = Lane::enter(node, bytes).await;
+    let mut command = lane.run(decode).await?;
     wait_for_bootstrap(node).await?;
     let engine = node.engine();
     if let Action::Emit { parser, .. } = &mut command.action {
@@ -174,15 +178,15 @@ async fn execute(node: &Node, mut command: Command) -> Result<u64, String> {
     }
     // Backpressure: the emitter waits while the backlog for other servers is large.
     engine.router.has_capacity().await;
-    let namespace = node.namespace(command.path()).map_err(|error| error.to_string())?;
-    let receipt = command.execute(&namespace).map_err(|error| error.to_string())?;
+    let server = node.clone();
+    let receipt = lane.run(move || command.execute_on(&server)).await?;
     count(&engine.router.counters.commands, 1);
     Ok(receipt.queued as u64 + 1)
 }
 
 /// The connection of one emitter.
 struct Emitter<'p> {
-    port: &'p Port,
+    port: &'p Arc<Port>,
     id: u64,
     decoder: Decoder,
     /// The RESP version: 2 or 3.
@@ -190,7 +194,7 @@ struct Emitter<'p> {
     /// Whether the emitter has presented the token.
     is_authenticated: bool,
     /// Whether its version has already triggered the warning about old emitters.
-    is_warned: bool,
+    is_warned: Arc<AtomicBool>,
     is_closing: bool,
 }
 
@@ -237,8 +241,8 @@ impl Emitter<'_> {
         let error = format!("a command may have {} bytes", limits.bytes);
         match &*excerpt(command).to_ascii_uppercase() {
             _ if !self.is_authenticated => self.protocol_error(&error),
-            "PUBLISH" | "SPUBLISH" => Reply::Number(self.port.execute(Err(error)).await),
-            "XADD" => self.port.add_entry(Err(error)).await,
+            "PUBLISH" | "SPUBLISH" => Reply::Number(self.port.execute(0, || Err(error)).await),
+            "XADD" => self.port.add_entry(0, || Err(error)).await,
             _ => Reply::Error(format!("ERR {error}")),
         }
     }
@@ -257,19 +261,24 @@ impl Emitter<'_> {
             _ if !self.is_authenticated => return Reply::Error("NOAUTH Authentication required.".into()),
             _ => {}
         }
+        let bytes = args.iter().map(Bytes::len).sum();
         match (command, args) {
             ("PUBLISH" | "SPUBLISH", [channel, message]) => {
-                let command = decode_publish(&String::from_utf8_lossy(channel), message, |text| {
-                    if !std::mem::replace(&mut self.is_warned, true) && self.port.old_emitters.is_due() {
+                let (channel, message) = (channel.clone(), message.clone());
+                let (port, is_warned) = (Arc::clone(self.port), Arc::clone(&self.is_warned));
+                let warn = move |text| {
+                    if !is_warned.swap(true, Ordering::Relaxed) && port.old_emitters.is_due() {
                         tracing::warn!("{text}");
                     }
-                });
-                Reply::Number(self.port.execute(command).await)
+                };
+                let decode = move || decode_publish(&String::from_utf8_lossy(&channel), &message, warn);
+                Reply::Number(self.port.execute(bytes, decode).await)
             }
             ("XADD", [_, fields @ ..]) => {
                 // Stream trimming options precede the entry id.
                 let id = fields.iter().position(|field| field == "*").unwrap_or(0);
-                self.port.add_entry(decode_stream_entry(fields.get(id + 1..).unwrap_or_default())).await
+                let fields = fields.get(id + 1..).unwrap_or_default().to_vec();
+                self.port.add_entry(bytes, move || decode_stream_entry(&fields)).await
             }
             ("PING", []) => Reply::Simple("PONG"),
             ("PING" | "ECHO", [text]) => Reply::Text(text.clone()),
