@@ -10,6 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::{SmallVec, smallvec};
 
 use super::presence::{PresenceSource, SnapshotSink};
+use super::room_names::RoomNames;
 use super::router::Router;
 use super::{AdapterHandle, DataError, Engine, Reply};
 use crate::base::hash::{HashMap, HashSet};
@@ -66,9 +67,9 @@ impl<S: Identity + ?Sized> ClientTable<S> {
 
     /// Calls `action` for each selected local client, with no lock held.
     pub(crate) fn each(&self, filter: &Filter<'_>, mut action: impl FnMut(&Arc<Entry<S>>)) {
+        let names = RoomNames::new(filter.rooms);
         let mut action = |client: &Arc<Entry<S>>| {
-            if filter.late_us.is_none_or(|late_us| client.was_present(filter.rooms, late_us, filter.grace_us))
-            {
+            if filter.late_us.is_none_or(|late_us| client.was_present(&names, late_us, filter.grace_us)) {
                 action(client);
             }
         };
@@ -268,10 +269,9 @@ impl<S: Identity + ?Sized> ClientTable<S> {
 impl<S: Identity + ?Sized> Entry<S> {
     /// Whether at `before_us` the client was connected and, unless `rooms` is empty, in one of them. Joins up to `grace_us` later also
     /// count.
-    pub(crate) fn was_present(&self, rooms: &[&str], before_us: u64, grace_us: u64) -> bool {
-        let has_joined = |joined: &HashMap<_, _>| {
-            rooms.iter().any(|room| joined.get(*room).is_some_and(|at_us| *at_us <= before_us + grace_us))
-        };
+    pub(crate) fn was_present(&self, rooms: &RoomNames<'_, &str>, before_us: u64, grace_us: u64) -> bool {
+        let has_joined =
+            |joined: &HashMap<_, u64>| rooms.any_of(joined, |_, at_us| *at_us <= before_us + grace_us);
         self.since_us <= before_us && (rooms.is_empty() || self.rooms.lock().as_ref().is_some_and(has_joined))
     }
 

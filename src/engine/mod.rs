@@ -30,6 +30,7 @@ pub(crate) mod presence;
 mod recovery;
 #[cfg(feature = "events")]
 pub(crate) mod replay;
+pub(crate) mod room_names;
 pub(crate) mod router;
 pub(crate) mod rpc;
 pub(crate) mod tap;

@@ -23,6 +23,8 @@ pub(crate) struct LocalRooms {
 #[derive(Debug, Default)]
 struct Room {
     members: u32,
+    /// Subscriptions get the broadcasts of the room routed here, like members, but are not counted as such.
+    subscriptions: u32,
     /// Whether the room has been advertised to the peers as having members.
     is_advertised: bool,
     /// Whether the room is in [`LocalRooms::changed`].
@@ -40,6 +42,12 @@ pub(crate) struct Update {
     pub(crate) closed: Vec<RoomKey>,
 }
 
+impl Room {
+    fn is_wanted(&self) -> bool {
+        self.members > 0 || self.subscriptions > 0
+    }
+}
+
 impl LocalRooms {
     /// Changes a room's member count at the time `now_us`, and returns the new count. The caller must read the clock while holding the lock
     /// on `self`. Otherwise [`complete_until_us`](Self::complete_until_us) could miss the join.
@@ -50,13 +58,22 @@ impl LocalRooms {
             "{room:?} lost a member that it never had"
         );
         entry.members = entry.members.saturating_add_signed(by);
-        if entry.members > 0 && !entry.is_advertised {
+        if entry.is_wanted() && !entry.is_advertised {
             self.since_us = Some(self.since_us.map_or(now_us, |since| since.min(now_us)));
         }
         if !std::mem::replace(&mut entry.changed, true) {
             self.changed.push(room);
         }
         entry.members
+    }
+
+    /// Like [`adjust`](Self::adjust), for subscriptions. Returns the new count of these and the members.
+    #[cfg(feature = "events")]
+    pub(crate) fn subscribe(&mut self, room: RoomKey, by: i32, now_us: u64) -> u32 {
+        let entry = self.rooms.entry(room).or_default();
+        let subscriptions = entry.subscriptions.saturating_add_signed(by);
+        entry.subscriptions = subscriptions;
+        subscriptions + self.adjust(room, 0, now_us)
     }
 
     /// Whether a room has members.
@@ -93,7 +110,7 @@ impl LocalRooms {
         for key in std::mem::take(&mut self.changed) {
             let Some(room) = self.rooms.get_mut(&key) else { continue };
             room.changed = false;
-            match (room.is_advertised, room.members > 0) {
+            match (room.is_advertised, room.is_wanted()) {
                 (false, true) => {
                     room.is_advertised = true;
                     update.opened.push(key);
@@ -153,6 +170,20 @@ mod tests {
         local.adjust(A, -1, 60);
         assert_eq!(local.update().unwrap().closed, [A]);
         assert_eq!(local.rooms().collect::<Vec<_>>(), [B]);
+    }
+
+    #[test]
+    #[cfg(feature = "events")]
+    fn a_subscription_is_advertised_but_is_no_member() {
+        let mut local = LocalRooms::default();
+        local.subscribe(A, 1, 1);
+        local.subscribe(B, 1, 1);
+        assert_eq!(local.update().unwrap().opened, [A, B]);
+        assert!(!local.has(A));
+        assert_eq!(local.adjust(A, 1, 2), 1);
+        local.subscribe(A, -1, 3);
+        local.subscribe(B, -1, 3);
+        assert_eq!(local.update().unwrap().closed, [B]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use crate::base::clock::Clock;
 use crate::base::ids::RoomKey;
 use crate::rooms::interest::{InterestLog, InterestUpdates};
+use crate::rooms::local::LocalRooms;
 use crate::rooms::routes::{Routes, RoutesConfig};
 
 /// The rooms of all servers, as far as this server knows them.
@@ -42,12 +43,22 @@ impl Rooms {
     /// Changes a room's local member count, and returns the new count. The join takes effect from `since_us`, or from now if that is
     /// `None`.
     pub(crate) fn adjust(&self, room: RoomKey, by: i32, since_us: Option<u64>) -> u32 {
+        self.count(by, since_us, |rooms, since_us| rooms.adjust(room, by, since_us))
+    }
+
+    /// Changes the number of subscriptions to a room. They have its broadcasts routed here, without being members.
+    #[cfg(feature = "events")]
+    pub(crate) fn subscribe(&self, room: RoomKey, by: i32) {
+        self.count(by, None, |rooms, now_us| rooms.subscribe(room, by, now_us));
+    }
+
+    fn count(&self, by: i32, since_us: Option<u64>, change: impl FnOnce(&mut LocalRooms, u64) -> u32) -> u32 {
         let (was_idle, members) = {
             let mut log = self.log.lock();
             let now_us = self.clock.now_us();
             let since_us = since_us.map_or(now_us, |since_us| since_us.min(now_us));
             let was_idle = !log.rooms.has_changed();
-            let members = log.rooms.adjust(room, by, since_us);
+            let members = change(&mut log.rooms, since_us);
             if by > 0 && members == by.unsigned_abs() {
                 self.opened_us.store(now_us, Ordering::Release);
             }

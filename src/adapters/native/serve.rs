@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use super::acks::{AckSender, collect};
 use super::{ClientId, Entry, Filter, Inner};
 use crate::base::ids::NodeId;
+use crate::engine::room_names::RoomNames;
 use crate::engine::{Reply, Request};
 use crate::peers::peer::count;
 use crate::quic::wire::flags::BROADCAST;
@@ -49,7 +50,9 @@ impl Inner {
             }),
             Op::Leave => self.each(&filter, |client| {
                 let was_in = |room: &&&str| {
-                    request.late_us.is_none_or(|late_us| client.was_present(&[**room], late_us, 0))
+                    request
+                        .late_us
+                        .is_none_or(|late_us| client.was_present(&RoomNames::new(&[**room]), late_us, 0))
                 };
                 header.names.iter().filter(was_in).for_each(|room| self.leave(client, room));
             }),

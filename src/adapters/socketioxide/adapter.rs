@@ -33,6 +33,7 @@ use super::{InitRes, RoomcastAdapter, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
 use crate::base::ids::NamespaceId;
 use crate::base::tasks;
+use crate::engine::room_names::RoomNames;
 use crate::engine::{AdapterHandle, servers};
 use crate::node::error::StartError;
 use crate::quic::wire::{Op, PayloadKind, SocketRecord};
@@ -179,7 +180,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         for sid in self.local.sockets(opts) {
             let mut rooms = rooms.to_vec();
             let members = self.members.lock();
-            rooms.retain(|room| members.first_join_us(sid, std::slice::from_ref(room)) <= Some(since_us));
+            rooms.retain(|room| {
+                !members.has_joined_after(sid, &RoomNames::new(std::slice::from_ref(room)), since_us)
+            });
             drop(members);
             self.leave(sid, rooms);
         }

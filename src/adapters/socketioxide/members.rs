@@ -14,6 +14,7 @@ use super::replay::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
 use crate::engine::presence::PushedRoom;
+use crate::engine::room_names::RoomNames;
 use crate::quic::wire::SocketRecord;
 
 /// A room's presence event, and the sockets that have received its snapshot and therefore receive its deltas.
@@ -94,10 +95,11 @@ impl RoomMembers {
         newest.map(|(_, sid)| *sid).collect()
     }
 
-    /// The time of the socket's earliest join among `rooms`. `None` if it is in none of them.
-    pub(super) fn first_join_us(&self, sid: Sid, rooms: &[Room]) -> Option<u64> {
-        let of_socket = self.sockets.get(&sid)?;
-        rooms.iter().filter_map(|room| of_socket.get(&**room)).min().copied()
+    /// Whether the socket is in some of `rooms`, and joined all of those after a time.
+    pub(super) fn has_joined_after(&self, sid: Sid, rooms: &RoomNames<'_, Room>, time_us: u64) -> bool {
+        self.sockets.get(&sid).is_some_and(|own| {
+            !rooms.any_of(own, |_, at_us| *at_us <= time_us) && rooms.any_of(own, |_, _| true)
+        })
     }
 
     /// Adds a socket to rooms, effective now or backdated to `since_us`.

@@ -17,6 +17,7 @@ use super::adapter::everyone;
 use super::selection::is_listed;
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
+use crate::engine::room_names::RoomNames;
 use crate::engine::{
     Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
 };
@@ -199,9 +200,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if !rooms.is_empty() && members.joined_us > joined_us {
             let mut opts = BroadcastOptions::default();
             opts.rooms = rooms.iter().cloned().collect();
+            let names = RoomNames::new(rooms);
             let has_joined = |sid: &Sid| {
-                members.first_join_us(*sid, rooms) > Some(joined_us)
-                    && !rooms.iter().any(|room| room == sid.as_str())
+                members.has_joined_after(*sid, &names, joined_us) && !names.contains(sid.as_str())
             };
             newer.extend(self.local.sockets(opts).into_iter().filter(has_joined));
         }

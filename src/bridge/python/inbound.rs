@@ -14,6 +14,7 @@ use super::{Client, Clients};
 use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
 use crate::engine::replay::Session;
+use crate::engine::room_names::RoomNames;
 use crate::engine::router::counters::Warning;
 use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
 use crate::peers::peer::count;
@@ -45,8 +46,9 @@ impl Adapter for Clients {
         if clients.is_empty() || !self.is_readable(header, payload) {
             return;
         }
+        let names = RoomNames::new(&header.rooms);
         let has_joined = |client: &Client| {
-            late_us.is_none_or(|late_us| client.was_present(&header.rooms, late_us, JOIN_GRACE_US))
+            late_us.is_none_or(|late_us| client.was_present(&names, late_us, JOIN_GRACE_US))
         };
         if let Some(gate) = &mut gate {
             self.pass_gate(gate, &mut clients, has_joined);
@@ -111,11 +113,12 @@ impl Clients {
         }
         let is_to_all = to.flags & BroadcastFlags::Broadcast as u8 != 0
             || (to.kind == PayloadKind::Native && to.socket.is_none());
+        let names = RoomNames::new(&to.rooms);
         self.table.each(
             &Filter { rooms: &to.rooms, except: &to.except, late_us, ..Filter::default() },
             |client| {
                 let is_selected = if !to.rooms.is_empty() {
-                    is_meant(client, &to.rooms, to.flags)
+                    is_meant(client, &names, to.flags)
                 } else if is_to_all {
                     client.sink.is_accepted.load(Ordering::Relaxed)
                 } else {

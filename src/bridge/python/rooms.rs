@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::{Client, Clients};
 use crate::base::hash::HashMap;
 use crate::engine::replay::RoomName;
+use crate::engine::room_names::RoomNames;
 use crate::quic::wire::flags::{NUMBERS, TEXTS};
 
 /// A room as the application names it.
@@ -58,14 +59,14 @@ pub(super) fn ticket_name(client: &Client, room: &Room) -> Option<RoomName> {
 }
 
 /// Whether a client in a room with one of these names is in one that the flags mean.
-pub(super) fn is_meant(client: &Client, names: &[&str], flags: u8) -> bool {
+pub(super) fn is_meant(client: &Client, names: &RoomNames<'_, &str>, flags: u8) -> bool {
     let flag = flags & (NUMBERS | TEXTS);
-    flag == 0 || names.is_empty() || names.iter().any(|name| is_in(client, name, flag))
+    flag == 0 || names.is_empty() || is_in(client, names, flag)
 }
 
-fn is_in(client: &Client, name: &str, flag: u8) -> bool {
-    let has_name = client.rooms.lock().as_ref().is_some_and(|rooms| rooms.contains_key(name));
-    has_name && client.sink.types.0.lock().get(name).is_none_or(|types| types & flag != 0)
+fn is_in(client: &Client, names: &RoomNames<'_, &str>, flag: u8) -> bool {
+    let has_type = |name: &str| client.sink.types.0.lock().get(name).is_none_or(|types| types & flag != 0);
+    client.rooms.lock().as_ref().is_some_and(|rooms| names.any_of(rooms, |name, _| has_type(name)))
 }
 
 impl Clients {
@@ -82,7 +83,7 @@ impl Clients {
     }
 
     pub fn is_member(&self, number: u64, room: &Room) -> bool {
-        self.client(number).is_some_and(|client| is_in(&client, &room.name, room.flag))
+        self.client(number).is_some_and(|client| is_in(&client, &RoomNames::new(&[&*room.name]), room.flag))
     }
 
     pub(super) fn add_member(&self, client: &Client, room: &Room, since_us: Option<u64>) {

@@ -99,7 +99,7 @@ impl Replay {
         }
     }
 
-    /// The same for a message from the past. It needs no rate limit, because a client that has been told since its stamp is not told again.
+    /// The same for a message from the past, with sorted rooms. It needs no rate limit, because a client that has been told since its stamp is not told again.
     pub(super) fn report_before(
         &self,
         state: &mut State,
@@ -108,7 +108,7 @@ impl Replay {
         is_dropped: impl Fn(&SessionState) -> bool,
     ) {
         let is_affected = |key: RoomKey, room: &Room| {
-            rooms.contains(&key.0) && room.proof.told.max(room.range.since) < loss.stamp
+            rooms.binary_search(&key.0).is_ok() && room.proof.told.max(room.range.since) < loss.stamp
         };
         for id in state.sessions.members_where(rooms, is_dropped) {
             self.with_session(state, id, |session, cx| session.report_loss(loss.reason, is_affected, cx));

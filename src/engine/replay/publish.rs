@@ -105,6 +105,7 @@ impl Gate<'_> {
     pub(crate) fn held(&self) -> Option<Vec<&str>> {
         let message = &self.entry.message;
         let selected = self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
+        let selected = selected.filter(|session| !session.is_stand_in);
         let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
     }
@@ -375,4 +376,5 @@ fn message(
         attachments: header.attachments.clone(),
         payload,
     }
+    .sorted()
 }

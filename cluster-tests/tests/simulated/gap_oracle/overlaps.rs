@@ -43,7 +43,7 @@ fn every_verdict_is_right_when_faults_overlap() {
     });
 }
 
-async fn overlap(world: &mut World<'_>) {
+pub(super) async fn overlap(world: &mut World<'_>) {
     let longest_ms = world.pick(&[3_000, 10_000, 10_000, 25_000]);
     let events = world.cluster.pick(1..4);
     let mut silences = vec![silence(world).await];

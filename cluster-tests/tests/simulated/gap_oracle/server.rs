@@ -115,8 +115,19 @@ pub(super) async fn serve(
     let (_, unkept) = builder().with_adapter::<RoomcastAdapter<_>>(adapter).build_layer();
     let connected = move |socket: SocketRef, Data(auth): Data<Value>| async move {
         socket.on("open", async |socket: SocketRef, Data(room): Data<String>| _ = socket.rejoin(room).await);
-        let rooms = memberships.lock()[&auth["user"].as_u64().unwrap()].clone();
-        socket.rejoin(rooms).await;
+        let rooms = || memberships.lock()[&auth["user"].as_u64().unwrap()].clone();
+        let Some(pause_ms) = auth["loop_pause_ms"].as_u64() else {
+            socket.rejoin(rooms()).await;
+            return;
+        };
+        for room in rooms() {
+            if rooms().contains(&room) {
+                socket.rejoin(room).await;
+            }
+            if pause_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            }
+        }
     };
     io.ns("/", connected.with(async |_: SocketRef| Ok::<_, Infallible>(()))).await.unwrap();
     unkept.ns("/", async || {}).await.unwrap();

@@ -84,6 +84,8 @@ pub(super) struct Client {
     pub(super) back: (Duration, Option<usize>),
     /// It reads nothing until then, like a suspended tab.
     pub(super) asleep_until: Duration,
+    /// If set, the server rejoins its rooms one by one, with this pause for the database.
+    pub(super) loop_pause_ms: Option<u64>,
 }
 
 struct Link {
@@ -626,7 +628,7 @@ impl<'c> World<'c> {
             client.witness.admitted.entry(room).or_insert(now);
         }
         client.link = Some(Link { server, since: now, send, packets: received, opens });
-        let auth = json!({ "user": index, "roomcast": client.page.handshake() });
+        let auth = json!({ "user": index, "loop_pause_ms": client.loop_pause_ms, "roomcast": client.page.handshake() });
         trace::line(format_args!("{now:?} client {index} sends {auth}"));
         self.cluster.note(format!("client {index} connects to s{server}"));
         self.command(server, Command::Connect(Connection { auth, send: sent, packets }));

@@ -115,7 +115,8 @@ export class Log {
         found.add(messages[index]);
       }
     }
-    const isFor = ({ except }: Message) => !except.some((room) => names.includes(room));
+    const own = new Set(names);
+    const isFor = ({ except }: Message) => !except.some((room) => own.has(room));
     return [...found].filter(isFor).sort((a, b) => a.at - b.at);
   }
 

@@ -149,8 +149,9 @@ export class Session {
       return this.gated.has(null) && !(isLocal && this.isResumed);
     }
     const own = this.socket.rooms;
-    for (const room of rooms) {
-      if (own.has(room) && !this.gated.has(nameOf(room))) {
+    const [fewer, more] = own.size < rooms.size ? [own, rooms] : [rooms, own];
+    for (const room of fewer) {
+      if (more.has(room) && !this.gated.has(nameOf(room))) {
         return false;
       }
     }
