@@ -117,6 +117,11 @@ bench-python *OPTIONS:
 bench-busy-rooms *OPTIONS:
     cargo bench -p roomcast-testing --bench busy_rooms -- "$@"
 
+# Measures a job's burst, `rejoin` in a loop and messages to many rooms at a usual size and at ten times that; `--case Python --rounds 1`.
+bench-growth *OPTIONS:
+    cluster-tests/scripts/prepare-bench.sh nodejs
+    node cluster-tests/js/growth/main.mjs "$@"
+
 # Measures whether a server's memory levels off under churn, and at rest; `just bench-soak --language python --minutes 20`. Needs the recipe `install`.
 bench-soak *OPTIONS:
     cluster-tests/scripts/prepare-bench.sh nodejs

@@ -4,6 +4,7 @@
 #   prepare-bench.sh worker FEATURES   `cluster-tests/bench-worker`
 #   prepare-bench.sh nodejs            the npm package
 #   prepare-bench.sh python            an environment with the Python package, the web servers and the Redis client
+#   prepare-bench.sh returns           the Rust server of the replay tests
 #   prepare-bench.sh bun               Bun, from its npm package
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
@@ -27,6 +28,10 @@ python)
         --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt \
         ./src/python uvicorn websockets fastapi gunicorn gevent packaging redis hiredis >&2
     echo "$ROOT/target/python-bench/bin/python"
+    ;;
+returns)
+    "${CARGO:-cargo}" build --release --locked --workspace --example returns --target-dir "${BUILT%/*}"
+    echo "${BUILT%/*}/release/examples/returns"
     ;;
 bun)
     mkdir -p target/bun
