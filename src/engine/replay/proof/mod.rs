@@ -27,6 +27,9 @@ pub(super) struct Proof {
     new_on: Option<InstanceId>,
     /// When the client last got the verdict "incomplete" on this connection. It has reloaded what came before.
     pub(super) told: Stamp,
+    /// The last overflow of the binding's queue for which the client has got that verdict.
+    #[cfg(feature = "bridge")]
+    pub(super) told_of_overflow: Option<std::num::NonZeroU32>,
 }
 
 #[derive(Debug, Default)]
@@ -165,12 +168,17 @@ impl Proof {
         self.progress = None;
     }
 
-    /// Closes the gate because the client's buffer had no room for a message. The log has it, so the cursor may have followed too far.
+    /// Closes the gate because the client's buffer had no room for a message.
     pub(super) fn close_before(&mut self, range: &mut ReplayRange, unsent: Offset) {
+        self.rewind(range, unsent);
+        self.close();
+    }
+
+    /// Moves the cursor before a message that has passed the gate, but was not sent. The log has it, so the cursor may have followed too far.
+    pub(super) fn rewind(&self, range: &mut ReplayRange, unsent: Offset) {
         if let Some(last) = range.sent.get_mut(&unsent.origin).filter(|_| !self.holds(unsent.origin)) {
             *last = (*last).min(unsent.number.saturating_sub(1));
         }
-        self.close();
     }
 
     /// The client has got everything in the log from the origins that are not `held`. Opens the gate for these.
