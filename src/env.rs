@@ -117,6 +117,7 @@ impl NodeBuilder {
             builder.ports.push(Port { service: Service::Redis, setting, serve });
         }
         read_config(&mut builder.config, &get)?;
+        builder.has_memory_limit = get("ROOMCAST_MEMORY_BYTES").is_some();
         let origin = |name: &str| format!("environment variable {name}");
         builder.secret = match (get("ROOMCAST_SECRET"), get("ROOMCAST_SECRET_FILE")) {
             (Some(text), _) => Some(ClusterSecret::parse_from(&text, origin("ROOMCAST_SECRET"))?),

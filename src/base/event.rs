@@ -131,7 +131,7 @@ pub enum Event {
     /// Messages between this server and another one were permanently lost. Both servers report this event. The server whose clients missed
     /// messages reports it once the two are linked again.
     Gap {
-        /// The other server. An emitter that has reached no server names itself.
+        /// The other server. An emitter that has reached no server names itself, and so does a server that has dropped server events.
         peer: NodeId,
         /// The number of lost messages. If the other server's process has exited, this counts the messages until its clients were on other
         /// servers. If a server was evicted and has come back, it is an upper bound, because it is unknown which messages were for its

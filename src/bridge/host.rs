@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
-use super::unanswered::Unanswered;
 use super::workers::{Turn, Worker, has_settings, ports, recycling, services};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
@@ -63,9 +62,6 @@ pub struct Host {
     role: Role,
     seeds: Option<Arc<Seeds>>,
     worker: Option<Arc<Worker>>,
-    /// The binding's own emits that wait for acknowledgements, and those of other servers.
-    pub(super) asked: Arc<Unanswered>,
-    pub(super) served: Arc<Unanswered>,
     pub queue: Arc<Queue>,
 }
 
@@ -150,6 +146,8 @@ impl Launch {
             if role == Role::Emitter {
                 return Ok(());
             }
+            let inbound = Arc::clone(&queue);
+            let _ = node.engine().links.congestion.set(Box::new(move || inbound.congestion()));
             let event_loop = Arc::clone(&queue);
             node.watch_event_loop(Box::new(move || event_loop.probe()));
             for port in &ports {
@@ -168,22 +166,9 @@ impl Launch {
             return Err(error.into());
         }
         let weak = Box::new(node.downgrade());
-        let asked = Unanswered::new(node.config().requests.max_requests);
-        let served = Unanswered::new(node.config().requests.max_requests);
         let engine = Arc::clone(node.engine());
         let running = Mutex::new(Some(node));
-        Ok(Host {
-            running,
-            weak,
-            leaving: Mutex::default(),
-            engine,
-            role,
-            seeds,
-            worker,
-            asked,
-            served,
-            queue,
-        })
+        Ok(Host { running, weak, leaving: Mutex::default(), engine, role, seeds, worker, queue })
     }
 }
 
@@ -345,7 +330,10 @@ impl Host {
         } else if let Ok(node) = self.node() {
             let router = &node.engine().router;
             router.rooms.routes.leave(&Pushes::new(router));
-            let _ = timeout(limit, router.flushed()).await;
+            match self.role {
+                Role::Server => _ = timeout(limit, router.flushed()).await,
+                Role::Emitter => router.flushed_or_stuck(limit).await,
+            }
             if has_failed {
                 node.inner.shut_down(End::Failed);
             }

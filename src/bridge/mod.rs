@@ -23,7 +23,6 @@ mod reports;
 mod responses;
 mod seeds;
 mod system;
-mod unanswered;
 mod workers;
 
 #[cfg(unix)]

@@ -92,6 +92,7 @@ impl Options {
             let secrets = ClusterSecret::parse_all(&text, "the option alsoAccept")?;
             builder = secrets.into_iter().fold(builder, NodeBuilder::also_accept);
         }
+        builder.has_memory_limit |= self.memory_bytes.is_some();
         let config = &mut builder.config;
         config.memory_bytes = self.memory_bytes.unwrap_or(config.memory_bytes);
         config.client_memory_bytes = self.client_memory_bytes.unwrap_or(config.client_memory_bytes);

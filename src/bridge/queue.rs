@@ -1,9 +1,11 @@
 //! The bounded message queue to a binding.
 //!
 //! Each message is a record: the header and payload lengths (`u32`, little endian), the JSON header, and the payload. Records are batched
-//! in one buffer, because each call between two languages costs a few microseconds. The binding is woken for the first record, and then
-//! takes the whole queue.
+//! in buffers, because each call between two languages costs a few microseconds. The binding is woken for the first record, and then takes a
+//! *batch*: all records so far. It takes a long batch in *pieces*, so that a full queue is never in memory twice.
 
+use std::collections::VecDeque;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -14,6 +16,10 @@ use super::messages::Message;
 
 /// How much memory is retained for later messages instead of being freed, in bytes.
 pub(super) const RETAINED_BYTES: usize = 1 << 20;
+/// A piece ends with the record that reaches this size.
+const PIECE_BYTES: usize = 256 << 10;
+/// Emitters wait while the queue holds more than this, or more than a quarter of its limit.
+const CONGESTED_BYTES: usize = 4 << 20;
 
 /// The messages that a binding has not taken yet.
 pub struct Queue {
@@ -26,13 +32,29 @@ pub struct Queue {
 struct Waiting {
     /// `None` once the binding expects nothing more.
     wake: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// The complete pieces, oldest first, and the piece after them.
+    pieces: VecDeque<Vec<u8>>,
     records: Vec<u8>,
-    /// How many messages were lost because the queue was full.
-    lost: u64,
+    /// The length of all of them.
+    bytes: usize,
+    /// The pieces of the current batch that the binding has yet to take.
+    pieces_left: usize,
+    pieces_taken: u64,
+    overflow: Option<Overflow>,
+    overflows: u32,
     /// Whether the binding has been woken, and has not taken the records yet.
     is_awake: bool,
     /// Pending event loop probes. [`Queue::take`] completes them by dropping the senders.
     probes: Vec<oneshot::Sender<()>>,
+}
+
+/// Lasts from a drop until the binding has taken half of the records before it. Their space is freed only then, so a binding that is
+/// constantly too slow gets few reports.
+struct Overflow {
+    /// The number of dropped messages.
+    lost: u64,
+    bytes_before: usize,
+    bytes_taken: usize,
 }
 
 impl Queue {
@@ -44,22 +66,60 @@ impl Queue {
         })
     }
 
-    /// Shows all records to `read`, which returns whether it has taken them. Returns their length in bytes.
+    /// Shows the next piece to `read`, which returns whether it has taken it. Returns its length in bytes. No wake-up follows for the
+    /// [rest of the batch](Self::pieces_left).
     pub fn take(&self, read: impl FnOnce(&mut Vec<u8>) -> bool) -> usize {
-        let mut waiting = self.state.lock();
+        let mut guard = self.state.lock();
+        let waiting = &mut *guard;
         waiting.probes.clear();
-        let length = waiting.records.len();
-        if read(&mut waiting.records) {
+        let piece = waiting.pieces.front_mut().unwrap_or(&mut waiting.records);
+        let length = piece.len();
+        if !read(piece) {
+            return length;
+        }
+        if waiting.pieces_left == 0 {
+            waiting.pieces_left = waiting.pieces.len();
+            waiting.is_awake = false;
+        } else {
+            waiting.pieces_left -= 1;
+        }
+        if waiting.pieces.pop_front().is_none() {
             waiting.records.clear();
             waiting.records.shrink_to(RETAINED_BYTES);
-            waiting.is_awake = false;
-            let lost = std::mem::take(&mut waiting.lost);
-            drop(waiting);
-            if lost > 0 {
-                self.put(&Message::Overflow { lost }, &[]);
-            }
+        }
+        waiting.bytes -= length;
+        waiting.pieces_taken += 1;
+        let ended = waiting.overflow.take_if(|overflow| {
+            overflow.bytes_taken += length;
+            overflow.bytes_taken >= overflow.bytes_before / 2
+        });
+        if let Some(Overflow { lost, .. }) = ended {
+            waiting.push(&encode(&Message::Overflow { lost }), &[]);
+            wake(guard);
         }
         length
+    }
+
+    /// The number of calls of [`take`](Self::take) that complete the current batch.
+    pub fn pieces_left(&self) -> usize {
+        self.state.lock().pieces_left
+    }
+
+    /// Makes the next [`take`](Self::take) begin a batch, which includes the rest of an interrupted one.
+    pub fn begin_batch(&self) {
+        self.state.lock().pieces_left = 0;
+    }
+
+    /// The number of the current overflow. The binding has taken nothing that was queued since it began.
+    pub(super) fn overflow(&self) -> Option<NonZeroU32> {
+        let waiting = self.state.lock();
+        NonZeroU32::new(waiting.overflows).filter(|_| waiting.overflow.is_some())
+    }
+
+    /// See [`LinkHost::congestion`](crate::peers::link::LinkHost::congestion).
+    pub(super) fn congestion(&self) -> Option<u64> {
+        let waiting = self.state.lock();
+        (waiting.bytes > CONGESTED_BYTES.min(self.limit / 4)).then_some(waiting.pieces_taken)
     }
 
     /// Saves the wake-up for the next messages, because the binding is about to take them.
@@ -98,7 +158,7 @@ impl Queue {
 
     /// Backpressure: whether the queue is so full that deferrable messages should be sent later.
     pub(super) fn is_full(&self) -> bool {
-        self.state.lock().records.len() > self.limit / 2
+        self.state.lock().bytes > self.limit / 2
     }
 
     /// Probes whether the binding's event loop is running.
@@ -114,19 +174,36 @@ impl Queue {
     /// Queues a message with an encoded header, unless the queue would then exceed `limit`.
     pub(super) fn append(&self, header: &str, payload: &[u8], limit: usize) -> bool {
         let mut waiting = self.state.lock();
-        let fits = waiting.records.len() + header.len() + payload.len() <= limit;
+        let used = waiting.bytes + waiting.overflow.as_ref().map_or(0, |overflow| overflow.bytes_taken);
+        let fits = used + header.len() + payload.len() <= limit;
         if fits {
-            for length in [header.len(), payload.len()] {
-                // Header and payload lengths always fit into a `u32`.
-                waiting.records.extend_from_slice(&u32::try_from(length).unwrap_or(0).to_le_bytes());
-            }
-            waiting.records.extend_from_slice(header.as_bytes());
-            waiting.records.extend_from_slice(payload);
+            waiting.push(header, payload);
+        } else if let Some(overflow) = &mut waiting.overflow {
+            overflow.lost += 1;
         } else {
-            waiting.lost += 1;
+            waiting.overflow = Some(Overflow { lost: 1, bytes_before: used, bytes_taken: 0 });
+            waiting.overflows = waiting.overflows.wrapping_add(1);
         }
         wake(waiting);
         fits
+    }
+}
+
+impl Waiting {
+    fn push(&mut self, header: &str, payload: &[u8]) {
+        if self.records.len() >= PIECE_BYTES {
+            let mut piece = std::mem::take(&mut self.records);
+            piece.shrink_to_fit();
+            self.pieces.push_back(piece);
+        }
+        let before = self.records.len();
+        for length in [header.len(), payload.len()] {
+            // Header and payload lengths always fit into a `u32`.
+            self.records.extend_from_slice(&u32::try_from(length).unwrap_or(0).to_le_bytes());
+        }
+        self.records.extend_from_slice(header.as_bytes());
+        self.records.extend_from_slice(payload);
+        self.bytes += self.records.len() - before;
     }
 }
 
@@ -180,5 +257,20 @@ pub(super) mod tests {
         queue.put(&4, &[0; 60]);
         assert_eq!(headers(&queue), [1, 4]);
         assert_eq!(headers(&queue), [json!({ "type": "overflow", "lost": 2 })]);
+    }
+
+    #[test]
+    fn a_full_queue_is_taken_in_pieces_and_overflows_once() {
+        let queue = Queue::new(4 * PIECE_BYTES + 100, || ());
+        let offer = |number: u32| queue.offer(&number, &vec![0; PIECE_BYTES]);
+        assert_eq!([1, 2, 3, 4, 5].map(offer), [true, true, true, true, false]);
+        assert_eq!((headers(&queue), queue.pieces_left()), (vec![json!(1)], 3));
+        assert_eq!((offer(6), queue.overflow(), queue.congestion()), (false, NonZeroU32::new(1), Some(1)));
+        assert_eq!(headers(&queue), [2]);
+        assert_eq!((offer(7), queue.overflow()), (true, None));
+        assert_eq!([headers(&queue), headers(&queue)], [[3], [4]]);
+        assert_eq!(queue.pieces_left(), 0);
+        assert_eq!(headers(&queue), [json!({ "type": "overflow", "lost": 2 }), json!(7)]);
+        assert_eq!(queue.congestion(), None);
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Links {
     pub(crate) surveys: OnceLock<mpsc::Sender<(Arc<Peer>, Bytes)>>,
     /// The CPU load of this server. Set before the first link.
     pub(crate) load: OnceLock<CpuLoad>,
+    /// Set by a binding: see [`LinkHost::congestion`].
+    pub(crate) congestion: OnceLock<Box<dyn Fn() -> Option<u64> + Send + Sync>>,
     pub(super) is_leaving: AtomicBool,
 }
 
@@ -91,6 +93,10 @@ impl LinkHost for Engine {
             _ => self.rpc.on_message(Some(from), header, &payload),
         }
         false
+    }
+
+    fn congestion(&self) -> Option<u64> {
+        self.links.congestion.get()?()
     }
 
     fn gossip(&self, from: &Peer, message: Bytes) {

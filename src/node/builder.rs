@@ -75,6 +75,8 @@ pub struct NodeBuilder {
     pub(crate) listen: String,
     /// Whether `listen` comes from the environment. An emitter may share its environment with a server on the same machine.
     pub(crate) has_env_listen: bool,
+    /// Whether a variable or an option has set [`Config::memory_bytes`].
+    pub(crate) has_memory_limit: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) failure_domain: Option<String>,
     pub(crate) seeds: Vec<String>,
@@ -103,6 +105,7 @@ impl NodeBuilder {
             listen: "0.0.0.0:0".into(),
             id_source: IdSource::Code,
             has_env_listen: false,
+            has_memory_limit: false,
             advertise: None,
             failure_domain: None,
             seeds: Vec::new(),

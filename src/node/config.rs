@@ -17,6 +17,8 @@ pub use crate::quic::endpoint::QuicConfig;
 pub(crate) const FRAME_SIZES: std::ops::RangeInclusive<usize> = 16 << 20..=1 << 30;
 pub(crate) const FRAME_SIZES_TEXT: &str = "a size from 16MiB to 1GiB";
 
+/// The default `memory_bytes`.
+pub(super) const MEMORY_BYTES: usize = 64 << 20;
 /// The maximum `event_buffer`, because tokio allocates a channel's whole capacity up front.
 const MAX_EVENT_BUFFER: usize = 1 << 20;
 /// The maximum for timeouts. Applications use `Duration::MAX` for "no limit", but no clock can represent a deadline that far ahead.
@@ -29,7 +31,7 @@ pub struct Config {
     /// The memory limit for all messages to other servers, in bytes. Default is 64 MiB. At the limit, the oldest messages in the longest
     /// peer queues are evicted and reported as a [`Gap`](crate::Event::Gap). Queues grow while other servers are slow or disconnected. A
     /// message to several servers counts once. The late-join buffer, which holds recent broadcasts for clients that are just joining a
-    /// room, uses up to a quarter.
+    /// room, uses up to a quarter. An emitter replaces the default with 512 MiB, so that a burst can wait for the servers.
     pub memory_bytes: usize,
     /// The memory limit for the backlogs of all slow clients combined, in bytes. Default is 64 MiB. At the limit, the client with the
     /// longest backlog is disconnected, and reconnects automatically. A message to several clients counts once. In Rust, this requires the
@@ -71,7 +73,7 @@ impl Default for Config {
     #[expect(deprecated, reason = "programs may still set `members`")]
     fn default() -> Self {
         Self {
-            memory_bytes: 64 << 20,
+            memory_bytes: MEMORY_BYTES,
             client_memory_bytes: 64 << 20,
             max_rooms_per_peer: 2_000_000,
             max_namespaces: 16_384,

@@ -47,6 +47,8 @@ use crate::quic::wire::ListedMember;
 /// The error for a server that has seeds but no secret.
 const NO_SECRET: &str = "a server with seeds needs the secret of its cluster: set ROOMCAST_SECRET or `secret`; \
                          generate one with `openssl rand -hex 32`";
+/// The default memory budget of an emitter, in which a job's burst waits for the servers.
+const EMITTER_MEMORY_BYTES: usize = 512 << 20;
 /// The capacity of the incoming gossip queue. Further messages are dropped and counted. Cost: up to 80 KiB each.
 const GOSSIP_QUEUE: usize = 256;
 /// The capacity of the member list queue. Each new link delivers one list, and a new server needs all of them.
@@ -82,6 +84,9 @@ impl NodeBuilder {
     /// Starts a server or an emitter. An emitter has no gossip and accepts no connections. It learns the members from the servers.
     pub(crate) async fn start_as(mut self, is_emitter: bool) -> Result<Node, StartError> {
         self.config.limit();
+        if is_emitter && !self.has_memory_limit && self.config.memory_bytes == super::config::MEMORY_BYTES {
+            self.config.memory_bytes = EMITTER_MEMORY_BYTES;
+        }
         let has_seeds = self.has_seeds();
         if let Some(setting) = self.config.link_blocking_setting().filter(|_| has_seeds) {
             return Err(StartError::Config(format!(

@@ -130,10 +130,16 @@ impl NativeNode {
         self.host.has_lost()
     }
 
-    /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
+    /// Moves the next piece of the queue into `memory`, and returns its length in bytes. If `memory` is too small, it stays in the queue.
     #[napi]
     pub fn take(&self, memory: BufferSlice<'_>) -> f64 {
         take_into(&self.host.queue, memory)
+    }
+
+    /// The number of pieces that JavaScript has to take without another wake-up.
+    #[napi]
+    pub fn pieces_left(&self) -> f64 {
+        self.host.queue.pieces_left() as f64
     }
 
     /// Whether the user has said how this server joins a cluster.
@@ -194,6 +200,12 @@ impl NativeNode {
     #[napi]
     pub fn drain_timeout_ms(&self) -> Result<f64> {
         Ok(self.node()?.config().drain_timeout.as_millis() as f64)
+    }
+
+    /// The memory limit for messages to other servers, in bytes.
+    #[napi]
+    pub fn memory_bytes(&self) -> Result<f64> {
+        Ok(self.node()?.config().memory_bytes as f64)
     }
 
     /// The memory limit of the queue, in bytes.

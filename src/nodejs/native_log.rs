@@ -25,10 +25,16 @@ impl NativeLog {
         Ok(Self { queue: bridge::open_log(wake) })
     }
 
-    /// Moves all queued records into `memory`, and returns their length in bytes. If `memory` is too small, they stay in the queue.
+    /// Moves the next piece of the queue into `memory`, and returns its length in bytes. If `memory` is too small, it stays in the queue.
     #[napi]
     pub fn take(&self, memory: BufferSlice<'_>) -> f64 {
         crate::take_into(&self.queue, memory)
+    }
+
+    /// The number of pieces that JavaScript has to take without another wake-up.
+    #[napi]
+    pub fn pieces_left(&self) -> f64 {
+        self.queue.pieces_left() as f64
     }
 
     /// Later lines go to standard error.

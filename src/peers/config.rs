@@ -26,7 +26,7 @@ pub struct LinkConfig {
     pub handshake_timeout: Duration,
     /// The maximum number of concurrent incoming handshakes. Default is 256. Further connections are rejected.
     pub max_handshakes: usize,
-    /// The maximum number of emitters linked to this server. Default is 256. Further emitters are rejected. Cost: about 100 KiB each.
+    /// The maximum number of emitters linked to this server. Default is 4,096. Further emitters are rejected. Cost: about 100 KiB each.
     pub max_emitters: usize,
 }
 
@@ -40,7 +40,7 @@ impl Default for LinkConfig {
             silence_limit: Duration::from_secs(4),
             handshake_timeout: Duration::from_secs(5),
             max_handshakes: 256,
-            max_emitters: 256,
+            max_emitters: 4096,
         }
     }
 }

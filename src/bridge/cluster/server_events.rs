@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::ClusterNamespace;
 use crate::base::hash::HashMap;
@@ -19,14 +19,12 @@ use crate::engine::rpc::Rpc;
 /// The acknowledgement of a handler, or why it has failed.
 type Outcome = std::result::Result<Vec<u8>, String>;
 
-/// The binding's handlers, and the events that wait for them. The engine limits the number of these events.
+/// The binding's handlers, and the events that wait for them. The engine limits the memory of these events to the size of the queue.
 pub struct ServerEvents {
     queue: Arc<Queue>,
     listening: Mutex<Listening>,
     last: AtomicU64,
     waiting: Mutex<HashMap<u64, oneshot::Sender<Outcome>>>,
-    /// Limits their data to the size of the queue.
-    bytes: Arc<Semaphore>,
 }
 
 enum Listening {
@@ -49,11 +47,11 @@ impl ServerEvents {
             listening: Mutex::new(Listening::Later(Vec::new())),
             last: AtomicU64::new(0),
             waiting: Mutex::default(),
-            bytes: Arc::new(Semaphore::new(queue.limit.min(Semaphore::MAX_PERMITS))),
         });
         let this = Arc::clone(&events);
         launch.prepare = Box::new(move |node| {
             let rpc = &node.engine().rpc;
+            rpc.server_events.set_memory(this.queue.limit);
             let mut listening = this.listening.lock();
             match std::mem::replace(&mut *listening, Listening::Now(Arc::downgrade(rpc))) {
                 Listening::Later(handlers) => {
@@ -81,19 +79,11 @@ impl ServerEvents {
         let this = Arc::clone(self);
         let number = handler.number;
         let registered = rpc.on_event(&handler.ns, &handler.name, move |from, data| {
-            let size = u32::try_from(data.len()).unwrap_or(u32::MAX);
-            let accepted = Arc::clone(&this.bytes).try_acquire_many_owned(size).map(|permit| {
-                let event = this.last.fetch_add(1, Ordering::Relaxed);
-                let (sender, outcome) = oneshot::channel();
-                this.waiting.lock().insert(event, sender);
-                this.queue.put(&Message::ServerEvent { event, handler: number, server: from.as_str() }, data);
-                (permit, outcome)
-            });
-            Box::pin(async move {
-                let (_permit, outcome) = accepted
-                    .map_err(|_| "the events that wait for their handlers exceed the queue's limit")?;
-                outcome.await.map_err(|_| "the server has stopped")?
-            })
+            let event = this.last.fetch_add(1, Ordering::Relaxed);
+            let (sender, outcome) = oneshot::channel();
+            this.waiting.lock().insert(event, sender);
+            this.queue.put(&Message::ServerEvent { event, handler: number, server: from.as_str() }, data);
+            Box::pin(async move { outcome.await.map_err(|_| "the server has stopped")? })
         })?;
         registered.detach();
         Ok(())

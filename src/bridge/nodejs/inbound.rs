@@ -46,7 +46,7 @@ impl Adapter for Namespace {
         if is_wanted && !self.is_reserved(header.kind, payload) {
             let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
             let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
-            let header = Broadcast {
+            let record = Broadcast {
                 receiver: self.receiver,
                 kind: header.kind,
                 flags: header.flags,
@@ -57,12 +57,10 @@ impl Adapter for Namespace {
                 before_us,
                 replay: json!(kept),
             };
-            let is_lost = !self.queue.offer(&header, payload);
+            let is_lost = !self.queue.offer(&record, payload);
             self.count_missed(is_lost);
-            match gate {
-                Some(gate) if is_lost => gate.lose(),
-                None if is_lost && header.flags & VOLATILE == 0 => self.handle.engine.replay.on_overflow(),
-                _ => {}
+            if is_lost && header.flags & VOLATILE == 0 {
+                self.on_overflow(header, gate);
             }
         }
     }
@@ -115,6 +113,12 @@ impl Adapter for Namespace {
         if !self.queue.offer(&message, request.payload) {
             self.count_missed(header.op.is_for_clients());
             self.end(number, Some(EndStatus::Busy));
+        } else if header.op == Op::Deliver {
+            let queue = Arc::clone(&self.queue);
+            let receiver = self.receiver;
+            reply.on_eviction(move || {
+                queue.put(&Message::RequestEnded { receiver, request: number.into() }, &[])
+            });
         }
     }
 }

@@ -48,6 +48,7 @@ pub struct Namespace {
     origin: OnceLock<InstanceId>,
     state: Mutex<State>,
     cache: Mutex<PresenceCache>,
+    sessions: Arc<Mutex<replay::Sessions>>,
     /// The thread on which this adapter is sending a request. A request that reaches it on that thread meanwhile is its own, and is
     /// ignored. Other threads of this process also send requests, for `POST /emit`.
     requesting_thread: Mutex<Option<ThreadId>>,
@@ -131,6 +132,7 @@ impl Namespace {
             origin: OnceLock::new(),
             state: Mutex::default(),
             cache: Mutex::default(),
+            sessions: Arc::default(),
             requesting_thread: Mutex::default(),
         });
         if has_replay && !adapter.handle.others().is_empty() {

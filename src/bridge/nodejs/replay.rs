@@ -9,16 +9,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use socketioxide_core::Value;
 
 use super::Namespace;
+use crate::base::hash::HashMap;
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::bridge::messages::{Broadcast, Message};
 use crate::bridge::queue::{Queue, encode};
 use crate::engine::replay::offset::origin_name;
-use crate::engine::replay::{ReplayTarget, ResumeRequest, RoomName, Session};
-use crate::quic::wire::PayloadKind;
+use crate::engine::replay::{Overflow, ReplayTarget, ResumeRequest, RoomName, Session, SessionId};
+use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::events::encode_value;
+use crate::quic::wire::flags::BROADCAST;
+use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// A timestamp after any client's connection time, because the binding drops messages that predate the connection. This is JavaScript's
 /// largest safe integer.
@@ -31,8 +35,18 @@ const WINDOW_BYTES: usize = 128 << 10;
 pub struct ReplaySession {
     session: Session,
     target: Target,
+    all: Arc<Mutex<Sessions>>,
     /// Whether broadcasts to the whole namespace were gated at the start.
     pub is_gated: bool,
+}
+
+/// The sessions of a namespace, for the recipients of a dropped message that the engine's room index lacks.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// By [`short_id`].
+    ids: HashMap<Box<str>, Vec<SessionId>>,
+    /// When the queue last dropped a broadcast while it held a join command.
+    dropped_us: Option<u64>,
 }
 
 /// The engine's view of a socket.
@@ -96,7 +110,28 @@ impl Namespace {
         };
         let (session, is_gated) =
             Session::open(&self.handle.engine.replay, &self.handle.ns, id, request, Box::new(target.clone()));
-        ReplaySession { session, target, is_gated }
+        self.sessions.lock().ids.entry(short_id(id).into()).or_default().push(session.id);
+        ReplaySession { session, target, all: Arc::clone(&self.sessions), is_gated }
+    }
+
+    /// The queue had no space for a broadcast.
+    pub(super) fn on_overflow(&self, header: &BroadcastHeader<'_>, mut gate: Option<&mut Gate<'_>>) {
+        // The first session sets it.
+        let Some(local) = self.origin.get() else { return };
+        if !self.state.lock().joins.is_empty() {
+            self.sessions.lock().dropped_us = Some(self.now_us());
+        }
+        if let Some(gate) = &mut gate {
+            gate.defer(*local);
+        }
+        let socket = header.socket.filter(|_| header.rooms.is_empty() && header.flags & BROADCAST == 0);
+        let direct: Vec<_> = {
+            let sessions = self.sessions.lock();
+            let names = header.rooms.iter().copied().chain(socket);
+            names.filter_map(|name| sessions.ids.get(short_id(name))).flatten().copied().collect()
+        };
+        let overflow = Overflow { number: self.queue.overflow(), reason: Incomplete::Lost };
+        self.handle.engine.replay.on_overflow(&self.handle.ns, header, &direct, gate, overflow);
     }
 
     /// Gives this Socket.IO server its own origin. Its clients get messages from the other servers on this node later than its own, so a
@@ -126,7 +161,11 @@ impl ReplaySession {
 
     /// The client is about to join rooms, now or since a time of [`Namespace::now_us`].
     pub fn join(&self, rooms: Vec<String>, since_us: Option<u64>) {
-        self.session.join(&names(rooms), since_us);
+        let rooms = names(rooms);
+        self.session.join(&rooms, since_us);
+        if since_us.is_some() && since_us <= self.all.lock().dropped_us {
+            self.session.report_overflow(&rooms);
+        }
     }
 
     /// The client is about to join rooms, and requests a replay from the Unix time `since_ms` on. If the replay is incomplete, the request
@@ -180,6 +219,20 @@ impl ReplaySession {
     }
 }
 
+impl Drop for ReplaySession {
+    fn drop(&mut self) {
+        let all = &mut self.all.lock().ids;
+        let name = short_id(&self.target.id);
+        // Connection state recovery reuses the id of a socket.
+        if let Some(ids) = all.get_mut(name) {
+            ids.retain(|id| *id != self.session.id);
+            if ids.is_empty() {
+                all.remove(name);
+            }
+        }
+    }
+}
+
 impl Target {
     /// The header and payload of a fully encoded event for this socket.
     fn record(&self, event: Value) -> (String, Bytes) {
@@ -225,6 +278,11 @@ impl ReplayTarget for Target {
         let rooms: Vec<_> = rooms.iter().map(Option::as_deref).collect();
         self.queue.put(&Message::Opened { receiver: self.receiver, client: &self.id, opened: &rooms }, &[]);
     }
+}
+
+/// The id of a socket as Rust servers know it.
+fn short_id(id: &str) -> &str {
+    id.get(..16).unwrap_or(id)
 }
 
 fn borrowed(rooms: &[String]) -> Vec<&str> {

@@ -68,7 +68,6 @@ impl Clients {
         let clock = Arc::clone(&self.table.router().clock.active);
         let kind = self.kind;
         let timeout = header.timeout();
-        let mut unanswered = self.served.add(header.to.ns, &header.to.rooms);
         let responder = reply.clone();
         reply.spawn(async move {
             let respond = async |ack| match encode_ack(ack) {
@@ -84,7 +83,6 @@ impl Clients {
                     biased;
                     Some(answer) = request.answers.recv() => answer,
                     () = &mut deadline => break,
-                    () = unanswered.evicted() => break,
                 };
                 let Some(socket) = waiting.remove(&client) else { continue };
                 let ack = payload.ok_or(NoAck::Socket(NotSent::Closed)).and_then(|(payload, attachments)| {

@@ -11,12 +11,13 @@ use super::answers::short_id;
 use super::rooms::{Room, is_meant};
 use super::writer::Write;
 use super::{Client, Clients};
+use crate::base::hash::HashSet;
 use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
-use crate::engine::replay::Session;
+use crate::engine::replay::Overflow;
 use crate::engine::room_names::RoomNames;
 use crate::engine::router::counters::Warning;
-use crate::engine::{Adapter, CLOSE, Gate, Reply, Request};
+use crate::engine::{Adapter, CLOSE, Gate, Incomplete, Reply, Request};
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, is_envelope};
 use crate::quic::wire::flags::{SOCKET_ID, VOLATILE};
@@ -58,8 +59,13 @@ impl Adapter for Clients {
         if is_volatile {
             clients.retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.is_empty()));
         }
-        if !self.write_plain(&clients, payload, &header.attachments) && !is_volatile && gate.is_none() {
-            clients.iter().filter_map(|client| client.sink.replay.get()).for_each(Session::report_drop);
+        if !self.write_plain(&clients, payload, &header.attachments) && !is_volatile {
+            let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
+            let rooms: HashSet<&str> = header.rooms.iter().copied().collect();
+            let named = clients.iter().filter(|client| is_to_one || rooms.contains(&*client.sink.id));
+            let direct: Vec<_> = named.filter_map(|client| Some(client.sink.replay.get()?.id)).collect();
+            let overflow = Overflow { number: self.writer.queue.overflow(), reason: Incomplete::Unkept };
+            self.table.engine().replay.on_overflow(self.table.ns(), header, &direct, gate, overflow);
         }
     }
 

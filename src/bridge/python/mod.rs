@@ -24,7 +24,6 @@ use self::presence::Lists;
 pub use self::rooms::Room;
 use self::rooms::RoomTypes;
 use self::writer::{Recipient, Writer};
-use super::unanswered::Unanswered;
 use super::{Host, Result};
 use crate::base::ids::NamespaceId;
 use crate::engine::AdapterHandle;
@@ -40,8 +39,6 @@ pub struct Clients {
     server: Arc<str>,
     writer: Arc<Writer>,
     requests: Arc<OpenRequests>,
-    asked: Arc<Unanswered>,
-    served: Arc<Unanswered>,
 }
 
 type Client = Arc<Entry<Socket>>;
@@ -85,8 +82,6 @@ impl Clients {
                 server: server.into(),
                 writer: Arc::new(writer),
                 requests: Arc::default(),
-                asked: Arc::clone(&host.asked),
-                served: Arc::clone(&host.served),
             }
         }))
     }

@@ -92,16 +92,7 @@ impl Clients {
         engine.rpc.check(&request, event.payload.len()).map_err(EmitError::from)?;
         let responses = engine.rpc.request(request, Some(timeout), &event.payload)?;
         write();
-        let mut waiting = self.asked.add(to.ns, &to.rooms);
-        let queue = Arc::clone(&self.writer.queue);
-        let collecting = collect(Arc::clone(engine), Arc::clone(&queue), id, Op::Deliver, responses);
-        tasks::spawn(async move {
-            tokio::select! {
-                biased;
-                () = collecting => {}
-                () = waiting.evicted() => queue.finish(id, Ok(Vec::new())),
-            }
-        });
+        tasks::spawn(collect(Arc::clone(engine), Arc::clone(&self.writer.queue), id, Op::Deliver, responses));
         Ok(())
     }
 

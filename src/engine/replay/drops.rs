@@ -2,11 +2,11 @@
 //!
 //! Invariant: the report precedes every later message and position on the connection, or else the horizon covers the loss.
 
-use super::State;
 use super::clock::Stamp;
 use super::session::{Room, SessionState};
 use super::timers::Timer;
 use super::verdict::{Incomplete, Loss};
+use super::{SessionId, State};
 #[cfg(feature = "bridge")]
 use super::{exchange::Kind, room_keys};
 use crate::base::hash::HashSet;
@@ -47,19 +47,13 @@ impl Replay {
         }
     }
 
-    /// An adapter had no space for a broadcast that no log has.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn on_overflow(&self) {
-        if self.is_enabled() {
-            self.report_gap(&mut self.state.lock());
-        }
-    }
-
-    /// Another server could not send a broadcast to these rooms.
+    /// Another server could not send a broadcast to these rooms. Such messages are too large to be frequent, so there is no rate limit,
+    /// which would involve the clients of all other rooms.
     pub(super) fn report_unkept(&self, state: &mut State, rooms: &[u64]) {
         if self.is_enabled() {
             state.add_loss(rooms, Incomplete::Unkept, self.router.clock.now_us());
-            self.report_drop(state, rooms, Incomplete::Unkept, |_| true);
+            let ids = state.sessions.members_where(rooms, |_| true);
+            self.report_to(state, ids, rooms, Incomplete::Unkept);
         }
     }
 
@@ -88,9 +82,12 @@ impl Replay {
         if state.has_unreported_gap {
             return self.report_gap(state);
         }
-        if !self.may_report(state) {
-            return;
+        if self.may_report(state) {
+            self.report_to(state, ids, rooms, reason);
         }
+    }
+
+    fn report_to(&self, state: &mut State, ids: Vec<SessionId>, rooms: &[u64], reason: Incomplete) {
         let rooms: HashSet<_> = rooms.iter().copied().map(RoomKey).collect();
         for id in ids {
             self.with_session(state, id, |session, cx| {
@@ -99,7 +96,8 @@ impl Replay {
         }
     }
 
-    /// The same for a message from the past, with sorted rooms. It needs no rate limit, because a client that has been told since its stamp is not told again.
+    /// Reports the drop of a message from the past, to sorted rooms. It needs no rate limit, because a client that has been told since its
+    /// stamp is not told again.
     pub(super) fn report_before(
         &self,
         state: &mut State,

@@ -56,12 +56,12 @@ pub(crate) struct Publication<'a, 'h> {
 
 /// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
 pub(crate) struct Gate<'a> {
-    replay: &'a Replay,
-    state: &'a mut State,
-    entry: Arc<Entry>,
+    pub(super) replay: &'a Replay,
+    pub(super) state: &'a mut State,
+    pub(super) entry: Arc<Entry>,
     /// Whether a backfill has already fetched the message. Then clients with replay have received it.
-    is_repeat: bool,
-    is_late: bool,
+    pub(super) is_repeat: bool,
+    pub(super) is_late: bool,
     /// The message for each [`Version`](super::Version).
     forms: [Option<Value>; 2],
 }
@@ -108,12 +108,6 @@ impl Gate<'_> {
         let selected = selected.filter(|session| !session.is_stand_in);
         let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
         (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
-    }
-
-    /// The adapter has lost the message.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn lose(&mut self) {
-        self.replay.report_gap(self.state);
     }
 }
 
@@ -350,7 +344,7 @@ impl Replay {
 }
 
 /// Whether a client could request the message later. Volatile messages and messages to a single socket are not logged.
-fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
+pub(super) fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
     let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
     header.flags & VOLATILE == 0 && header.server.is_none() && !is_to_one
 }

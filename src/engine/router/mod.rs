@@ -19,6 +19,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -54,6 +55,8 @@ use crate::rooms::state::Rooms;
 const LATE_JOIN_DIVISOR: usize = 4;
 /// When frames exceed the memory budget, an extra 1/256 of it is freed. Otherwise every further emit would have to evict frames.
 const HEADROOM_DIVISOR: usize = 256;
+/// The longest backlog of an emitter that waits for capacity. The rest of its budget is for bursts that do not wait.
+const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
 
 /// The result of a broadcast, as far as this server knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -454,6 +457,23 @@ impl Router {
         }
     }
 
+    /// Like [`flushed`](Self::flushed), for an emitter that ends. It waits for `period`, and again as long as a server is still working
+    /// through its backlog. A pause of this process does not count.
+    pub(crate) async fn flushed_or_stuck(&self, period: Duration) {
+        let mut flushed = std::pin::pin!(self.flushed());
+        let mut backlogs: Vec<_> =
+            self.peers().into_iter().map(|peer| (peer.acked(), peer.last(), peer)).collect();
+        while self.clock.active.timeout(period, &mut flushed).await.is_none() {
+            backlogs.retain_mut(|(acked, last, peer)| {
+                let before = std::mem::replace(acked, peer.acked());
+                before < *acked && *acked < *last && peer.is_responsive()
+            });
+            if backlogs.is_empty() {
+                return;
+            }
+        }
+    }
+
     /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
     pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
         let node = &self.id;
@@ -523,7 +543,8 @@ impl Router {
 
     /// Applies backpressure to senders: waits until each linked peer's backlog is below an eighth of the memory budget. Cancel safe.
     pub(crate) async fn has_capacity(&self) {
-        let bytes = self.config.memory_bytes / 8;
+        let longest = if self.config.is_emitter { EMITTER_BACKLOG_BYTES } else { usize::MAX };
+        let bytes = longest.min(self.config.memory_bytes / 8);
         for peer in self.peers() {
             tokio::select! {
                 () = peer.has_capacity(|outbox| outbox.bytes, bytes) => {}

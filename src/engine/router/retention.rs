@@ -415,6 +415,25 @@ mod tests {
         assert_eq!([999, 1_000].map(|ms| server.expire(met_ms + ms, 1_000).frames), [0, 1]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn an_emitter_that_ends_waits_while_a_server_acknowledges_its_backlog() {
+        let second = std::time::Duration::from_secs(1);
+        let emitter = Emitter::new();
+        let [slow, _dead] = [emitter.meet(), emitter.meet()];
+        slow.pretend_link();
+        (0..9).for_each(|_| emitter.emit(1));
+        slow.take(usize::MAX, u64::MAX, || 0, &mut Vec::new());
+        tokio::spawn(async move {
+            for seq in 1..=3 {
+                tokio::time::sleep(4 * second).await;
+                slow.ack(Seq(seq));
+            }
+        });
+        let begun = tokio::time::Instant::now();
+        emitter.0.flushed_or_stuck(5 * second).await;
+        assert_eq!(begun.elapsed().as_secs(), 20);
+    }
+
     #[test]
     fn a_server_without_replay_has_the_standing_of_its_neighbours() {
         for standing in [Standing::Independent, Standing::Replicated, Standing::Pledged, Standing::Fenced] {

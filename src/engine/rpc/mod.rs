@@ -6,6 +6,7 @@
 
 pub(crate) mod fan_in;
 mod handlers;
+mod open;
 pub(crate) mod reply;
 pub(crate) mod responses;
 pub(crate) mod server_events;
@@ -20,13 +21,14 @@ use smallvec::SmallVec;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::handlers::Handlers;
+use self::open::{Class, OpenRequests};
 pub(crate) use self::reply::Reply;
 use self::reply::{MAX_PARTS, Serving};
 use self::responses::{Missing, MissingReason, Response, ResponseStream, TooManyRequests};
 use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
-use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
+use crate::engine::router::counters::Warning;
 use crate::engine::router::{Pushes, Receipt, Router};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
@@ -45,6 +47,7 @@ pub(super) const CREDIT: u32 = 16;
 /// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
 /// Socket.IO paths begin with `/`, so they cannot clash with it.
 const SERVERS: &str = "!server";
+const DEFAULT_MAX_REQUESTS: usize = 16_384;
 
 /// Limits for requests to other servers.
 #[derive(Debug, Clone)]
@@ -53,9 +56,10 @@ pub struct RequestsConfig {
     /// How long a request waits for responses if the call has no timeout of its own. Default is 5 s. After this time, servers that have not
     /// responded count as missing.
     pub timeout: Duration,
-    /// The maximum number of concurrent outgoing requests. The same limit applies to incoming requests that this server is serving, and to
-    /// server events that it is handling. Default is 16,384. Further requests fail, and events that expect no response are dropped. Cost:
-    /// about 300 bytes per request, plus the memory of queued responses and of handlers.
+    /// The maximum number of concurrent outgoing requests, and of incoming ones. Default is 16,384. Further requests fail. Emits with
+    /// acknowledgements count separately: at their limit, the room or client with the most stops waiting for its oldest one. A value below the
+    /// default also limits the server events that are handled concurrently. Cost: about 300 bytes per request, plus the memory of queued
+    /// responses and of handlers.
     pub max_requests: usize,
     /// The maximum size of the data that can be set for a client, in bytes. Default is 1,024. Cost: the memory for this data.
     pub max_data_bytes: usize,
@@ -63,7 +67,7 @@ pub struct RequestsConfig {
 
 impl Default for RequestsConfig {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(5), max_requests: 16_384, max_data_bytes: 1024 }
+        Self { timeout: Duration::from_secs(5), max_requests: DEFAULT_MAX_REQUESTS, max_data_bytes: 1024 }
     }
 }
 
@@ -126,10 +130,12 @@ pub(crate) struct Rpc {
     /// The id of the last outgoing request.
     last_id: AtomicU64,
     /// The outgoing requests that wait for responses, by id.
-    pub(super) pending: Mutex<HashMap<u64, ResponseSender>>,
+    pub(super) pending: Mutex<OpenRequests<u64, ResponseSender>>,
     pub(super) serving: Serving,
     /// Limits the list parts that wait to be sent: see [`MAX_PARTS`].
     pub(super) list_parts: Arc<Semaphore>,
+    evictions: Warning,
+    rejections: Warning,
 }
 
 impl Rpc {
@@ -139,8 +145,10 @@ impl Rpc {
             handlers: Handlers::default(),
             server_events: ServerEvents::new(config.max_requests),
             last_id: AtomicU64::new(0),
-            pending: Mutex::default(),
-            serving: Serving::default(),
+            pending: Mutex::new(OpenRequests::new(config.max_requests)),
+            serving: Serving::new(config.max_requests),
+            evictions: Warning::default(),
+            rejections: Warning::default(),
             list_parts: Arc::new(Semaphore::new(MAX_PARTS as usize)),
             config,
         })
@@ -178,7 +186,8 @@ impl Rpc {
             if op == Op::Deliver { (ACK_CREDIT, RESPONSE_GRACE) } else { (CREDIT, Duration::ZERO) };
         let servers = here.then_some(None).into_iter().chain(peers.iter().cloned().map(Some));
         let longest = timeout.map(|timeout| timeout.saturating_add(grace));
-        let mut stream = ResponseStream::new(self, servers, missing, longest, credit)?;
+        let mut stream =
+            ResponseStream::new(self, Class::of(op, &names, &to), servers, missing, longest, credit)?;
         let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
         let at_us = self.router.clock.now_us();
         let header = RequestHeader { id: stream.id, op, timeout_ms, credit, at_us, names, to };
@@ -382,7 +391,7 @@ impl Rpc {
             }
             _ => return,
         };
-        let sender = self.pending.lock().get(&id).cloned();
+        let sender = self.pending.lock().get(id).cloned();
         if let Some(sender) = sender {
             let _ = sender.send((from.map_or(PeerSlot::SELF, |peer| peer.slot), response));
         }
@@ -461,9 +470,10 @@ impl Rpc {
             }
             return;
         }
-        let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, id, header.credit) };
+        let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, header) };
         let Some(reply) = reply else {
             count(&self.router.counters.requests_rejected, 1);
+            self.warn_of_rejection();
             return self.send_header(from, &Header::End { id, status: EndStatus::Busy });
         };
         let Some(peer) = from else {
@@ -486,6 +496,21 @@ impl Rpc {
         let request = Request { from: &peer.id, header, payload, since_us, late_us };
         let serve = || self.serve(&request, &reply);
         self.router.in_span(header.to.trace, &peer.id, header.to.ns, header.op.name(), serve);
+    }
+
+    fn warn_of_eviction(&self) {
+        if self.evictions.is_due() {
+            tracing::warn!(node = %self.router.id, limit = self.config.max_requests,
+                "too many emits wait for acknowledgements, so the room or client with the most loses its oldest callbacks: \
+                 make sure that clients acknowledge, or use a shorter timeout");
+        }
+    }
+
+    fn warn_of_rejection(&self) {
+        if self.rejections.is_due() {
+            tracing::warn!(node = %self.router.id,
+                "rejected a request, because too many are open: send fewer queries and server events with a response at a time");
+        }
     }
 
     /// The numbers of outgoing and of incoming requests in flight.

@@ -1,7 +1,6 @@
 //! The responder's side of a request. Each response consumes one credit from the requester, and waits when there is none: see
 //! [`rpc`](super).
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -9,10 +8,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::open::{Class, OpenRequests};
 use crate::base::tasks;
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{EndStatus, Header, encode_body};
+use crate::quic::wire::{EndStatus, Header, RequestHeader, encode_body};
 
 /// The backpressure threshold: responses wait while this many response bytes are queued for the requester, to leave memory for broadcasts.
 const QUEUED_BYTES: usize = 1 << 20;
@@ -29,8 +29,7 @@ const MAX_FOLLOW_UPS: usize = 4096;
 
 /// The requests that this server is serving, by requester and id. The map is ordered because the key contains an address, whose hash would
 /// differ between two runs of a simulation.
-#[derive(Default)]
-pub(in crate::engine) struct Serving(Mutex<BTreeMap<(usize, u64), Weak<Responder>>>);
+pub(in crate::engine) struct Serving(Mutex<OpenRequests<(usize, u64), Weak<Responder>>>);
 
 /// The key of a request. The requester `None` is this server.
 fn key(requester: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
@@ -38,6 +37,10 @@ fn key(requester: Option<&Arc<Peer>>, id: u64) -> (usize, u64) {
 }
 
 impl Serving {
+    pub(super) fn new(limit: usize) -> Self {
+        Self(Mutex::new(OpenRequests::new(limit)))
+    }
+
     pub(in crate::engine) fn len(&self) -> usize {
         self.0.lock().len()
     }
@@ -70,14 +73,12 @@ impl Serving {
     /// Cancels all requests from a requester. Returns whether there were any.
     pub(in crate::engine) fn cancel_all(&self, requester: &Arc<Peer>) -> bool {
         let (of, _) = key(Some(requester), 0);
-        let keys = (of, 0)..=(of, u64::MAX);
-        let all: Vec<_> =
-            self.0.lock().extract_if(keys, |_, _| true).map(|(_, responder)| responder).collect();
+        let all = self.0.lock().remove_range((of, 0), (of, u64::MAX));
         all.iter().filter_map(Weak::upgrade).map(|responder| responder.close()).count() > 0
     }
 
     fn get(&self, requester: Option<&Arc<Peer>>, id: u64) -> Option<Arc<Responder>> {
-        self.0.lock().get(&key(requester, id)).and_then(Weak::upgrade)
+        self.0.lock().get(key(requester, id)).and_then(Weak::upgrade)
     }
 }
 
@@ -98,6 +99,7 @@ struct Responder {
     status: Mutex<EndStatus>,
     /// Passes the requester's follow-up messages to the handler.
     more: Mutex<Option<mpsc::Sender<Bytes>>>,
+    on_eviction: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Reply {
@@ -110,25 +112,34 @@ impl Reply {
     pub(in crate::engine) fn new(
         rpc: &Arc<Rpc>,
         requester: Option<&Arc<Peer>>,
-        id: u64,
-        credit: u32,
+        header: &RequestHeader<'_>,
     ) -> Option<Self> {
-        let mut serving = rpc.serving.0.lock();
-        let is_full = requester.is_some() && serving.len() >= rpc.config.max_requests;
-        if is_full || serving.contains_key(&key(requester, id)) {
-            return None;
-        }
-        let responder = Arc::new(Responder {
-            rpc: Arc::clone(rpc),
-            requester: requester.cloned(),
-            id,
-            credit: Semaphore::new(credit.clamp(1, MAX_CREDIT) as usize),
-            cancelled: Semaphore::new(0),
-            status: Mutex::new(EndStatus::Done),
-            more: Mutex::default(),
+        let class = requester.map_or(Class::Own, |_| Class::of(header.op, &header.names, &header.to));
+        let mut responder = None;
+        let inserted = rpc.serving.0.lock().insert(key(requester, header.id), class, || {
+            Arc::downgrade(responder.insert(Arc::new(Responder {
+                rpc: Arc::clone(rpc),
+                requester: requester.cloned(),
+                id: header.id,
+                credit: Semaphore::new(header.credit.clamp(1, MAX_CREDIT) as usize),
+                cancelled: Semaphore::new(0),
+                status: Mutex::new(EndStatus::Done),
+                more: Mutex::default(),
+                on_eviction: Mutex::default(),
+            })))
         });
-        serving.insert(key(requester, id), Arc::downgrade(&responder));
-        Some(Self(Some(responder)))
+        if let Some(evicted) = inserted.ok()?.and_then(|evicted| evicted.upgrade()) {
+            evicted.evict();
+        }
+        Some(Self(responder))
+    }
+
+    /// Calls `release` if the request has to make room for a newer one. For state that no task of [`spawn`](Self::spawn) owns.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn on_eviction(&self, release: impl FnOnce() + Send + 'static) {
+        if let Some(responder) = &self.0 {
+            responder.on_eviction.lock().push(Box::new(release));
+        }
     }
 
     /// The requester's follow-up messages to this request. The channel closes if the requester sends them too fast.
@@ -193,6 +204,7 @@ impl Reply {
         let permits = u32::try_from(parts.len()).unwrap_or(MAX_PARTS).min(MAX_PARTS);
         let Ok(held) = Arc::clone(&responder.rpc.list_parts).try_acquire_many_owned(permits) else {
             count(&responder.rpc.router.counters.requests_rejected, 1);
+            responder.rpc.warn_of_rejection();
             return self.end_as(EndStatus::Busy);
         };
         let reply = self.clone();
@@ -214,6 +226,19 @@ impl Reply {
 }
 
 impl Responder {
+    fn evict(&self) {
+        if !self.credit.is_closed() {
+            self.close();
+            self.rpc.send_header(
+                self.requester.as_ref(),
+                &Header::End { id: self.id, status: EndStatus::Failed },
+            );
+        }
+        self.rpc.warn_of_eviction();
+        let releases = std::mem::take(&mut *self.on_eviction.lock());
+        releases.into_iter().for_each(|release| release());
+    }
+
     fn close(&self) {
         self.credit.close();
         self.cancelled.close();
@@ -229,7 +254,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.rpc.serving.0.lock().remove(&key(self.requester.as_ref(), self.id));
+        self.rpc.serving.0.lock().remove(key(self.requester.as_ref(), self.id));
         if !self.credit.is_closed() {
             let end = Header::End { id: self.id, status: *self.status.lock() };
             self.rpc.send_header(self.requester.as_ref(), &end);

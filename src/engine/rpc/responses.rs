@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
 use super::RESPONSE_GRACE;
+use super::open::Class;
 use crate::base::ids::{NodeId, PeerSlot, Seq};
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
@@ -38,7 +39,7 @@ pub enum MissingReason {
     /// The server has reached its request limit, and did not execute this one.
     #[error("it is busy")]
     Busy,
-    /// The server could not execute the request. Its log has the reason.
+    /// The server could not execute or finish the request. Its log has the reason.
     #[error("it failed")]
     Failed,
     /// Only in a flush: this server is new, and still looks for the others.
@@ -85,6 +86,8 @@ pub(in crate::engine) enum Response {
     End(Option<MissingReason>),
     /// Requests among the frames up to this one, or their responses, may be lost.
     Lost(Seq),
+    /// The request has made room for a newer one, and ends as if it had timed out.
+    Evicted,
 }
 
 /// The responses to an outgoing request. Dropping it cancels the request on all servers.
@@ -129,6 +132,7 @@ impl ResponseStream {
     /// Registers a request to these servers. `None` stands for this server.
     pub(in crate::engine) fn new(
         rpc: &Arc<Rpc>,
+        class: Class,
         servers: impl Iterator<Item = Option<Arc<Peer>>>,
         missing: Vec<Missing>,
         timeout: Option<Duration>,
@@ -139,12 +143,14 @@ impl ResponseStream {
         });
         let id = rpc.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, receiver) = mpsc::unbounded_channel();
-        let (mut pending, limit) = (rpc.pending.lock(), rpc.config.max_requests);
-        if pending.len() >= limit {
-            return Err(TooManyRequests { limit });
+        let Ok(evicted) = rpc.pending.lock().insert(id, class, || sender) else {
+            rpc.warn_of_rejection();
+            return Err(TooManyRequests { limit: rpc.config.max_requests });
+        };
+        if let Some(evicted) = evicted {
+            let _ = evicted.send((PeerSlot::SELF, Response::Evicted));
+            rpc.warn_of_eviction();
         }
-        pending.insert(id, sender);
-        drop(pending);
         Ok(Self {
             rpc: Arc::clone(rpc),
             id,
@@ -174,9 +180,10 @@ impl ResponseStream {
                 self.abandon_all();
                 break;
             };
-            let Some(index) = self.pending.iter().position(|server| server.slot() == slot) else { continue };
-            match response {
-                Response::Body(body) => {
+            match (response, self.pending.iter().position(|server| server.slot() == slot)) {
+                (Response::Evicted, _) => self.abandon_all(),
+                (_, None) => {}
+                (Response::Body(body), Some(index)) => {
                     self.extend_deadline(cx);
                     self.consume(index);
                     let server = self.name(&self.pending[index]);
@@ -185,9 +192,9 @@ impl ResponseStream {
                         Err(error) => self.unreadable(server, &error),
                     }
                 }
-                Response::End(reason) => self.end(slot, reason),
+                (Response::End(reason), Some(_)) => self.end(slot, reason),
                 // A request that was not sent yet continues. One without a timeout always ends, because its caller retries.
-                Response::Lost(until) => {
+                (Response::Lost(until), Some(index)) => {
                     if self.deadline.is_none() || self.pending[index].sent <= until {
                         self.end(slot, Some(MissingReason::Lost));
                     }
@@ -296,7 +303,7 @@ impl ResponseStream {
 
 impl Drop for ResponseStream {
     fn drop(&mut self) {
-        self.rpc.pending.lock().remove(&self.id);
+        self.rpc.pending.lock().remove(self.id);
         self.abandon_all();
     }
 }

@@ -7,17 +7,26 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tracing::Instrument;
 
+use super::DEFAULT_MAX_REQUESTS;
+use crate::base::event::Event;
 use crate::base::ids::{IdError, NamespaceId, NodeId};
 use crate::base::tasks;
 use crate::engine::rpc::{Reply, Request, Rpc};
 use crate::peers::peer::count;
 use crate::quic::wire::EndStatus;
+
+/// The memory for the events whose handlers have not finished, unless a binding sets it.
+const MEMORY_BYTES: usize = 64 << 20;
+/// The memory of such an event without its data. It counts for the events beyond `max_requests`.
+const EVENT_BYTES: usize = 1024;
+/// Dropped events are reported together, this long after the first.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// The future of a handler. It returns the response, or an error text.
 pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
@@ -30,8 +39,32 @@ pub(crate) struct ServerEvents {
     /// In registration order.
     handlers: Mutex<Vec<Registered>>,
     last_id: AtomicU64,
-    /// Limits the number of events that are handled concurrently.
-    running: Arc<Semaphore>,
+    load: Arc<Mutex<Load>>,
+}
+
+/// The events whose handlers have not finished.
+#[derive(Default)]
+struct Load {
+    max_requests: usize,
+    memory_bytes: usize,
+    events: usize,
+    data_bytes: usize,
+    /// The number of dropped events since the last report.
+    dropped: u64,
+}
+
+/// An event's share of the [`Load`], until this is dropped.
+struct Permit {
+    load: Arc<Mutex<Load>>,
+    data_bytes: usize,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut load = self.load.lock();
+        load.events -= 1;
+        load.data_bytes -= self.data_bytes;
+    }
 }
 
 struct Registered {
@@ -42,13 +75,31 @@ struct Registered {
 }
 
 impl ServerEvents {
-    /// Creates an empty registry. At most `limit` events are handled concurrently.
-    pub(in crate::engine) fn new(limit: usize) -> Self {
+    pub(in crate::engine) fn new(max_requests: usize) -> Self {
         Self {
             handlers: Mutex::default(),
             last_id: AtomicU64::new(0),
-            running: Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS))),
+            load: Arc::new(Mutex::new(Load { max_requests, memory_bytes: MEMORY_BYTES, ..Load::default() })),
         }
+    }
+
+    #[cfg(feature = "bridge")]
+    pub(crate) fn set_memory(&self, bytes: usize) {
+        self.load.lock().memory_bytes = bytes;
+    }
+
+    /// `None` at the limit. A single event may exceed the memory, because the frame limit can be higher.
+    fn admit(&self, data_bytes: usize) -> Option<Permit> {
+        let mut load = self.load.lock();
+        let further_events = (load.events + 1).saturating_sub(load.max_requests);
+        let is_too_many = further_events > 0 && load.max_requests < DEFAULT_MAX_REQUESTS;
+        let bytes = load.data_bytes + data_bytes + further_events * EVENT_BYTES;
+        if is_too_many || (load.events > 0 && bytes > load.memory_bytes) {
+            return None;
+        }
+        load.events += 1;
+        load.data_bytes += data_bytes;
+        Some(Permit { load: Arc::clone(&self.load), data_bytes })
     }
 
     /// Drops the handlers, because the server stops.
@@ -122,8 +173,8 @@ impl Rpc {
         if handlers.is_empty() {
             return;
         }
-        let Ok(permit) = Arc::clone(&self.server_events.running).try_acquire_owned() else {
-            count(&self.router.counters.requests_rejected, 1);
+        let Some(permit) = self.server_events.admit(request.payload.len()) else {
+            self.report_dropped_event(ns, name);
             return reply.end_as(EndStatus::Busy);
         };
         let permit = Arc::new(permit);
@@ -134,7 +185,9 @@ impl Rpc {
             let (ns, name) = (ns.to_owned(), name.to_owned());
             let task = async move {
                 let _permit = permit;
-                match caught(|| handler(&peer, &data)).await {
+                let from = &peer;
+                // The data is freed when the handler has started, because it keeps the link's whole receive buffer in memory.
+                match caught(move || handler(from, &data)).await {
                     Ok(answer) => reply.respond(answer.into()).await,
                     Err(error) => {
                         // Truncated, because the text may contain long data.
@@ -148,10 +201,36 @@ impl Rpc {
             tasks::start(task.in_current_span());
         }
     }
+
+    fn report_dropped_event(&self, ns: &str, name: &str) {
+        count(&self.router.counters.requests_rejected, 1);
+        let load = Arc::clone(&self.server_events.load);
+        {
+            let mut load = load.lock();
+            load.dropped += 1;
+            if load.dropped > 1 {
+                return;
+            }
+        }
+        let router = Arc::clone(&self.router);
+        let (ns, first) = (ns.to_owned(), name.to_owned());
+        tasks::spawn(async move {
+            tokio::time::sleep(REPORT_DELAY).await;
+            let events = std::mem::take(&mut load.lock().dropped);
+            tracing::warn!(node = %router.id, events, ns, first,
+                "dropped server events, because too many wait for their handlers: look for a slow handler or a blocked worker");
+            router.event(Event::Gap {
+                peer: router.id.clone(),
+                frames: events,
+                numbers: 0..0,
+                outgoing: false,
+            });
+        });
+    }
 }
 
 /// Runs a handler. A panic is returned as an error.
-async fn caught(handler: impl Fn() -> Handling) -> <Handling as Future>::Output {
+async fn caught(handler: impl FnOnce() -> Handling) -> <Handling as Future>::Output {
     // The block calls the handler and drops its future, so panics there are caught, too.
     let mut handling = pin!(async { handler().await });
     poll_fn(|cx| {

@@ -59,8 +59,7 @@ impl Node {
         }
         // Until the next stage, this server still restores lost links.
         if is_emitter {
-            // Its process may be paused meanwhile, which does not count.
-            engine.router.clock.active.timeout(limit - closing_time, engine.router.flushed()).await;
+            engine.router.flushed_or_stuck(limit - closing_time).await;
             deadline = Instant::now() + closing_time;
         } else {
             // This includes a crashed server. Meanwhile its clients reconnect, and their replays need this server's response to be complete.

@@ -202,6 +202,8 @@ export class RoomcastAdapter extends ServingAdapter {
       this.telling.update();
     } else if (head.type === "watch") {
       this.watches.get(head.watch)?.handle(head);
+    } else if (head.type === "requestEnded") {
+      this.awaitedAcks.get(head.request)?.();
     } else {
       super.serve(head, body);
     }

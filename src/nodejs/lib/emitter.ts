@@ -125,7 +125,7 @@ export class Emitter<
   private readonly namespaces: Map<string, Emitter<any, any>>;
 
   /**
-   * What is emitted before the servers are found waits for them, at most `queueBytes`.
+   * What is emitted before the servers are found waits for them, and so does a burst: at most `memoryBytes`, which is 512 MiB here.
    *
    * @param options - where the cluster is, and the `parser` of its Socket.IO servers, if they have one
    */
@@ -213,7 +213,10 @@ export class Emitter<
     return this.off(event, listener);
   }
 
-  /** Waits up to 5 s (`ROOMCAST_DRAIN_TIMEOUT`) until every server has everything. Rejects if no server was found within 10 s, but not for a loss. */
+  /**
+   * Waits until every server has everything: for 5 s (`ROOMCAST_DRAIN_TIMEOUT`), or for as long as a server keeps acknowledging a backlog.
+   * Rejects if no server was found within 10 s, but not for a loss.
+   */
   async close(): Promise<void> {
     open.delete(this.node);
     try {

@@ -65,12 +65,8 @@ export class Incoming {
 
   /** Reads the queued records. After the deadline `end`, it continues in the next turn of the event loop. */
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
-    this.reader.refill((memory) => native.take(memory));
-    while (this.readOne()) {
-      if (performance.now() > end + (this.node.writes.holdsRemote ? BATCHING_MS : 0)) {
-        setImmediate(() => this.read(native));
-        break;
-      }
+    if (!this.readBatch(native, end)) {
+      setImmediate(() => this.read(native));
     }
     this.node.writes.endReading();
   }
@@ -131,6 +127,19 @@ export class Incoming {
       default:
         return node.receivers.get(head.receiver)?.serve(head, payload);
     }
+  }
+
+  /** Reads the rest of a batch, or else the next one. Returns false at the deadline. */
+  private readBatch(native: NativeNode, end: number): boolean {
+    do {
+      this.reader.refill((memory) => native.take(memory));
+      while (this.readOne()) {
+        if (performance.now() > end + (this.node.writes.holdsRemote ? BATCHING_MS : 0)) {
+          return false;
+        }
+      }
+    } while (native.piecesLeft() > 0);
+    return true;
   }
 
   /** Returns whether there was a record. */

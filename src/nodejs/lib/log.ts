@@ -51,7 +51,7 @@ export function openLog(logger: Logger | undefined, isVerbose: boolean): () => v
 /** @internal Writes the lines that the engine has queued. */
 export function readLog(log = engineLog): void {
   // The first round may only finish what an interrupted call has left.
-  for (let round = 0; log && round < 2; round++) {
+  for (let round = 0; log && (round < 2 || log.native.piecesLeft() > 0); round++) {
     log.reader.refill((memory) => log.native.take(memory));
     while (log.reader.next(({ level }: { level: string }, line) => write(level.toLowerCase() as Level, line.toString()))) {
       // Each call writes a line.

@@ -55,6 +55,7 @@ export interface NativeDetour {
 
 export interface NativeLog {
   take(memory: Buffer): number;
+  piecesLeft(): number;
   close(): void;
 }
 
@@ -85,10 +86,12 @@ export interface NativeNode {
   listenWithPipes(): NativePipeListener | null;
   connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;
+  piecesLeft(): number;
   countUnreadable(): void;
   countDeliveries(batched: number, single: number): void;
   backlogLimit(): number;
   drainTimeoutMs(): number;
+  memoryBytes(): number;
   queueBytes(): number;
   reportBacklog(bytes: number, evicted: number[]): void;
   hasOlder(): boolean;

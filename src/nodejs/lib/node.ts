@@ -113,6 +113,8 @@ export class Node extends EventEmitter {
   readonly options: OwnOptions;
   /** @internal Whether this server has met the others, or does not wait for them any more; of an emitter, whether it is linked to them. */
   isLinked: boolean;
+  /** @internal */
+  readonly unlinkedLimit: { bytes: number; option: string };
   private lastOffset = 0;
   private readonly engine: NativeNode;
   private readonly seedFunction: SeedFunction | undefined;
@@ -198,6 +200,8 @@ export class Node extends EventEmitter {
       }
     }
     this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
+    const hasQueueLimit = queueBytes !== undefined || !!process.env.ROOMCAST_QUEUE_BYTES;
+    this.unlinkedLimit = hasQueueLimit ? { bytes: this.options.queueBytes, option: "queueBytes" } : { bytes: this.engine.memoryBytes(), option: "memoryBytes" };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
     const countDeliveries = (batched: number, single: number) => this.engine.countDeliveries(batched, single);
@@ -354,6 +358,11 @@ export class Node extends EventEmitter {
       this.isLinked = true;
       this.outgoing.flush();
     }
+  }
+
+  /** @internal Notices that this emitter is linked while a job keeps the event loop busy. */
+  pollLink(): void {
+    this.isLinked ||= !this.hasLeft && this.engine.linkNow(0);
   }
 
   /** @internal Resolves when no flush waits for the first link. The engine takes no flush once it drains. */

@@ -47,7 +47,8 @@ export interface RoomcastOptions {
    */
   alsoAccept?: string[] | undefined;
   /**
-   * The memory for messages to other servers, in bytes. When it is used up, the oldest are lost, and reported. `ROOMCAST_MEMORY_BYTES`
+   * The memory for messages to other servers, in bytes. When it is used up, the oldest are lost, and reported. An `Emitter` has 512 MiB
+   * by default. `ROOMCAST_MEMORY_BYTES`
    * @default 67108864
    */
   memoryBytes?: number | undefined;

@@ -1,5 +1,6 @@
 // Batches records for the engine until the end of this turn of the event loop, because each addon call costs some microseconds. Records keep
-// their order across namespaces. An emitter queues them until it is linked to the servers.
+// their order across namespaces. A burst goes to the engine in pieces, so that it sends while the application still emits. An emitter queues
+// its records until it is linked to the servers.
 
 import type { Entry } from "./records";
 import type { Warnings } from "./warnings";
@@ -7,17 +8,22 @@ import { setImmediate } from "./timers";
 
 /** The memory of a record without its payload, in bytes. */
 const RECORD_BYTES = 200;
+/** The memory of the records in one piece, in bytes. */
+const PIECE_BYTES = 256 << 10;
 /** The local recipients above which other servers do not wait for the writes to them. `engine/fan_out.rs` has the same limit. */
 const LARGE_ROOM = 64;
 
 /** The parts of the node that the queue uses. */
 interface OutgoingHost {
-  readonly options: { queueBytes: number };
+  /** The memory for the records of an emitter that is not linked yet, and the option that sets it. */
+  readonly unlinkedLimit: { bytes: number; option: string };
   readonly warnings: Warnings;
   readonly isEmitter: boolean;
   readonly isLinked: boolean;
   readonly hasLeft: boolean;
   readonly id: string;
+  /** Updates `isLinked` without a turn of the event loop. */
+  pollLink(): void;
   dropped(error: unknown): void;
   happened(event: object): void;
 }
@@ -33,6 +39,8 @@ export class Outgoing {
   private unsent: { from: Sender; records: Entry[] }[] = [];
   /** The memory of the records that are queued until this emitter is linked. */
   private bytes = 0;
+  /** The memory of the records in the last piece. */
+  private pieceBytes = 0;
   /** The messages of this emitter that never reached the engine. */
   lost = 0;
 
@@ -44,18 +52,26 @@ export class Outgoing {
     if (node.hasLeft && ("emit" in head || "publish" in head || "ask" in head)) {
       node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so its messages may be lost`);
     }
+    const bytes = payload.length + RECORD_BYTES;
+    const beginsPiece = this.pieceBytes >= PIECE_BYTES;
+    if (beginsPiece) {
+      this.pieceBytes = 0;
+      node.pollLink();
+      this.flush();
+    }
+    this.pieceBytes += bytes;
     if (!node.isLinked) {
-      if (this.bytes + payload.length + RECORD_BYTES > node.options.queueBytes) {
+      if (this.bytes + bytes > node.unlinkedLimit.bytes) {
         this.lose(1);
-        return node.dropped(new Error("no server is linked yet, and the memory of queueBytes is used up"));
+        return node.dropped(new Error(`no server is linked yet, and the memory of ${node.unlinkedLimit.option} is used up`));
       }
-      this.bytes += payload.length + RECORD_BYTES;
+      this.bytes += bytes;
     }
     if (this.isEmpty()) {
       setImmediate(() => this.flush());
     }
     const last = this.unsent.at(-1);
-    if (last?.from === from) {
+    if (last?.from === from && !beginsPiece) {
       last.records.push(record);
     } else {
       this.unsent.push({ from, records: [record] });
@@ -80,8 +96,9 @@ export class Outgoing {
     }
     const unsent = this.unsent;
     this.unsent = [];
+    this.pieceBytes = 0;
     for (const { from, records } of unsent) {
-      for (const error of from.send(records)) {
+      for (const error of from.send(records.splice(0))) {
         this.node.warnings.warn("send", `roomcast could not send a message to other servers: ${error}`);
         this.lose(1);
       }

@@ -78,6 +78,8 @@ export abstract class ServingAdapter extends Adapter {
   protected sinceUs: number | undefined;
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
+  /** Ends the wait for the acknowledgements of a request, by its number. */
+  protected readonly awaitedAcks = new Map<number, () => void>();
   protected readonly joins = new RecentJoins();
   /** @internal */
   readonly broadcasts: Broadcasts;
@@ -302,14 +304,20 @@ export abstract class ServingAdapter extends Adapter {
         this.order({ answer: [asked.reply, short(socket), attachments] }, body);
       }
     };
-    const end = () => this.finish(asked);
+    const end = () => {
+      cancel();
+      this.awaitedAcks.delete(asked.reply);
+      this.finish(asked);
+    };
     const nothing = { body: Buffer.alloc(0), attachments: [] };
-    const cancel = waitPatiently(asked.request.timeout_ms, () => {
+    const giveUp = () => {
       // Socket.IO forgets them only on the server that asks.
       sockets.forEach(({ acks }) => acks.delete(packet.id));
       waiting.forEach((socket) => answer(socket, nothing));
       end();
-    });
+    };
+    const cancel = waitPatiently(asked.request.timeout_ms, giveUp);
+    this.awaitedAcks.set(asked.reply, giveUp);
     const encode = (args: unknown[]) => {
       try {
         return this.packets.encodeAck(args, payload);
@@ -322,7 +330,6 @@ export abstract class ServingAdapter extends Adapter {
     const ack = function (this: any, ...args: unknown[]) {
       answer(this.id, encode(args));
       if (waiting.size === 0) {
-        cancel();
         end();
       }
     };

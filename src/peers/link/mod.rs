@@ -4,6 +4,7 @@
 mod batching;
 mod chunks;
 mod heartbeat;
+mod pacing;
 mod reader;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,10 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
     /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
     fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
+    /// `Some` while many delivered messages wait for the application, with a number that changes whenever it takes some.
+    fn congestion(&self) -> Option<u64> {
+        None
+    }
     /// Handles a gossip message. Must not block.
     fn gossip(&self, from: &Peer, message: Bytes);
     /// Handles a survey message. Must not block.

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::pacing::Pacing;
 use super::unreliable::Datagrams;
 use super::{LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
@@ -77,6 +78,7 @@ pub(super) struct Reader {
     round_trip_us: u64,
     /// The bytes of numbered frames since the last acknowledgement.
     unacked: usize,
+    pacing: Pacing,
     tally: Tally,
     held: ReorderBuffer,
     /// When the messages in `held` are delivered at the latest.
@@ -119,6 +121,7 @@ impl Reader {
             late_us: None,
             round_trip_us: u64::MAX,
             unacked: 0,
+            pacing: Pacing::default(),
             tally: Tally::default(),
             held,
             held_until: Instant::now() + LONGEST_HOLD,
@@ -187,8 +190,24 @@ impl Reader {
             if self.ends_step(begun) {
                 self.yield_step(&mut begun).await?;
             }
+            // Not only between blocks, because after a pause one block can hold the whole flow control window.
+            if self.unacked >= ACK_BYTES && self.peer.slot == PeerSlot::EMITTER {
+                self.pace().await?;
+            }
         }
         self.applied()
+    }
+
+    /// Acknowledges an emitter's frames so far, and waits if the application is behind.
+    async fn pace(&mut self) -> Result<(), LinkError> {
+        self.unacked = 0;
+        self.applied()?;
+        yield_now().await;
+        let host = &self.host;
+        self.pacing.pause(host.config().silence_limit / SILENCE_TICKS, || host.congestion()).await;
+        // This time was no silence of the emitter.
+        self.peer.mark_heard(host.clock().now_ms());
+        Ok(())
     }
 
     /// Handles `first` and the other volatile messages that have arrived. Called before the frames that arrived with them are read.

@@ -148,8 +148,11 @@ impl Node {
         self.queue.expect_take();
     }
 
-    /// All queued messages: a JSON list of their headers, and their payloads.
-    fn take<'py>(&self, py: Python<'py>) -> Option<(String, Vec<Bound<'py, PyBytes>>)> {
+    /// The next piece of a batch of messages: a JSON list of their headers, their payloads, and whether it is the last piece.
+    fn take<'py>(&self, py: Python<'py>, is_first: bool) -> Option<(String, Vec<Bound<'py, PyBytes>>, bool)> {
+        if is_first {
+            self.queue.begin_batch();
+        }
         let mut batch = Vec::new();
         self.queue.take(|records| {
             batch = std::mem::take(records);
@@ -163,7 +166,8 @@ impl Node {
             payloads.push(PyBytes::new(py, payload));
         }
         headers.push(b']');
-        Some((String::from_utf8(headers).ok()?, payloads)).filter(|_| !batch.is_empty())
+        Some((String::from_utf8(headers).ok()?, payloads, self.queue.pieces_left() == 0))
+            .filter(|_| !batch.is_empty())
     }
 
     fn open(&self, path: &str, server: &str, receiver: u32, is_binary: bool) -> PyResult<Namespace> {

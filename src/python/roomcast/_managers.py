@@ -96,7 +96,8 @@ class _Base:
                 Default: `POD_NAME`, else a random one.
             also_accept: Additional secrets to accept during a rotation. Default: none.
             memory_bytes: The memory for all messages to other servers. At the limit, the oldest
-                messages in the longest queue are dropped and reported as lost. Default: 64 MiB.
+                messages in the longest queue are dropped and reported as lost. Default: 64 MiB,
+                and 512 MiB in a job.
             client_memory_bytes: The memory for the backlog of this worker's slow clients. At the
                 limit, the client with the longest backlog is disconnected. Default: 64 MiB.
             max_frame_bytes: The largest message between servers, including its room names: from

@@ -7,6 +7,7 @@ import math
 import os
 import socket
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -18,6 +19,8 @@ from ._runtime import Condition, Runtime
 Handler = Callable[[Any, bytes], None]
 # If a log handler is too slow, the oldest lines are dropped.
 MAX_LOG_LINES = 1000
+# A client that never acknowledges can end thousands of callbacks in a second.
+CALLBACK_WARNING_SECONDS = 1
 LEFT = "this process has left the cluster"
 
 
@@ -60,6 +63,7 @@ class Node:
         #: When a web server that is ending cancels the handlers of open WebSockets.
         self.cancels_at = math.inf
         self._is_closed = False
+        self._warns_at = 0.0
         self._numbers = itertools.count(1)
         self._lines: deque[tuple[int, str, BaseException | None]] = deque(maxlen=MAX_LOG_LINES)
         self._logging = threading.Lock()
@@ -105,17 +109,18 @@ class Node:
     def read(self) -> None:
         """Handles all queued messages."""
         with self.lock:
-            taken = self.native.take()
-            if taken is None:
-                return
-            for header, payload in zip(json.loads(taken[0]), taken[1], strict=True):
-                try:
-                    if handler := self.handlers.get(header["type"]):
-                        handler(header, payload)
-                except Exception as error:
-                    self.log(
-                        logging.ERROR, f"dropped a message of the type {header['type']}", error
-                    )
+            piece = self.native.take(True)
+            while piece:
+                headers, payloads, is_last = piece
+                for header, payload in zip(json.loads(headers), payloads, strict=True):
+                    try:
+                        if handler := self.handlers.get(header["type"]):
+                            handler(header, payload)
+                    except Exception as error:
+                        self.log(
+                            logging.ERROR, f"dropped a message of the type {header['type']}", error
+                        )
+                piece = None if is_last else self.native.take(False)
 
     def log(self, level: int, text: str, error: BaseException | None = None) -> None:
         """Logs from another task, because a log handler may emit."""
@@ -164,7 +169,8 @@ class Node:
     def _done(self, header: _messages.Done, payload: bytes) -> None:
         if request := self.requests.pop(header["answerTo"], None):
             request.missing = header["missing"]
-            if request.callback and request.missing:
+            if request.callback and request.missing and time.monotonic() >= self._warns_at:
+                self._warns_at = time.monotonic() + CALLBACK_WARNING_SECONDS
                 servers = ", ".join(request.missing)
                 self.log(logging.WARNING, f"an emit's callback lacks the responses of {servers}")
             request.error = header["error"]

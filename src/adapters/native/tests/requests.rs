@@ -78,21 +78,43 @@ async fn clients_acknowledge_for_themselves() {
 }
 
 #[tokio::test]
-async fn too_many_requests_are_rejected() {
-    let engine = server("a", 1, 16);
-    let ns = open(&engine);
-    let kept = Arc::new(Mutex::new(Vec::new()));
-    let _client = ns.connect_with_ack({
-        let kept = Arc::clone(&kept);
-        move |_, ack| kept.lock().push(ack)
-    });
-    let first = ns.all().emit_with_ack("x", Duration::from_secs(7)).unwrap();
-    let error = AskError::TooManyRequests(TooManyRequests { limit: 1 });
-    assert_eq!(ns.all().emit_with_ack("x", Duration::from_secs(7)).err(), Some(error.clone()));
-    assert_eq!(ns.all().count().await, Err(error));
-    assert_eq!(kept.lock().len(), 1, "the second message reached nobody");
-    drop(first);
-    assert_eq!(*ns.all().count().await.unwrap(), 1);
+async fn too_many_queries_are_rejected() {
+    let (a, b) = (server("a", 1, 16), server("b", 1, 16));
+    let ns = open(&a);
+    let wire = Wire::new(&a, &b);
+    let (first, second) = wire.run(async { tokio::join!(biased; ns.all().count(), ns.all().count()) }).await;
+    assert_eq!(*first.unwrap(), 0);
+    assert_eq!(second, Err(AskError::TooManyRequests(TooManyRequests { limit: 1 })));
+    assert_eq!(*wire.run(ns.all().count()).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn a_client_that_never_acknowledges_loses_only_its_own_oldest_requests() {
+    for (asked, served, reason) in [(3, 99, MissingReason::TimedOut), (99, 3, MissingReason::Failed)] {
+        let (a, b) = (server("a", asked, 16), server("b", served, 16));
+        let (here, there) = (open(&a), open(&b));
+        let wire = Wire::new(&a, &b);
+        let kept = Arc::new(Mutex::new(Vec::new()));
+        let _clients = ["slow", "mute"].map(|room| {
+            let kept = Arc::clone(&kept);
+            let client = there.connect_with_ack(move |_, ack| kept.lock().push(ack));
+            client.join(room).unwrap();
+            client
+        });
+        let emit = |room: &str| here.to(room).emit_with_ack("x", Duration::from_secs(3600)).unwrap();
+        let mut slow = emit("slow");
+        let mut mute: Vec<_> = (0..10).map(|_| emit("mute")).collect();
+        assert_eq!(*wire.run(here.all().count()).await.unwrap(), 2);
+        assert_eq!(kept.lock().len(), 11, "every event is delivered");
+        for evicted in &mut mute[..8] {
+            assert_eq!(wire.run(evicted.next()).await, None);
+            assert_eq!(evicted.missing()[0].reason, reason);
+        }
+        kept.lock().drain(..).for_each(|ack| ack.send("yes"));
+        for open in mute[8..].iter_mut().chain([&mut slow]) {
+            assert_eq!(wire.run(open.next()).await.unwrap().result, Ok("yes".into()));
+        }
+    }
 }
 
 #[test]
@@ -196,4 +218,21 @@ async fn events_are_handled_in_order_and_have_a_limit() {
     wire.carry(0);
     assert_eq!(*seen.lock(), (0..16).collect::<Vec<_>>());
     assert_eq!(b.router.counters.requests_rejected.load(Ordering::Relaxed), 2_000 - 16);
+}
+
+#[cfg(feature = "bridge")]
+#[tokio::test(start_paused = true)]
+async fn waiting_events_are_limited_by_their_bytes_and_drops_are_reported() {
+    let (a, b) = (server("a", 16_384, 16), server("b", 16_384, 16));
+    let (here, there) = (open(&a), open(&b));
+    let wire = Wire::new(&a, &b);
+    let mut events = b.router.events.subscribe();
+    b.rpc.server_events.set_memory(1 << 20);
+    there.on_server_event("key", |_: ServerEvent<String>| std::future::pending::<()>()).unwrap().detach();
+    for (count, bytes, dropped) in [(16_500, 1, 0), (5, 400_000, 3)] {
+        (0..count).for_each(|_| drop(here.servers().emit("key", &"x".repeat(bytes)).unwrap()));
+        wire.carry(0);
+        assert_eq!(b.router.counters.requests_rejected.load(Ordering::Relaxed), dropped);
+    }
+    assert!(matches!(events.recv().await, Ok(crate::Event::Gap { frames: 3, outgoing: false, .. })));
 }

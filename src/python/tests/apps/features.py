@@ -22,7 +22,7 @@ options["ping_timeout"] = int(os.environ.get("PING_TIMEOUT", 120))
 sio = (socketio.AsyncServer if IS_ASYNC else socketio.Server)(client_manager=manager, **options)
 app = (socketio.ASGIApp if IS_ASYNC else socketio.WSGIApp)(sio)
 manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
-seen = {"cluster": [], "notes": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": [], "connecting": []}
+seen = {"cluster": [], "notes": [], "parts": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": [], "connecting": []}
 watches = {}
 failing = set()
 farewells = {}
@@ -172,6 +172,7 @@ async def show(expression):
     return repr(await done(eval(expression)))
 
 
+manager.on_server_event("part")(lambda _, data: seen["parts"].append(data[0]))
 manager.on_server_event("evaluate")(lambda _, expression: eval(expression))
 
 

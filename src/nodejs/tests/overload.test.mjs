@@ -1,0 +1,162 @@
+// A burst waits, and an overflow or a mute client costs only those whom it concerns.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, test } from "node:test";
+import { Emitter, flush } from "../dist/index.js";
+import { SECRET, listen, startClient, startServer, until } from "./cluster.mjs";
+import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
+
+const SLOW = { skip: process.env.ROOMCAST_SLOW !== "1" && "ROOMCAST_SLOW=1" };
+const QUEUE_BYTES = 1 << 20;
+const TEXT = "x".repeat(50_000);
+/** More messages of that size than fit into the queue. */
+const FLOOD = range(30);
+
+function range(length) {
+  return Array.from({ length }, (_, number) => number);
+}
+
+/** Two servers. `whileBlocked` runs a function, and lets `server` read its queue only when its engine has everything from `sender`. */
+async function startPair(t, keepMissed) {
+  const [server] = await startReplayCluster(t, 1, { roomcast: { queueBytes: QUEUE_BYTES } });
+  server.io.on("connection", rejoinRooms);
+  const sender = await startServer([server.node.address], { roomcast: { keepMissed } });
+  t.after(() => sender.io.close());
+  await until("the servers have met", async () => (await sender.io.of("/").adapter.serverCount()) === 2);
+  const whileBlocked = async (emit) => {
+    // A round trip, after which the sender knows all rooms.
+    await sender.io.timeout(60_000).fetchSockets();
+    const read = t.mock.method(server.node.incoming, "read", () => {});
+    await emit();
+    await flush(sender.io, { timeout: 60_000 });
+    const lost = once(server.node, "lost");
+    read.mock.restore();
+    server.node.catchUp();
+    await lost;
+  };
+  return { server, sender, whileBlocked };
+}
+
+/** A page whose `reloads` are the rooms of its incomplete verdicts. */
+async function openPage(t, server, rooms) {
+  const page = Object.assign(await Page.open(t, server, rooms), { reloads: [] });
+  await until("its rooms are live", () => [null, ...rooms].every((room) => page.live.has(room)));
+  page.client.on("rejoined", (room, _ticket, isComplete) => isComplete || page.reloads.push(room));
+  return page;
+}
+
+/** Waits until the pages have everything that is queued for them. */
+function settle({ io }, pages) {
+  io.emit("end");
+  return Promise.all(pages.map(({ client }) => once(client, "end")));
+}
+
+describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, () => {
+  test("costs no kept message, and nobody reloads", async (t) => {
+    const { server, sender, whileBlocked } = await startPair(t, true);
+    const [page, quiet] = await Promise.all([openPage(t, server, ["busy", "other"]), openPage(t, server, ["quiet"])]);
+    const local = listen(page.client, "local");
+    await whileBlocked(async () => {
+      FLOOD.forEach((number) => sender.io.to("busy").emit("said", number, TEXT));
+      // It fits into the queue, but must not overtake the others.
+      sender.io.to("other").emit("said", "small");
+      await flush(sender.io, { timeout: 60_000 });
+      server.io.to("busy").emit("local", 1);
+    });
+    await page.receives(FLOOD.length + 1);
+    await settle(sender, [page, quiet]);
+    assert.deepEqual([page.texts, local, page.reloads, quiet.reloads], [[...FLOOD, "small"], [[1]], [], []]);
+  });
+
+  test("leaves the cursor of a client that disconnects before the dropped messages", async (t) => {
+    const { server, sender, whileBlocked } = await startPair(t, true);
+    const page = await openPage(t, server, ["busy"]);
+    const gone = once(page.client, "disconnect");
+    server.node.once("lost", () => server.io.of("/").sockets.forEach(({ conn }) => conn.close()));
+    await whileBlocked(() => {
+      FLOOD.forEach((number) => sender.io.to("busy").emit("said", number, TEXT));
+      sender.io.to("busy").emit("said", "small");
+    });
+    await gone;
+    assert.deepEqual(await page.connect(server, ["busy"]), [true]);
+    assert.deepEqual(page.texts, [...FLOOD, "small"]);
+  });
+
+  test("is reported once to each recipient of a message that no log has", async (t) => {
+    const { server, sender, whileBlocked } = await startPair(t, false);
+    const pages = await Promise.all([["busy", "quiet"], ["quiet"], [], []].map((rooms) => openPage(t, server, rooms)));
+    const [, , named, joining] = pages.map(({ client }) => client.id);
+    for (const _ of range(2)) {
+      await whileBlocked(() => {
+        sender.io.in(joining).socketsJoin("busy");
+        FLOOD.forEach((number) => sender.io.to(["busy", named]).emit("said", number, TEXT));
+      });
+      await settle(sender, pages);
+      assert.deepEqual(pages.map(({ reloads }) => reloads.splice(0)), [["busy"], [], [null], ["busy"]]);
+    }
+  });
+});
+
+describe("a job's burst", { timeout: 200_000 }, () => {
+  async function startJob(t, roomcast) {
+    const server = await startServer([], { roomcast });
+    const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET });
+    t.after(() => emitter.close().then(() => server.io.close()));
+    const got = [];
+    server.io.on("part", (number) => got.push(number));
+    return { server, emitter, got };
+  }
+
+  test("goes to the engine in pieces, and keeps its order", async (t) => {
+    const { emitter, got } = await startJob(t);
+    await emitter.flush();
+    const { mock } = t.mock.method(emitter.adapter, "send");
+    FLOOD.forEach((number) => emitter.serverSideEmit("part", number, TEXT));
+    assert.equal(mock.callCount(), 4);
+    await until("all have arrived", () => got.length === FLOOD.length);
+    assert.deepEqual(got, FLOOD);
+  });
+
+  test("has 512 MiB, unless a limit is set", async (t) => {
+    const { server, emitter } = await startJob(t);
+    const limited = new Emitter({ seeds: [server.node.address], secret: SECRET, memoryBytes: "64MiB" });
+    assert.deepEqual([server, emitter, limited].map(({ node }) => node.engine.memoryBytes() >> 20), [64, 512, 64]);
+    await limited.close();
+  });
+
+  test("arrives whole if it begins before the link, and exceeds the budget of a server", SLOW, async (t) => {
+    const { emitter, got } = await startJob(t, { queueBytes: "256MiB" });
+    range(2000).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
+    await emitter.close();
+    await until("all have arrived", () => got.at(-1) === 1999);
+    assert.deepEqual(got, range(2000));
+  });
+
+  test("waits for a slow event loop", SLOW, async (t) => {
+    const { server, emitter, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
+    server.io.on("part", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20));
+    range(300).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
+    await emitter.flush();
+    await until("all have arrived", () => got.length === 300);
+  });
+});
+
+test("a client that never acknowledges stops no other request", { ...SLOW, timeout: 400_000 }, async (t) => {
+  const [asker, server] = await startReplayCluster(t, 2);
+  const [mute, polite] = [await startClient(server), await startClient(server)];
+  const updates = listen(mute.client, "update");
+  polite.client.on("question", (ack) => ack("yes"));
+  const { adapter } = asker.io.of("/");
+  // Without the timers of Socket.IO, which would keep this process running.
+  const opts = { rooms: new Set([mute.socket.id]), flags: { timeout: 400_000 } };
+  for (let sent = 1000; sent <= 17_000; sent += 1000) {
+    range(1000).forEach(() => adapter.broadcastWithAck({ type: 2, data: ["update"] }, opts, () => {}, () => {}));
+    await until("the events are delivered", () => updates.length === sent);
+  }
+  assert.deepEqual(await asker.io.to(polite.socket.id).timeout(60_000).emitWithAck("question"), ["yes"]);
+  assert.equal((await asker.io.timeout(60_000).fetchSockets()).length, 2);
+  await flush(asker.io, { timeout: 60_000 });
+  await until("the evicted callbacks are freed", () => mute.socket.acks.size <= 16_384 && adapter.requests.size <= 16_384);
+  await server.io.close();
+});
