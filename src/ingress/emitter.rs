@@ -111,7 +111,8 @@ impl Emitter {
         self.lost()
     }
 
-    /// Drains the queues for at most [`Config::drain_timeout`](crate::Config::drain_timeout), then closes the links.
+    /// Drains the queues for [`Config::drain_timeout`](crate::Config::drain_timeout), or for as long as a server keeps acknowledging a
+    /// backlog. Then closes the links.
     ///
     /// # Errors
     /// [`Lost`] if any message was lost since the emitter connected.
