@@ -34,6 +34,9 @@ spec:
               value: 0.0.0.0:9001
             - name: RUST_LOG
               value: info
+            # The default is one for each core of the node, and each takes memory.
+            - name: TOKIO_WORKER_THREADS
+              value: "4"
           ports:
             - name: http
               containerPort: 3000

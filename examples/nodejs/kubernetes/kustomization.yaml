@@ -25,6 +25,7 @@ patches:
                   - { name: ROOMCAST_HTTP, $patch: delete }
                   - { name: ROOMCAST_ADMIN, $patch: delete }
                   - { name: RUST_LOG, $patch: delete }
+                  - { name: TOKIO_WORKER_THREADS, $patch: delete }
                 resources:
                   requests:
                     memory: 256Mi
