@@ -81,8 +81,8 @@ fn every_verdict_is_right_when_faults_meet_a_loop() {
             for (client, pause_ms) in [0, 5, 30, 60, 120].into_iter().enumerate() {
                 add_channels(world, client, 8, pause_ms);
             }
-            for turn in 0..3 {
-                while world.serving().len() < 4 {
+            for overlaps in [false, false, true] {
+                while world.serving().len() < 3 + usize::from(overlaps) {
                     start_one(world).await;
                 }
                 world.run_ms(3_000..5_000).await;
@@ -92,7 +92,7 @@ fn every_verdict_is_right_when_faults_meet_a_loop() {
                     world.disconnect(client, away);
                 }
                 world.run(SECOND).await;
-                if turn == 1 {
+                if overlaps {
                     overlap(world).await
                 } else {
                     disturb_cluster(world).await
