@@ -23,6 +23,8 @@ use super::command::{Action, Command, Lane, is_token, wait_for_bootstrap};
 use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
+use crate::peers::link::LinkHost;
+use crate::peers::link::pacing::Pacing;
 use crate::peers::peer::count;
 
 /// The connection limit. At the limit, the oldest unauthenticated connection is evicted. If there is none, the new connection gets an
@@ -39,6 +41,8 @@ const MAX_REPLY_BYTES: usize = 64 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// How often a new server checks whether it is ready to accept emitters.
 const READY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a command waits for an application that is behind, once it is its turn.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The reply to `INFO`, which Redis clients read before they send anything.
 const INFO: &str = "# Server\r\nredis_version:7.0.0\r\nredis_mode:standalone\r\nloading:0\r\n# Replication\r\nrole:master\r\n";
@@ -54,6 +58,7 @@ struct Port {
     last_id: AtomicU64,
     warning: Warning,
     old_emitters: Warning,
+    pacing: tokio::sync::Mutex<Pacing>,
 }
 
 /// Accepts commands until the server stops. Does not keep the server running.
@@ -69,6 +74,7 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
         last_id: AtomicU64::new(0),
         warning: Warning::default(),
         old_emitters: Warning::default(),
+        pacing: tokio::sync::Mutex::default(),
     });
     node.run_until_stopped(port.accept(listener, max_connections));
     Ok(())
@@ -156,6 +162,10 @@ impl Port {
     /// Executes a command of this size. Returns the number of servers involved.
     async fn execute(&self, bytes: usize, decode: impl Decode) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
+        let congestion = || node.engine().congestion();
+        if congestion().is_some() {
+            self.pacing.lock().await.pause(LONGEST_PAUSE, congestion).await;
+        }
         let done = execute(&node, bytes, decode).await;
         let counters = &node.engine().router.counters;
         done.unwrap_or_else(|error| {
@@ -440,6 +450,17 @@ mod tests {
             expect(emitter, b"PING\r\n", b"+PONG\r\n").await;
         }
         assert_eq!(node.engine().router.counters.redis_overflows.load(Ordering::Relaxed), 3);
+    }
+
+    #[tokio::test]
+    async fn a_command_waits_for_an_application_that_is_behind() {
+        let (node, connect) = start(1).await;
+        let looks = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&looks);
+        let congestion = move || Some(counted.fetch_add(1, Ordering::Relaxed)).filter(|looks| *looks < 2);
+        assert!(node.engine().links.congestion.set(Box::new(congestion)).is_ok());
+        expect(&mut connect().await, b"AUTH token\r\nPUBLISH a b\r\n", b"+OK\r\n:0\r\n").await;
+        assert_eq!(looks.load(Ordering::Relaxed), 3);
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@
 mod batching;
 mod chunks;
 mod heartbeat;
-mod pacing;
+pub(crate) mod pacing;
 mod reader;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ const POLL: Duration = Duration::from_millis(2);
 const MAX_IDLE_PAUSES: u32 = 3;
 
 #[derive(Default)]
-pub(super) struct Pacing {
+pub(crate) struct Pacing {
     /// The application's progress at the last look.
     progress: u64,
     idle_pauses: u32,
@@ -20,7 +20,7 @@ pub(super) struct Pacing {
 
 impl Pacing {
     /// Waits for at most `longest` while there is [`congestion`](super::LinkHost::congestion).
-    pub(super) async fn pause(&mut self, longest: Duration, congestion: impl Fn() -> Option<u64>) {
+    pub(crate) async fn pause(&mut self, longest: Duration, congestion: impl Fn() -> Option<u64>) {
         let end = Instant::now() + longest;
         while let Some(progress) = congestion() {
             if progress != self.progress {
