@@ -123,6 +123,37 @@ def test_a_connect_handler_can_rejoin_and_emit(cluster):
     client.leave()
 
 
+@pytest.mark.parametrize("handler", ["connect", "event"])
+def test_rejoin_in_a_loop_replays_each_room_once_and_none_that_it_omits(cluster, handler):
+    server, sender, _ = cluster.servers
+    rooms = [f"{handler} channel {number}" for number in range(31)]
+    *allowed, revoked = rooms
+    client = cluster.client(server, replay=True, transports=["websocket"], auth={"loop": rooms} if handler == "connect" else {})
+
+    def finish_loop(joined_rooms, connections):
+        if handler == "event":
+            client.call("do", "rejoin_each", "me", rooms)
+        until(lambda: all(len(verdicts(client, room)) == connections for room in joined_rooms), lambda: client.events)
+        # On a slow machine, a call can end before its verdict.
+        assert set(client.call("do", "get", "me")) <= {None, "pending"}
+
+    finish_loop(rooms, 1)
+    client.leave()
+    until(lambda: server.do("count", revoked) == 0)
+    server.do("revoke", revoked)
+    sender.do("say_names", rooms)
+    client.reconnect(server.url)
+    finish_loop(allowed, 2)
+    assert [[asked.do("count", revoked), asked.do("clients", revoked)] for asked in (server, sender)] == [[0, []]] * 2
+    assert revoked not in client.call("do", "get_rooms", "me", "/")
+    sender.do("say", revoked, ["live"])
+    sender.do("say", allowed[0], ["end"])
+    until(lambda: "end" in client.received("said"))
+    assert sorted(client.received("said")) == sorted([*allowed, "end"])
+    assert [verdicts(client, room) for room in rooms] == [[None, None]] * 30 + [[None]]
+    client.leave()
+
+
 def test_replay_leaves_out_the_skipped_client_and_the_time_before_since(cluster):
     first, second, _ = cluster.servers
     client = joined(cluster, first, "rights")

@@ -25,6 +25,7 @@ manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
 seen = {"cluster": [], "notes": [], "parts": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": [], "connecting": []}
 watches = {}
 failing = set()
+revoked = set()
 farewells = {}
 time.sleep(float(os.environ.get("LOAD_SECONDS", 0)))
 
@@ -59,6 +60,8 @@ async def connect(sid, environ, auth=None):
     if "rejoin" in auth:
         seen["verdicts"].append((await done(manager.rejoin(sid, auth["rejoin"]))).reason)
         await done(sio.emit("welcome", sid, to=auth["rejoin"]))
+    if "loop" in auth:
+        await rejoin_each(sid, auth["loop"])
     if auth.get("fail") == "connect":
         raise RuntimeError("the database is down")
     if auth.get("fail") == "disconnect":
@@ -143,6 +146,20 @@ async def say_numbers(room, texts):
 async def flood(room, count, size):
     for number in range(count):
         await done(sio.emit("large", (number, "x" * size), to=room))
+
+
+async def rejoin_each(sid, rooms):
+    seen[sid] = [(await done(manager.rejoin(sid, room))).reason for room in rooms if room not in revoked]
+
+
+def revoke(room):
+    revoked.add(room)
+
+
+async def say_names(rooms):
+    for room in rooms:
+        await say(room, [room])
+    await done(manager.flush(60))
 
 
 async def rejoin_since(sid, room, since):
