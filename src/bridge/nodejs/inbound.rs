@@ -100,6 +100,11 @@ impl Adapter for Namespace {
             state.open.insert(number, (header.op, to.kind, reply.clone()));
             number
         };
+        if header.op == Op::Leave {
+            let rooms = header.names.iter().map(|name| self.handle.ns.room(name).0).collect();
+            let now_ms = self.handle.engine.router.clock.now_ms().cast_signed();
+            self.leaves.lock().add(number, now_ms, rooms);
+        }
         let wanted = reply.is_wanted();
         let before_us = request.late_us.unwrap_or_else(|| self.now_us());
         let message = Message::Request {

@@ -1,6 +1,7 @@
 //! The adapter for Node.js. Socket.IO keeps its own clients and rooms there, and selects the recipients itself.
 
 mod inbound;
+mod leaves;
 pub(super) mod presence;
 pub(super) mod replay;
 
@@ -15,6 +16,7 @@ use serde::Deserialize;
 use serde_json::from_slice;
 use smallvec::SmallVec;
 
+use self::leaves::PendingLeaves;
 use self::presence::cache::PresenceCache;
 use super::responses::{Socket, collect};
 use super::{Queue, Result};
@@ -49,6 +51,7 @@ pub struct Namespace {
     state: Mutex<State>,
     cache: Mutex<PresenceCache>,
     sessions: Arc<Mutex<replay::Sessions>>,
+    leaves: Arc<Mutex<PendingLeaves>>,
     /// The thread on which this adapter is sending a request. A request that reaches it on that thread meanwhile is its own, and is
     /// ignored. Other threads of this process also send requests, for `POST /emit`.
     requesting_thread: Mutex<Option<ThreadId>>,
@@ -133,6 +136,7 @@ impl Namespace {
             state: Mutex::default(),
             cache: Mutex::default(),
             sessions: Arc::default(),
+            leaves: Arc::default(),
             requesting_thread: Mutex::default(),
         });
         if has_replay && !adapter.handle.others().is_empty() {
@@ -320,6 +324,7 @@ impl Namespace {
     }
 
     fn end(&self, number: u32, status: Option<EndStatus>) {
+        self.leaves.lock().remove(number);
         let mut state = self.state.lock();
         let rooms = &self.handle.engine.router.rooms;
         state.joins.remove(&number).into_iter().for_each(|since_us| rooms.end_joins(since_us));

@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use socketioxide_core::Value;
 
 use super::Namespace;
+use super::leaves::PendingLeaves;
 use crate::base::hash::HashMap;
-use crate::base::ids::{Incarnation, InstanceId, NodeId};
+use crate::base::ids::{Incarnation, InstanceId, NodeId, RoomKey};
 use crate::bridge::messages::{Broadcast, Message};
 use crate::bridge::queue::{Queue, encode};
 use crate::engine::replay::offset::origin_name;
@@ -59,6 +60,7 @@ struct Target {
     id: Arc<str>,
     /// The bytes that were sent, and that the binding has not credited yet.
     unwritten: Arc<AtomicUsize>,
+    leaves: Arc<Mutex<PendingLeaves>>,
 }
 
 impl Namespace {
@@ -107,6 +109,7 @@ impl Namespace {
             origin: self.origin(),
             id: id.into(),
             unwritten: Arc::default(),
+            leaves: Arc::clone(&self.leaves),
         };
         let (session, is_gated) =
             Session::open(&self.handle.engine.replay, &self.handle.ns, id, request, Box::new(target.clone()));
@@ -264,6 +267,10 @@ impl ReplayTarget for Target {
         let (header, payload) = self.record(event);
         self.unwritten.fetch_add(payload.len(), Ordering::Relaxed);
         self.queue.append(&header, &payload, usize::MAX)
+    }
+
+    fn may_have_left(&self, room: RoomKey, by_ms: i64) -> bool {
+        self.leaves.lock().has(room.0, by_ms)
     }
 
     fn opens_envelopes(&self) -> bool {

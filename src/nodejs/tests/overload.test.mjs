@@ -17,6 +17,10 @@ function range(length) {
   return Array.from({ length }, (_, number) => number);
 }
 
+function block(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
 /** Two servers. `whileBlocked` runs a function, and lets `server` read its queue only when its engine has everything from `sender`. */
 async function startPair(t, keepMissed) {
   const [server] = await startReplayCluster(t, 1, { roomcast: { queueBytes: QUEUE_BYTES } });
@@ -83,6 +87,21 @@ describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, ()
     assert.deepEqual(page.texts, [...FLOOD, "small"]);
   });
 
+  test("replays nothing to a client that a waiting command removes", async (t) => {
+    const { server, sender, whileBlocked } = await startPair(t, true);
+    const [removed, staying] = await Promise.all([openPage(t, server, ["secret"]), openPage(t, server, ["secret"])]);
+    // The engine can begin the catch-up while the command is still in the queue.
+    server.io.on("part", (number) => number === 19 && block(300));
+    await whileBlocked(() => {
+      range(20).forEach((number) => sender.io.serverSideEmit("part", number, TEXT));
+      sender.io.in(removed.client.id).socketsLeave("secret");
+      sender.io.to("secret").emit("said", "later", TEXT);
+    });
+    await staying.receives(1);
+    await settle(sender, [removed, staying]);
+    assert.deepEqual([removed.texts, staying.texts], [[], ["later"]]);
+  });
+
   test("is reported once to each recipient of a message that no log has", async (t) => {
     const { server, sender, whileBlocked } = await startPair(t, false);
     const pages = await Promise.all([["busy", "quiet"], ["quiet"], [], []].map((rooms) => openPage(t, server, rooms)));
@@ -135,7 +154,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
 
   test("waits for a slow event loop", SLOW, async (t) => {
     const { server, emitter, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
-    server.io.on("part", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20));
+    server.io.on("part", () => block(20));
     range(300).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
     await emitter.flush();
     await until("all have arrived", () => got.length === 300);
