@@ -152,6 +152,32 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     assert.deepEqual(got, range(2000));
   });
 
+  test("keeps its order on a slow server whose replay asks a faster one", SLOW, async (t) => {
+    const { server, sender } = await startPair(t, true);
+    const pages = await Promise.all([["secret"], [], [], ["other"]].map((rooms) => openPage(t, server, rooms)));
+    const [, joining, named, returning] = pages;
+    const witness = await startClient(sender);
+    const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
+    t.after(() => emitter.close());
+    await Promise.all([emitter.flush(), returning.drop(server)]);
+    // A server that reads nothing would count as blocked.
+    const { incoming, engine } = server.node;
+    const timer = setInterval(incoming.read.bind(incoming, engine, Infinity), 300);
+    const read = t.mock.method(incoming, "read", () => {});
+    range(100).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
+    emitter.in("secret").socketsLeave("secret");
+    emitter.in(joining.client.id).socketsJoin("new");
+    ["secret", "new", named.client.id, witness.client.id].forEach((room) => emitter.to(room).emit("said", room));
+    await once(witness.client, "said");
+    await Promise.all([returning.connect(server, ["other"]), emitter.flush()]).finally(() => {
+      clearInterval(timer);
+      read.mock.restore();
+      server.node.catchUp();
+    });
+    await settle({ io: emitter }, pages);
+    assert.deepEqual(pages.map(({ texts }) => texts), [[], ["new"], [named.client.id], []]);
+  });
+
   test("waits for a slow event loop", SLOW, async (t) => {
     const { server, emitter, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
     server.io.on("part", () => block(20));

@@ -204,7 +204,11 @@ impl Reader {
         self.applied()?;
         yield_now().await;
         let host = &self.host;
-        self.pacing.pause(host.config().silence_limit / SILENCE_TICKS, || host.congestion()).await;
+        let longest = host.config().silence_limit / SILENCE_TICKS;
+        // The pause, and twice as long for the next frames.
+        let burst_ms = u64::try_from(3 * longest.as_millis()).unwrap_or(u64::MAX);
+        self.peer.burst_until_ms.store(host.clock().now_ms().saturating_add(burst_ms), Ordering::Relaxed);
+        self.pacing.pause(longest, || host.congestion()).await;
         // This time was no silence of the emitter.
         self.peer.mark_heard(host.clock().now_ms());
         Ok(())

@@ -81,6 +81,8 @@ pub(crate) struct Peer {
     pub(crate) applied: AtomicU64,
     /// When data last arrived from the peer, in milliseconds on the local clock.
     heard_ms: AtomicU64,
+    /// Until when an emitter counts as sending a backlog, on the same clock.
+    pub(crate) burst_until_ms: AtomicU64,
     is_silent: AtomicBool,
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
@@ -174,6 +176,7 @@ impl Peer {
             added_us: 0,
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
+            burst_until_ms: AtomicU64::new(0),
             is_silent: AtomicBool::new(false),
             difference_us: AtomicI64::new(i64::MAX),
             for_forwarding: Arc::default(),
