@@ -23,3 +23,15 @@ for (const missed of [[], ["missed"]]) {
     assert.deepEqual([await page.receives(missed.length + 4), page.verdicts.get(null)], [[...missed, 1, 2, 3, 4], true]);
   });
 }
+
+test("a message to a socket id arrives although a backfill has overtaken it", { timeout: 120_000 }, async (t) => {
+  const [server, sender] = await startReplayCluster(t, 2);
+  const page = await Page.open(t, server, []);
+  const { adapter } = server.io.of("/");
+  const deliver = adapter.deliver.bind(adapter);
+  // With `true`, the engine says that its log had the message already.
+  t.mock.method(adapter, "deliver", (head, body, beforeUs, offset) => deliver(head, body, beforeUs, offset, true));
+  sender.io.emit("said", "fetched");
+  sender.io.to(page.client.id).emit("said", "direct");
+  assert.deepEqual(await page.receives(1), ["direct"]);
+});

@@ -199,7 +199,8 @@ export class Replay {
     delivery.forEach((socket, outlet) => {
       const session = this.sessions.get(socket.id);
       const isKept = session !== undefined && event.offset !== undefined;
-      if (isKept && (held === true || (held.size > 0 && held.has(socket.id)) || session.isGated(opts.rooms, event.held === undefined))) {
+      const isHeld = held === true ? !isOnlyNamed(socket, opts.rooms) : held.size > 0 && held.has(socket.id);
+      if (isKept && (isHeld || session.isGated(opts.rooms, event.held === undefined))) {
         return;
       }
       const version = session?.version ?? 0;
@@ -265,6 +266,11 @@ export class Replay {
 /** The names of the rooms that have tickets: all that other servers can address, except the socket's own. */
 function namesOf(id: string, rooms: unknown[]): string[] {
   return [...new Set(rooms.filter((room) => room !== id && isShared(room)).map(nameOf))];
+}
+
+/** Whether only its id selects a socket. No backfill has brought it such a message. */
+function isOnlyNamed({ id, rooms: own }: Socket, rooms: ReadonlySet<unknown>): boolean {
+  return rooms.has(id) && (rooms.size === 1 || [...own].every((room) => room === id || !rooms.has(room)));
 }
 
 function stringify(handshake: unknown): string {
