@@ -8,7 +8,7 @@ pub(crate) mod resp;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -41,7 +41,8 @@ const MAX_REPLY_BYTES: usize = 64 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// How often a new server checks whether it is ready to accept emitters.
 const READY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a command waits for an application that is behind, once it is its turn.
+/// After each of these, a command waits for an application that is behind, for at most this long.
+const PACED_BYTES: usize = 256 << 10;
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The reply to `INFO`, which Redis clients read before they send anything.
@@ -59,6 +60,8 @@ struct Port {
     warning: Warning,
     old_emitters: Warning,
     pacing: tokio::sync::Mutex<Pacing>,
+    /// The bytes of all connections since the last pause.
+    unpaced: AtomicUsize,
 }
 
 /// Accepts commands until the server stops. Does not keep the server running.
@@ -75,6 +78,7 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
         warning: Warning::default(),
         old_emitters: Warning::default(),
         pacing: tokio::sync::Mutex::default(),
+        unpaced: AtomicUsize::new(0),
     });
     node.run_until_stopped(port.accept(listener, max_connections));
     Ok(())
@@ -163,7 +167,8 @@ impl Port {
     async fn execute(&self, bytes: usize, decode: impl Decode) -> u64 {
         let Some(node) = (self.node)() else { return 0 };
         let congestion = || node.engine().congestion();
-        if congestion().is_some() {
+        if self.unpaced.fetch_add(bytes, Ordering::Relaxed) + bytes >= PACED_BYTES {
+            self.unpaced.store(0, Ordering::Relaxed);
             self.pacing.lock().await.pause(LONGEST_PAUSE, congestion).await;
         }
         let done = execute(&node, bytes, decode).await;
@@ -453,13 +458,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_waits_for_an_application_that_is_behind() {
+    async fn only_a_burst_waits_for_an_application_that_is_behind() {
         let (node, connect) = start(1).await;
         let looks = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&looks);
         let congestion = move || Some(counted.fetch_add(1, Ordering::Relaxed)).filter(|looks| *looks < 2);
         assert!(node.engine().links.congestion.set(Box::new(congestion)).is_ok());
-        expect(&mut connect().await, b"AUTH token\r\nPUBLISH a b\r\n", b"+OK\r\n:0\r\n").await;
+        let mut emitter = connect().await;
+        expect(&mut emitter, b"AUTH token\r\nPUBLISH a b\r\n", b"+OK\r\n:0\r\n").await;
+        assert_eq!(looks.load(Ordering::Relaxed), 0);
+        let large =
+            format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\na\r\n${PACED_BYTES}\r\n{}\r\n", "x".repeat(PACED_BYTES));
+        expect(&mut emitter, large.as_bytes(), b":0\r\n").await;
         assert_eq!(looks.load(Ordering::Relaxed), 3);
     }
 
