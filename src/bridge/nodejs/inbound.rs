@@ -35,16 +35,17 @@ impl Adapter for Namespace {
         // The message may wait in the queue, and must not reach clients that connect meanwhile.
         let before_us = late_us.unwrap_or_else(|| self.now_us());
         let mut rooms = header.rooms.clone();
-        {
+        let has_joins = {
             let state = self.state.lock();
             if state.joins.is_empty() {
                 // A message may name thousands of rooms, and the binding only needs those with clients here.
                 rooms.retain(|room| state.rooms.contains(*room));
             }
-        }
+            !state.joins.is_empty()
+        };
         let is_wanted = header.rooms.is_empty() || !rooms.is_empty();
         if is_wanted && !self.is_reserved(header.kind, payload) {
-            let held = |gate: &Gate<'_>| gate.held().map_or(json!(true), |ids| json!(ids));
+            let held = |gate: &Gate<'_>| gate.held(has_joins).map_or(json!(true), |ids| json!(ids));
             let kept = gate.as_deref().map(|gate| (gate.offset().to_string(), held(gate)));
             let record = Broadcast {
                 receiver: self.receiver,

@@ -59,12 +59,10 @@ impl Replay {
 impl Gate<'_> {
     /// The adapter with this local origin has dropped the message. Its clients with replay get it from the log.
     pub(crate) fn defer(&mut self, local: InstanceId) {
-        if self.is_repeat {
-            return;
-        }
         let message = &self.entry.message;
         let ids = self.state.sessions.members_where(&message.rooms, |session| {
             session.target.local_origin() == Some(local)
+                && (!self.is_repeat || session.needs_repeat(message))
                 && session.admit(message, self.is_late) != Admission::Held
         });
         for id in ids {

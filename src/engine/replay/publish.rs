@@ -77,7 +77,7 @@ impl Gate<'_> {
         let message = &self.entry.message;
         let Some(session) = self.state.sessions.get_mut(id) else { return Admission::Plain };
         let admission = session.admit(message, self.is_late);
-        if self.is_repeat
+        if (self.is_repeat && !session.needs_repeat(message))
             || !(admission == Admission::Always || (admission == Admission::IfJoined && has_joined))
         {
             return admission;
@@ -101,13 +101,17 @@ impl Gate<'_> {
     }
 
     /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
+    /// `has_joins` is whether the adapter has yet to execute a join command.
     #[cfg(feature = "bridge")]
-    pub(crate) fn held(&self) -> Option<Vec<&str>> {
+    pub(crate) fn held(&self, has_joins: bool) -> Option<Vec<&str>> {
         let message = &self.entry.message;
-        let selected = self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
-        let selected = selected.filter(|session| !session.is_stand_in);
-        let held = selected.filter(|session| session.admit(message, self.is_late) == Admission::Held);
-        (!self.is_repeat).then(|| held.map(|session| &*session.id).collect())
+        let members = || self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
+        let has_it = |session: &SessionState| self.is_repeat && !session.needs_repeat(message);
+        if self.is_repeat && !has_joins && members().all(has_it) {
+            return None;
+        }
+        let held = members().filter(|it| has_it(it) || it.admit(message, self.is_late) == Admission::Held);
+        Some(held.filter(|session| !session.is_stand_in).map(|session| &*session.id).collect())
     }
 }
 

@@ -130,6 +130,19 @@ impl Server {
 }
 
 #[test]
+fn a_fetched_message_is_repeated_only_for_a_join_command_that_it_has_overtaken() {
+    let server = Server::new();
+    let mut session = server.reconnect(json!({}));
+    session.join(&Some("commanded".into()), JOINED.plus_us(5 * SECOND), &server.cx());
+    session.join(&Some("plain".into()), server.cx().now, &server.cx());
+    let is_repeated = |room: &str, second: u64| {
+        session.needs_repeat(&message(OTHER, JOINED.0 + second * SECOND, &[server.ns.room(room).0]))
+    };
+    assert_eq!([4, 6, 11].map(|second| is_repeated("commanded", second)), [false, true, false]);
+    assert!(!is_repeated("plain", 10));
+}
+
+#[test]
 fn a_replay_skips_what_the_position_or_the_cursor_covers() {
     let mut server = Server::new();
     let [_, seen, _, missed] =
