@@ -273,6 +273,15 @@ impl Host {
         Ok(async move { emitter.flush().await.map_or_else(|lost| lost.frames, |()| 0) })
     }
 
+    /// Like [`flushed`](Self::flushed). `None` after a `period` in which no server has worked on the backlog.
+    pub fn flushed_within(&self, period: Duration) -> Result<impl Future<Output = Option<u64>> + use<>> {
+        let emitter = Emitter { node: self.node()? };
+        Ok(async move {
+            let is_flushed = emitter.node.engine().router.flushed_or_stuck(period).await;
+            is_flushed.then(|| emitter.lost().map_or_else(|lost| lost.frames, |()| 0))
+        })
+    }
+
     /// Waits until this worker may be recycled: another server has been live for `settle_time`, and no sibling is being recycled.
     pub fn turn_to_recycle(&self, settle_time: Duration) -> Result<impl Future<Output = ()> + use<>> {
         let node = self.node()?;
@@ -326,13 +335,17 @@ impl Host {
     pub async fn stop(&self, limit: Duration, has_failed: bool) {
         let leaving = self.leaving.lock().take();
         if let Some(leaving) = leaving {
-            let _ = timeout(limit, leaving).await;
+            match self.role {
+                Role::Server => _ = timeout(limit, leaving).await,
+                // Its drain ends by itself when no server makes progress.
+                Role::Emitter => _ = leaving.await,
+            }
         } else if let Ok(node) = self.node() {
             let router = &node.engine().router;
             router.rooms.routes.leave(&Pushes::new(router));
             match self.role {
                 Role::Server => _ = timeout(limit, router.flushed()).await,
-                Role::Emitter => router.flushed_or_stuck(limit).await,
+                Role::Emitter => _ = router.flushed_or_stuck(limit).await,
             }
             if has_failed {
                 node.inner.shut_down(End::Failed);

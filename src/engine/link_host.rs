@@ -96,7 +96,7 @@ impl LinkHost for Engine {
     }
 
     fn congestion(&self) -> Option<u64> {
-        self.links.congestion.get()?()
+        self.links.congestion.get().and_then(|queue| queue()).or_else(|| self.rpc.server_events.congestion())
     }
 
     fn gossip(&self, from: &Peer, message: Bytes) {

@@ -142,7 +142,7 @@ impl Emitter {
         Ok(())
     }
 
-    fn lost(&self) -> Result<(), Lost> {
+    pub(crate) fn lost(&self) -> Result<(), Lost> {
         match self.node.engine().router.counters.lost[0].load(Ordering::Relaxed) {
             0 => Ok(()),
             frames => Err(Lost { frames }),

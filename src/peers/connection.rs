@@ -96,6 +96,12 @@ impl Link {
         (stats.udp_tx.datagrams, stats.udp_rx.datagrams)
     }
 
+    /// The bytes that were sent and not lost.
+    pub(crate) fn carried_bytes(&self) -> u64 {
+        let stats = self.conn.stats();
+        stats.udp_tx.bytes.saturating_sub(stats.path.lost_bytes)
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.conn.close_reason().is_some()
     }

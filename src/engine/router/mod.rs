@@ -57,6 +57,8 @@ const LATE_JOIN_DIVISOR: usize = 4;
 const HEADROOM_DIVISOR: usize = 256;
 /// The longest backlog of an emitter that waits for capacity. The rest of its budget is for bursts that do not wait.
 const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
+/// This much traffic shows that a large frame is on its way. Heartbeats and path probes take far less.
+const PROGRESS_BYTES: u64 = 256 << 10;
 
 /// The result of a broadcast, as far as this server knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -457,21 +459,25 @@ impl Router {
         }
     }
 
-    /// Like [`flushed`](Self::flushed), for an emitter that ends. It waits for `period`, and again as long as a server is still working
-    /// through its backlog. A pause of this process does not count.
-    pub(crate) async fn flushed_or_stuck(&self, period: Duration) {
+    /// Like [`flushed`](Self::flushed), with a timeout for an emitter. It waits for `period`, and again as long as a server is still working
+    /// through its backlog. A pause of this process does not count. Returns false if it gives up.
+    pub(crate) async fn flushed_or_stuck(&self, period: Duration) -> bool {
         let mut flushed = std::pin::pin!(self.flushed());
+        let progress = |peer: &Peer| (peer.acked(), peer.link().map_or(0, |link| link.carried_bytes()));
         let mut backlogs: Vec<_> =
-            self.peers().into_iter().map(|peer| (peer.acked(), peer.last(), peer)).collect();
+            self.peers().into_iter().map(|peer| (progress(&peer), peer.last(), peer)).collect();
         while self.clock.active.timeout(period, &mut flushed).await.is_none() {
-            backlogs.retain_mut(|(acked, last, peer)| {
-                let before = std::mem::replace(acked, peer.acked());
-                before < *acked && *acked < *last && peer.is_responsive()
+            backlogs.retain_mut(|(before, last, peer)| {
+                let (acked, bytes) = progress(peer);
+                let (acked_before, bytes_before) = std::mem::replace(before, (acked, bytes));
+                let has_moved = acked > acked_before || bytes > bytes_before + PROGRESS_BYTES;
+                has_moved && acked < *last && peer.is_responsive()
             });
             if backlogs.is_empty() {
-                return;
+                return false;
             }
         }
+        true
     }
 
     /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.

@@ -49,6 +49,7 @@ struct Load {
     memory_bytes: usize,
     events: usize,
     data_bytes: usize,
+    finished: u64,
     /// The number of dropped events since the last report.
     dropped: u64,
 }
@@ -63,6 +64,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut load = self.load.lock();
         load.events -= 1;
+        load.finished += 1;
         load.data_bytes -= self.data_bytes;
     }
 }
@@ -86,6 +88,12 @@ impl ServerEvents {
     #[cfg(feature = "bridge")]
     pub(crate) fn set_memory(&self, bytes: usize) {
         self.load.lock().memory_bytes = bytes;
+    }
+
+    /// The number of finished events, while the others take over a quarter of their memory. Emitters then wait.
+    pub(crate) fn congestion(&self) -> Option<u64> {
+        let load = self.load.lock();
+        (load.data_bytes + load.events * EVENT_BYTES > load.memory_bytes / 4).then_some(load.finished)
     }
 
     /// `None` at the limit. A single event may exceed the memory, because the frame limit can be higher.

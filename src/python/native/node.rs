@@ -89,9 +89,9 @@ impl Node {
 
     /// For an emitter. The result is the number of messages that were lost so far, or nothing after the timeout.
     fn flush(&self, id: u64, timeout_ms: u64) -> PyResult<()> {
-        let flushed = self.host()?.flushed().map_err(failed)?;
+        let flushed = self.host()?.flushed_within(Duration::from_millis(timeout_ms)).map_err(failed)?;
         self.run(id, async move {
-            let lost = tokio::time::timeout(Duration::from_millis(timeout_ms), flushed).await;
+            let lost = flushed.await;
             Ok(lost.map(|lost| lost.to_string().into_bytes()).unwrap_or_default())
         });
         Ok(())

@@ -229,10 +229,12 @@ async fn waiting_events_are_limited_by_their_bytes_and_drops_are_reported() {
     let mut events = b.router.events.subscribe();
     b.rpc.server_events.set_memory(1 << 20);
     there.on_server_event("key", |_: ServerEvent<String>| std::future::pending::<()>()).unwrap().detach();
+    assert_eq!(b.rpc.server_events.congestion(), None);
     for (count, bytes, dropped) in [(16_500, 1, 0), (5, 400_000, 3)] {
         (0..count).for_each(|_| drop(here.servers().emit("key", &"x".repeat(bytes)).unwrap()));
         wire.carry(0);
         assert_eq!(b.router.counters.requests_rejected.load(Ordering::Relaxed), dropped);
     }
+    assert_eq!(b.rpc.server_events.congestion(), Some(0));
     assert!(matches!(events.recv().await, Ok(crate::Event::Gap { frames: 3, outgoing: false, .. })));
 }
