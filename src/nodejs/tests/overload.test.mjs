@@ -1,6 +1,7 @@
 // A burst waits, and an overflow or a mute client costs only those whom it concerns.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { Emitter, flush } from "../dist/index.js";
@@ -176,6 +177,20 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     });
     await settle({ io: emitter }, pages);
     assert.deepEqual(pages.map(({ texts }) => texts), [[], ["new"], [named.client.id], []]);
+  });
+
+  test("outlasts the drain timeout if the process exits while the emitter closes", SLOW, async (t) => {
+    const { server, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
+    server.io.on("part", () => block(40));
+    const program = `
+      const { Emitter } = await import("${new URL("../dist/index.js", import.meta.url)}");
+      const emitter = new Emitter({ seeds: ["${server.node.address}"], secret: "${SECRET}" });
+      await emitter.flush();
+      for (let number = 0; number < 300; number++) emitter.serverSideEmit("part", number, "x".repeat(${TEXT.length}));
+      emitter.close();
+      setTimeout(() => process.exit(), 100);`;
+    await once(spawn(process.execPath, ["--input-type=module", "--eval", program], { stdio: ["ignore", "ignore", "inherit"] }), "exit");
+    await until("all have arrived", () => got.length === 300);
   });
 
   test("waits for a slow event loop", SLOW, async (t) => {
