@@ -24,7 +24,8 @@ async function startEmitter({ address }) {
 
 /** The figures are those of the job. Redis has no subscriber, which costs its emitter nothing. */
 export async function job(command, system, users) {
-  let [address, missing] = [undefined, 0];
+  let address;
+  let missing = 0;
   if (system === "redis") {
     const port = await freePort();
     await start(["redis-server", "--bind", "127.0.0.1", "--port", port, "--save", ""], /Ready to accept/);
