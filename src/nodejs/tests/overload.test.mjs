@@ -8,7 +8,7 @@ import { Emitter, flush } from "../dist/index.js";
 import { SECRET, listen, startClient, startServer, until } from "./cluster.mjs";
 import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
 
-const SLOW = { skip: process.env.ROOMCAST_SLOW !== "1" && "ROOMCAST_SLOW=1" };
+const slowTest = process.env.ROOMCAST_SLOW === "1" ? test : () => {};
 const QUEUE_BYTES = 1 << 20;
 const TEXT = "x".repeat(50_000);
 /** More messages of that size than fit into the queue. */
@@ -145,7 +145,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     await limited.close();
   });
 
-  test("arrives whole if it begins before the link, and exceeds the budget of a server", SLOW, async (t) => {
+  slowTest("arrives whole if it begins before the link, and exceeds the budget of a server", async (t) => {
     const { emitter, got } = await startJob(t, { queueBytes: "256MiB" });
     range(2000).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
     await emitter.close();
@@ -153,7 +153,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     assert.deepEqual(got, range(2000));
   });
 
-  test("keeps its order on a slow server whose replay asks a faster one", SLOW, async (t) => {
+  slowTest("keeps its order on a slow server whose replay asks a faster one", async (t) => {
     const { server, sender } = await startPair(t, true);
     const pages = await Promise.all([["secret"], [], [], ["other"]].map((rooms) => openPage(t, server, rooms)));
     const [, joining, named, returning] = pages;
@@ -179,7 +179,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     assert.deepEqual(pages.map(({ texts }) => texts), [[], ["new"], [named.client.id], []]);
   });
 
-  test("outlasts the drain timeout if the process exits while the emitter closes", SLOW, async (t) => {
+  slowTest("outlasts the drain timeout if the process exits while the emitter closes", async (t) => {
     const { server, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
     server.io.on("part", () => block(40));
     const program = `
@@ -193,7 +193,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     await until("all have arrived", () => got.length === 300);
   });
 
-  test("waits for a slow event loop", SLOW, async (t) => {
+  slowTest("waits for a slow event loop", async (t) => {
     const { server, emitter, got } = await startJob(t, { queueBytes: 4 * QUEUE_BYTES });
     server.io.on("part", () => block(20));
     range(300).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
@@ -202,7 +202,7 @@ describe("a job's burst", { timeout: 200_000 }, () => {
   });
 });
 
-test("a client that never acknowledges stops no other request", { ...SLOW, timeout: 400_000 }, async (t) => {
+slowTest("a client that never acknowledges stops no other request", { timeout: 400_000 }, async (t) => {
   const [asker, server] = await startReplayCluster(t, 2);
   const [mute, polite] = [await startClient(server), await startClient(server)];
   const updates = listen(mute.client, "update");
