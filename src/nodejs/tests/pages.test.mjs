@@ -17,6 +17,8 @@ const AROUND = `
   declare const { createServer }: typeof import("node:http");
   declare const io: import("socket.io").Server;
   declare const node: import("roomcast").Node;
+  declare const emitter: import("roomcast").Emitter;
+  declare const users: { id: number; digest: string }[];
   declare function createClient(options: object): any;
   declare const pubClient: any, subClient: any;
   declare function redisAdapter(pubClient: any, subClient: any): (nsp: any) => any;
