@@ -8,15 +8,16 @@ use std::time::Duration;
 use actix::Context;
 
 use super::Membership;
-use crate::base::hash::HashMap;
+use crate::base::hash::{HashMap, HashSet};
 use crate::engine::router::retention::MemberLists;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input};
-use crate::peers::peer::LinkState;
+use crate::peers::close::CloseCode;
+use crate::peers::peer::{LinkState, Peer};
 use crate::quic::wire::MemberRecord;
 use crate::quic::wire::extensions::Extension;
 
-/// An emitter asks its seeds if no server has responded for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
+/// An emitter asks its seeds if no server has responded for this long: see [`Peer::is_quiet`].
 const UNANSWERED_MS: u64 = 700;
 /// How much longer one member list may take to arrive than the next one.
 const LIST_DELAY_MS: u64 = 2_000;
@@ -53,6 +54,7 @@ impl Membership {
                 *ttl_ms = self.now_ms().saturating_add(*ttl_ms);
             }
             let mut lists = std::mem::take(&mut self.emitter.lists);
+            self.note_removals(&lists, &new);
             let before = lists.len();
             lists.retain(|(peer, _)| {
                 peer.link().is_some() && new.iter().all(|(by, _)| !Arc::ptr_eq(by, peer))
@@ -67,6 +69,36 @@ impl Membership {
             }
             self.emitter.lists = lists;
         });
+        self.unlink_ended();
+    }
+
+    /// Notes the servers that another one has stopped listing.
+    fn note_removals(&mut self, old: &MemberLists, new: &MemberLists) {
+        let now_ms = self.now_ms();
+        for (by, members) in new.iter().filter(|(by, _)| by.knows(Extension::Retention)) {
+            let Some((_, before)) = old.iter().find(|(peer, _)| Arc::ptr_eq(peer, by)) else { continue };
+            let kept: HashSet<_> = members.iter().map(|(it, _)| (&it.id, it.incarnation)).collect();
+            for (record, _) in before.iter().filter(|(it, _)| !kept.contains(&(&it.id, it.incarnation))) {
+                let removed = self.peers.servers.values_mut().filter(|entry| names(record, &entry.peer));
+                removed.for_each(|entry| entry.removed_ms = now_ms);
+            }
+        }
+    }
+
+    /// Closes the link to a silent server whose end the others have seen. This emitter's own probes may get no answer, and until the link times
+    /// out, the server's last list names it as live. That is longer than a closing emitter waits.
+    fn unlink_ended(&self) {
+        let lists = || self.emitter.lists.iter().filter(|(by, _)| by.is_responsive());
+        for entry in self.peers.servers.values() {
+            let peer = &entry.peer;
+            if peer.is_silent()
+                && entry.removed_ms > peer.heard_ms()
+                && let Some(link) = peer.link()
+                && !lists().flat_map(|(_, members)| members).any(|(it, ttl)| ttl.is_none() && names(it, peer))
+            {
+                link.close(CloseCode::Silent, "the other servers have seen its end");
+            }
+        }
     }
 
     /// Turns to the seeds at once when the servers stop responding, and after a pause. Call it on every tick of an emitter.
@@ -154,6 +186,10 @@ impl Membership {
 fn has_second_copy(live: &[IpAddr], silent: IpAddr) -> bool {
     let [first, others @ ..] = live else { return false };
     others.iter().any(|other| other != first || *other == silent)
+}
+
+fn names(record: &MemberRecord, peer: &Peer) -> bool {
+    record.incarnation == peer.incarnation.0 && *record.id == *peer.id.as_str()
 }
 
 fn earliest(a_ms: Option<u64>, b_ms: Option<u64>) -> Option<u64> {

@@ -35,6 +35,8 @@ pub(super) struct Entry {
     pub(super) listed_until_ms: Option<u64>,
     /// In an emitter, set while the server seems dead to all others: when the first of them stops listing it.
     pub(super) listing_expires_ms: Option<u64>,
+    /// In an emitter: when another server last removed it from its list.
+    pub(super) removed_ms: u64,
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
     unanswered: Unanswered,
@@ -77,6 +79,7 @@ impl Entry {
             needed_ms: now_ms,
             listed_until_ms: None,
             listing_expires_ms: None,
+            removed_ms: 0,
             has_connected: false,
             unanswered: Unanswered::default(),
             probe: None,

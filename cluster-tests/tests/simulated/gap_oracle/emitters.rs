@@ -162,6 +162,24 @@ fn an_emitter_reports_a_loss_for_a_dead_server_whose_crash_nobody_has_seen() {
     errors_after_a_hidden_crash(true, 1);
 }
 
+/// The cut stands for probes that get no answer. The emitter must not need its link's timeout, which can outlast its close.
+#[test]
+fn a_closing_emitter_adopts_a_crash_that_only_the_servers_have_seen() {
+    directed(async |world| {
+        let emitter = world.connect_emitter().await;
+        world.rate = 0;
+        world.run(SECOND).await;
+        world.publish(emitter, Some(LOBBY), None);
+        world.run(SECOND / 10).await;
+        world.cut_emitter(emitter, &[2]);
+        world.kill(2).await;
+        world.publish(emitter, Some(LOBBY), None);
+        world.close_emitter(emitter);
+        world.run(3 * SECOND).await;
+        assert!(world.emitters().is_empty() && world.emitter_errors.is_empty());
+    });
+}
+
 #[test]
 fn a_new_emitter_waits_for_a_silent_server_if_only_one_other_has_its_message() {
     directed(async |world| {
