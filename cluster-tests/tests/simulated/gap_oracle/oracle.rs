@@ -410,10 +410,12 @@ impl History {
         })
     }
 
-    /// Whether this server has crashed during a silence, and the others were still waiting for it in a period.
+    /// Whether this server's crash had no witness, and the others were still waiting for it in a period. It has none during a silence, or if
+    /// a second crash overlaps with it, as for [`Excuse::UnconfirmedCrash`]. The workers of a host end at one instant, and count as one crash.
     pub(super) fn is_unconfirmed_crash(&self, server: &str, during: &Range<Duration>) -> bool {
         self.kills.get(server).is_some_and(|at| {
-            self.silences.iter().any(|it| (it.start..=it.end).contains(at))
+            let with_another = self.crashes.values().any(|it| it != at && it.abs_diff(*at) < 2 * SECOND);
+            (with_another || self.silences.iter().any(|it| (it.start..=it.end).contains(at)))
                 && overlaps(during, &(*at..*at + GIVEN_UP), 2 * NOTICED)
         })
     }
