@@ -87,11 +87,17 @@ impl Node {
         Ok(())
     }
 
-    /// For an emitter. The result is the number of messages that were lost so far, or nothing after the timeout.
-    fn flush(&self, id: u64, timeout_ms: u64) -> PyResult<()> {
-        let flushed = self.host()?.flushed_within(Duration::from_millis(timeout_ms)).map_err(failed)?;
+    /// For an emitter. The result is the number of messages that were lost so far, or nothing after the timeout. With
+    /// `is_renewed`, the timeout restarts while a server works through the backlog.
+    fn flush(&self, id: u64, timeout_ms: u64, is_renewed: bool) -> PyResult<()> {
+        let time = Duration::from_millis(timeout_ms);
+        let flushed = self.host()?.flushed_within(time).map_err(failed)?;
         self.run(id, async move {
-            let lost = flushed.await;
+            let lost = if is_renewed {
+                flushed.await
+            } else {
+                tokio::time::timeout(time, flushed).await.ok().flatten()
+            };
             Ok(lost.map(|lost| lost.to_string().into_bytes()).unwrap_or_default())
         });
         Ok(())

@@ -72,7 +72,7 @@ class Emitter(Running):
         # While no server runs, only the first message waits for one.
         if auto_flush and not (self._is_overdue and self.knows_no_server()):
             try:
-                await self.flush(AUTO_FLUSH_SECONDS)
+                await self.await_confirmations(AUTO_FLUSH_SECONDS, is_renewed=True)
             except LostError as error:
                 self._is_overdue = True
                 if not self.knows_no_server():
@@ -204,7 +204,7 @@ class Job:
                 if is_last:
                     await emitter.drain()
                 elif emitter.is_ready and not is_waiting:
-                    await emitter.flush(STOP_FLUSH_SECONDS)
+                    await emitter.await_confirmations(STOP_FLUSH_SECONDS, is_renewed=True)
         finally:
             if self.emitter is emitter:
                 self.emitter = self._losses = None

@@ -442,8 +442,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         In a job with `auto_flush=False`, call it after the last emit.
 
         Args:
-            timeout: How many seconds to wait for the other servers. In a job, it begins anew
-                while a server keeps working through a burst.
+            timeout: How many seconds to wait for the other servers. After a job's long burst,
+                `stop` waits for as long as they make progress.
 
         Raises:
             LostError: After `timeout`, if a message was lost since the last flush, or if this
@@ -915,8 +915,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         In a job with `auto_flush=False`, call it after the last emit.
 
         Args:
-            timeout: How many seconds to wait for the other servers. In a job, it begins anew
-                while a server keeps working through a burst.
+            timeout: How many seconds to wait for the other servers. After a job's long burst,
+                `stop` waits for as long as they make progress.
 
         Raises:
             LostError: After `timeout`, if a message was lost since the last flush, or if this

@@ -65,9 +65,14 @@ class Running:
 
     async def flush(self, timeout: float) -> None:
         """Waits until each message is confirmed, or counted in `lost`."""
+        await self.await_confirmations(timeout, is_renewed=False)
+
+    async def await_confirmations(self, timeout: float, *, is_renewed: bool) -> None:
+        """With `is_renewed`, the timeout restarts while a server works through the backlog."""
         node = self.node
         node.runtime.enter()
-        lost = await node.request(lambda id: node.native.flush(id, int(timeout * 1000))).result()
+        timeout_ms = int(timeout * 1000)
+        lost = await node.request(lambda id: node.native.flush(id, timeout_ms, is_renewed)).result()
         node.flush_log()
         if not lost:
             raise LostError(
