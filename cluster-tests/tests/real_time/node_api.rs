@@ -281,6 +281,24 @@ async fn an_emitter_reaches_clients_of_all_servers_and_loses_nothing() {
     assert_eq!(nodes[0].members().len(), 3, "an emitter is no member");
 }
 
+#[tokio::test]
+async fn an_emitters_burst_beyond_the_budget_of_a_server_arrives() {
+    let Some(()) = support::slow() else { return };
+    let (nodes, secret) = cluster(1).await;
+    let (client, seen) = connect(&chat(&nodes[0]));
+    client.join("0").unwrap();
+    let emitter = Emitter::connect([nodes[0].local_addr()], secret).await.unwrap();
+    let ns = emitter.of("/chat").unwrap();
+    let message = |number: usize| format!("{number} {}", "x".repeat(50_000));
+    // 150 MB without yielding the only thread, so that the link cannot send in between.
+    for number in 0..3_000 {
+        ns.to((number % 100).to_string()).emit(message(number)).unwrap();
+    }
+    emitter.close().await.unwrap();
+    let expected: Vec<_> = (0..3_000).step_by(100).map(message).collect();
+    until("all messages", || *seen.lock().unwrap() == expected).await;
+}
+
 /// An emitter is linked to every server when `connect` returns, so a script that emits once reaches them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_message_of_an_emitter_reaches_every_server() {
