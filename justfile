@@ -175,7 +175,7 @@ deny-advisories:
 # Builds and tests the npm packages with the Linux addons, in `target/packages`. See `docs/CONTRIBUTING.md` for prerequisites.
 packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
     cd src/nodejs && npm ci --no-audit --no-fund && npm run build && node pack.mjs ../../target/packages {{PLATFORMS}}
-    cluster-tests/packages.sh {{PLATFORMS}}
+    cluster-tests/scripts/packages.sh {{PLATFORMS}}
 
 # Checks that the Rust API is compatible with all released versions; run before a release, needs cargo-semver-checks.
 semver:
@@ -183,7 +183,7 @@ semver:
 
 # Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and the crate and both packages as users install them.
 release: deny deny-advisories docs semver packages
-    cluster-tests/release.sh
+    cluster-tests/scripts/release.sh
 
 # Runs one scenario with simulated servers and prints its trace: `just partition split 7`; `split 7 20` uses 20 servers, and
 # `--run 'COMMAND' split` your own program. `--timeline FILE` also draws an SVG timeline. Without a name, lists the scenarios.

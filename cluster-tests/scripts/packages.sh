@@ -2,7 +2,7 @@
 # Tries the npm packages in `target/packages` for these Linux platforms: each is installed in a new project, and sends a message across two
 # servers. For other platforms than its own it needs Debian, pip and qemu-user-static. What it downloads stays in `target/platforms`.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 downloads=$PWD/target/platforms
 host=$(node -p 'require("./src/nodejs/dist/native.js").getPlatform()')
 

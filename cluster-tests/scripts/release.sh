@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the crate as it is published, and all three languages from git, and runs them outside of the checkout: for `just release`.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
 # Adds the slow tests, and mixed versions with every release.
@@ -37,6 +37,7 @@ install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#"
 pip_install=$(block README.md 'pip install' | sed "s#<URL of this repository>#$url#")
 cp src/python/tests/apps/installed.py "$folder"
 python3 -m venv "$folder/venv"
+# shellcheck disable=SC1091 # The line above creates the file.
 (cd "$folder" && . venv/bin/activate && CARGO_TARGET_DIR=$target eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
 (cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo test --test split --target-dir "$target")
 mkdir "$folder/node" && cd "$folder/node" && npm init -y >/dev/null && eval "$install"
