@@ -84,9 +84,9 @@ test-released-suites *ARGUMENTS:
 test-newest-node:
     cluster-tests/scripts/test-newest-node.sh
 
-# Builds the optimised npm package and wheel, installs them outside the checkout, and runs the README's first examples.
+# Builds a release's files for this machine in `target/tried`, installs them by URL without Rust, and runs the README's first examples.
 try-packages:
-    cluster-tests/scripts/try-packages.sh
+    cluster-tests/scripts/build-binaries.sh target/tried/binaries && cluster-tests/scripts/assemble-release.sh target/tried/binaries target/tried && cluster-tests/scripts/try-packages.sh target/tried/files
 
 # Tests that wheel with an interpreter, and with `pinned` or `newest` libraries: `just test-wheel python3.10 pinned`.
 test-wheel PYTHON VERSIONS:
@@ -172,10 +172,16 @@ deny:
 deny-advisories:
     cargo deny check advisories
 
-# Builds and tests the npm packages with the Linux addons, in `target/packages`. See `docs/CONTRIBUTING.md` for prerequisites.
+# Builds a release's Linux files in `target/packages`, and tests each addon. See `docs/CONTRIBUTING.md` for prerequisites.
 packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
-    cd src/nodejs && npm ci --no-audit --no-fund && npm run build && node pack.mjs ../../target/packages {{PLATFORMS}}
+    rm -rf target/packages
+    cluster-tests/scripts/build-binaries.sh target/packages/binaries {{PLATFORMS}}
+    cluster-tests/scripts/assemble-release.sh target/packages/binaries target/packages
     cluster-tests/scripts/packages.sh {{PLATFORMS}}
+
+# Writes the repository's URL into the pages and manifests, and the version into download URLs; run it again when either changes.
+set-repository URL:
+    node cluster-tests/scripts/set-repository.mjs "$1"
 
 # Checks that the Rust API is compatible with all released versions; run before a release, needs cargo-semver-checks.
 semver:

@@ -1,9 +1,11 @@
-# Builds the npm packages and the Python wheels for all platforms, and tries each on a machine of its kind. Somebody starts it by hand, and
-# says whether it publishes them. The registries trust this file name and the environments `npm` and `pypi` instead of a token:
-# `docs/CONTRIBUTING.md` has the setup.
+# Builds the npm packages, the wheels and the command line for all platforms, and tries each on a machine of its kind. A pushed tag attaches
+# them to a GitHub release. A run that is started by hand attaches nothing, and can publish on npm and PyPI, which trust this file name and
+# the environments `npm` and `pypi` instead of a token. `docs/CONTRIBUTING.md` has the steps for both.
 name: packages
 
 on:
+  push:
+    tags: ["v[0-9]*"]
   workflow_dispatch:
     inputs:
       publish:
@@ -18,131 +20,208 @@ defaults:
   run:
     shell: bash
 
+# Two runs never attach files to one release at the same time.
+concurrency:
+  group: packages-${{ github.ref }}
+  cancel-in-progress: false
+
+env:
+  # As in `ci.yml`. A job that is repeated later uses the same compiler.
+  RUSTUP_TOOLCHAIN: "1.95.0"
+
 jobs:
-  linux:
+  check-tag:
     runs-on: ubuntu-24.04
+    timeout-minutes: 5
     steps:
       - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - if: github.event_name == 'push'
+        run: cluster-tests/scripts/check-tag.sh "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+
+  build-linux:
+    needs: check-tag
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { platform: linux-x64, target: x86_64-unknown-linux-gnu }
+          - { platform: linux-arm64, target: aarch64-unknown-linux-gnu }
+          - { platform: linux-x64-musl, target: x86_64-unknown-linux-musl }
+          - { platform: linux-arm64-musl, target: aarch64-unknown-linux-musl }
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: actions/setup-node@v7
         with:
           node-version: 22
-      - name: Install what builds for other platforms
-        run: |
-          rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}
-          python3 -m venv "$RUNNER_TEMP/zig"
-          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1
-          echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
-      - run: npm ci
-        working-directory: src/nodejs
-      - run: npm run build && node pack.mjs ../../target/packages linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl
-        working-directory: src/nodejs
-      # Links, for trying the folders as they are.
-      - run: rm -r target/packages/roomcast/node_modules
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target ${{ matrix.target }}
+      - run: pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
+      - run: cluster-tests/scripts/build-binaries.sh target/binaries ${{ matrix.platform }}
+      - uses: actions/upload-artifact@v7
+        with:
+          name: binaries-${{ matrix.platform }}
+          path: target/binaries
+          if-no-files-found: error
+          overwrite: true
+
+  assemble-linux:
+    needs: build-linux
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: binaries-*
+          path: target/binaries
+          merge-multiple: true
+      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
       - uses: actions/upload-artifact@v7
         with:
           name: packages-linux
           path: target/packages
           if-no-files-found: error
+          overwrite: true
 
-  others:
-    strategy:
-      matrix:
-        runner: [macos-15, macos-15-intel, windows-2025]
-    runs-on: ${{ matrix.runner }}
-    env:
-      # Otherwise the addon asks for the version of macOS that builds it.
-      MACOSX_DEPLOYMENT_TARGET: "11.0"
-    steps:
-      - uses: actions/checkout@v7
-      - uses: actions/setup-node@v7
-        with:
-          node-version: 22
-      - run: npm ci
-        working-directory: src/nodejs
-      - run: npm run build && npm run addon published && node pack.mjs ../../target/packages
-        working-directory: src/nodejs
-      # Without the package `roomcast`, which comes from Linux: the lines of its files may end in another way on Windows.
-      - uses: actions/upload-artifact@v7
-        with:
-          name: packages-${{ matrix.runner }}
-          path: target/packages/roomcast-*
-          if-no-files-found: error
-
-  try:
-    needs: [linux, others]
+  try-linux:
+    needs: assemble-linux
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - runner: ubuntu-24.04
-          - runner: ubuntu-24.04-arm
-          - runner: ubuntu-24.04
-            image: node:22-alpine
-          - runner: ubuntu-24.04-arm
-            image: node:22-alpine
-          - runner: macos-15
-          - runner: macos-15-intel
-          - runner: windows-2025
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        libc: [glibc, musl]
     runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    env:
+      TRY: |
+        cluster-tests/scripts/try-packages.sh target/packages/files
+        if [ "$GITHUB_EVENT_NAME" != push ]; then
+          (cd src/nodejs && npm ci && npm run build)
+          PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
+        fi
     steps:
       - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: actions/setup-node@v7
         with:
           node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.10"
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: packages-linux
+          path: target/packages
+          merge-multiple: true
+      - if: matrix.libc == 'glibc'
+        run: sh -ec "$TRY"
+      - if: matrix.libc == 'musl'
+        run: |
+          docker run --rm --init --env GITHUB_EVENT_NAME --volume "$PWD:/roomcast" --workdir /roomcast node:22-alpine \
+            sh -ec "apk add bash curl python3; $TRY"
+
+  attach-linux:
+    needs: try-linux
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: packages-linux
+          path: target/packages
+          merge-multiple: true
+      - run: cluster-tests/scripts/attach-release.sh target/packages/files
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+
+  others:
+    needs: check-tag
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, macos-15-intel, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cluster-tests/scripts/build-binaries.sh target/binaries
+      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
+      - run: cluster-tests/scripts/try-packages.sh target/packages/files
+      - if: github.event_name != 'push'
+        run: PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
+      # The package `roomcast` comes from Linux.
+      - run: rm -r target/packages/npm/roomcast target/packages/files/roomcast-[0-9]*.tgz*
+      - uses: actions/upload-artifact@v7
+        with:
+          name: packages-${{ matrix.runner }}
+          path: target/packages
+          if-no-files-found: error
+          overwrite: true
+
+  # Also runs if a platform has failed, because only the others have an artifact.
+  attach-others:
+    needs: [attach-linux, others]
+    if: ${{ !cancelled() && needs.attach-linux.result == 'success' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v8
         with:
           pattern: packages-*
           path: target/packages
           merge-multiple: true
-      - run: npm ci && npm run build
-        working-directory: src/nodejs
-      - name: Install the packages in a new project, and send a message across two servers
+      - run: cluster-tests/scripts/attach-release.sh target/packages/files
         env:
-          IMAGE: ${{ matrix.image }}
-        run: |
-          try=(env PACKAGES=target/packages node --test src/nodejs/tests/pack.test.mjs)
-          if [ -n "$IMAGE" ]; then
-            try=(docker run --rm --volume "$PWD:/roomcast" --workdir /roomcast "$IMAGE" "${try[@]}")
-          fi
-          "${try[@]}"
-
-  wheels:
-    strategy:
-      matrix:
-        include:
-          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu, options: --zig --compatibility manylinux2014 }
-          - { runner: ubuntu-24.04, target: aarch64-unknown-linux-gnu, options: --zig --compatibility manylinux2014 }
-          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl, options: --zig --compatibility musllinux_1_2 }
-          - { runner: ubuntu-24.04, target: aarch64-unknown-linux-musl, options: --zig --compatibility musllinux_1_2 }
-          - { runner: macos-15, target: aarch64-apple-darwin }
-          - { runner: macos-15-intel, target: x86_64-apple-darwin }
-          - { runner: windows-2025, target: x86_64-pc-windows-msvc }
-    runs-on: ${{ matrix.runner }}
-    env:
-      MACOSX_DEPLOYMENT_TARGET: "11.0"
-    steps:
-      - uses: actions/checkout@v7
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.13"
-      - run: rustup target add ${{ matrix.target }} && pip install --constraint src/python/tests/requirements-slow.txt maturin
-      - if: runner.os == 'Linux'
-        run: pip install ziglang==0.17.1
-      - run: maturin build --locked --profile published --target ${{ matrix.target }} ${{ matrix.options }} --out ../../target/python-dist
-        working-directory: src/python
-      - uses: actions/upload-artifact@v7
-        with:
-          name: python-${{ matrix.target }}
-          path: target/python-dist
-          if-no-files-found: error
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
 
   source-archive:
+    if: github.event_name != 'push'
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: pip install --constraint tests/requirements-slow.txt maturin && maturin sdist --out ../../target/python-dist
         working-directory: src/python
       - name: Build from the archive, and send a message across two workers
@@ -155,45 +234,8 @@ jobs:
           path: target/python-dist
           if-no-files-found: error
 
-  try-wheels:
-    needs: wheels
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - { runner: ubuntu-24.04, python: "3.10" }
-          - { runner: ubuntu-24.04-arm }
-          - { runner: ubuntu-24.04, image: "python:3.13-alpine" }
-          - { runner: ubuntu-24.04-arm, image: "python:3.13-alpine" }
-          - { runner: macos-15 }
-          - { runner: macos-15-intel }
-          - { runner: windows-2025 }
-    runs-on: ${{ matrix.runner }}
-    steps:
-      - uses: actions/checkout@v7
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python || '3.13' }}
-      - uses: actions/download-artifact@v8
-        with:
-          pattern: python-*
-          path: target/python-dist
-          merge-multiple: true
-      - name: Install the wheel, and send a message across two workers
-        env:
-          IMAGE: ${{ matrix.image }}
-        run: |
-          try=(sh -ec '
-            pip install --constraint src/python/tests/requirements.txt "python-socketio[client]" uvicorn
-            pip install --no-index --only-binary roomcast --find-links target/python-dist roomcast
-            python src/python/tests/apps/installed.py')
-          if [ -n "$IMAGE" ]; then
-            try=(docker run --rm --volume "$PWD:/roomcast" --workdir /roomcast "$IMAGE" "${try[@]}")
-          fi
-          "${try[@]}"
-
   publish-python:
-    needs: [try-wheels, source-archive]
+    needs: [try-linux, others, source-archive]
     if: inputs.publish
     runs-on: ubuntu-24.04
     environment: pypi
@@ -205,13 +247,19 @@ jobs:
           pattern: python-*
           path: dist
           merge-multiple: true
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: packages-*
+          path: packages
+          merge-multiple: true
+      - run: cp packages/files/*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
           # What an earlier try has published stays.
           skip-existing: true
 
   publish:
-    needs: try
+    needs: [try-linux, others]
     if: inputs.publish
     runs-on: ubuntu-24.04
     environment: npm
@@ -230,7 +278,7 @@ jobs:
           merge-multiple: true
       # The addons first: nobody gets `roomcast` without them. What an earlier try has published stays.
       - run: |
-          for folder in packages/roomcast-* packages/roomcast; do
+          for folder in packages/npm/roomcast-* packages/npm/roomcast; do
             package=$(jq -r '"\(.name)@\(.version)"' "$folder/package.json")
             if [ -z "$(npm view "$package" version 2>/dev/null)" ]; then
               npm publish --access public "./$folder"

@@ -1,5 +1,5 @@
-// Runs the README's first examples as they are printed, with default clients. The current folder is a project in which roomcast is
-// installed, and the argument is its Python. The examples get another port, and one more event, which names the worker.
+// `first-examples.mjs server.mjs` or `first-examples.mjs server.py PYTHON` runs one of the README's first examples as it is printed, with
+// default clients. The current folder is a project with roomcast. The example gets another port, and one more event, which names the worker.
 
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
@@ -26,7 +26,7 @@ const EXAMPLES = [
   {
     file: "server.py",
     source: `${block("python")}import os; sio.on("pid", lambda sid: os.getpid())\n`,
-    command: [process.argv[2], "-m", ...command("uvicorn")],
+    command: [process.argv[3], "-m", ...command("uvicorn")],
   },
 ];
 
@@ -64,7 +64,7 @@ async function play(url, clients) {
   return `${clients.length} clients on ${workers()} workers hear each other`;
 }
 
-for (const { file, source, command } of EXAMPLES) {
+async function run({ file, source, command }) {
   const port = String(await stablePort());
   writeFileSync(file, source.replace("3000", port));
   const [program, ...args] = command.map((word) => (word === "3000" ? port : word));
@@ -84,4 +84,6 @@ for (const { file, source, command } of EXAMPLES) {
     process.kill(-server.pid, "SIGKILL");
   }
 }
+
+await run(EXAMPLES.find(({ file }) => file === process.argv[2]));
 process.exit();

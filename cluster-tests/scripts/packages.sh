@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries the npm packages in `target/packages` for these Linux platforms: each is installed in a new project, and sends a message across two
+# Tries the npm packages in `target/packages/npm` for these Linux platforms: each is installed in a new project, and sends a message across two
 # servers. For other platforms than its own it needs Debian, pip and qemu-user-static. What it downloads stays in `target/platforms`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -42,6 +42,6 @@ find_node() {
 for platform in "$@"; do
     node=
     if [ "$platform" != "$host" ]; then find_node "$platform"; fi
-    env PACKAGES=target/packages PLATFORM="$platform" ${node:+"NODE=$node"} node --test --test-reporter=dot src/nodejs/tests/pack.test.mjs
+    env PACKAGES=target/packages/npm PLATFORM="$platform" ${node:+"NODE=$node"} node --test --test-reporter=dot src/nodejs/tests/pack.test.mjs
     echo "$platform: a message has crossed two servers, with Node.js $(${node:-node} --version)"
 done

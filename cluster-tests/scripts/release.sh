@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds the crate as it is published, and all three languages from git, and runs them outside of the checkout: for `just release`.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
+cd "$ROOT"
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
 # Adds the slow tests, and mixed versions with every release.
@@ -26,15 +27,13 @@ cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" spl
 
 # All languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
 url=file://$PWD
-# The first block of a page that has this text.
-block() { awk -v text="$2" '/^```/ { if (index(block, text)) { printf "%s", block; exit } block = ""; next } { block = block $0 "\n" }' "$1"; }
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
 server=$(block docs/test-a-split.md 'pub async fn serve')
 change=$(block docs/test-a-split.md 'RoomcastAdapter')
 server=${server/"$(sed '/^+/d; s/^.//' <<<"$change")"/"$(sed '/^-/d; s/^.//' <<<"$change")"}
 test=$(block docs/test-a-split.md '#[tokio::test]')
-install=$(block README.md 'npm install' | sed "s#<URL of this repository>#$url#")
-pip_install=$(block README.md 'pip install' | sed "s#<URL of this repository>#$url#")
+install=$(block README.md allow-git | sed "s#<URL of this repository>#$url#")
+pip_install=$(block README.md subdirectory= | sed "s#<URL of this repository>#$url#")
 cp src/python/tests/apps/installed.py "$folder"
 python3 -m venv "$folder/venv"
 # shellcheck disable=SC1091 # The line above creates the file.

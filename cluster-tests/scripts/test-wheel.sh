@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# `test-wheel.sh PYTHON pinned|newest` installs the wheel of `try-packages.sh` for an interpreter, outside the checkout, and runs the quick
+# `test-wheel.sh PYTHON pinned|newest` installs the wheel of `just try-packages` for an interpreter, outside the checkout, and runs the quick
 # Python tests with it. With `newest`, the libraries and web servers have their newest versions, and the tests use all web servers.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
-wheels=(target/tried/wheels/*.whl)
+wheels=(target/tried/files/*.whl)
 if [ ! -e "${wheels[0]}" ]; then
     echo "there is no wheel: run \`just try-packages\` first" >&2
     exit 1

@@ -1,35 +1,119 @@
 #!/usr/bin/env bash
-# Builds the optimised npm package and wheel for this platform into `target/tried`, installs them outside the checkout, and runs the
-# README's first examples with them. It also runs on macOS, and on Windows in Git Bash.
+# `try-packages.sh FOLDER` serves the files of `assemble-release.sh` on loopback. Outside the checkout and without Rust, it installs them by
+# URL with the manual's commands, and runs the README's first examples and the command line. It also runs on macOS, and in Git Bash.
 set -euo pipefail
-source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
-cd "$ROOT"
-out=target/tried
-project=$(mktemp -d)
-trap 'rm -rf "$project"' EXIT
-rm -rf "$out"
+source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
+[ -e "${1:?usage: try-packages.sh FOLDER}/roomcast-$VERSION.tgz" ] || fail "$1 has no release of $VERSION: run assemble-release.sh first"
+files=$(cd "$1" && pwd)
+platform=$(host_platform)
+PNPM=pnpm@12.31.0
+export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
-python=python3 bin=bin
-if [ "${OS:-}" = Windows_NT ]; then python=python bin=Scripts; fi
-"$python" -m venv "$project/venv"
-python=$project/venv/$bin/python
-pip=("$python" -m pip install --quiet --disable-pip-version-check)
+main() {
+    scratch=$(mktemp -d)
+    node "$ROOT/cluster-tests/js/serve-release.mjs" "$files" "v$VERSION" >"$scratch/url" &
+    server=$!
+    trap 'kill "$server"; cd /; rm -rf "$scratch"' EXIT
+    until [ -s "$scratch/url" ]; do
+        kill -0 "$server"
+        sleep 0.1
+    done
+    url=$(cat "$scratch/url")
+    downloads=$url/releases/download/v$VERSION
 
-"$SCRIPTS/prepare.sh" packages src/nodejs
-(cd src/nodejs && npm run --silent build && npm run --silent addon published && node pack.mjs "../../$out/npm")
-"${pip[@]}" --constraint src/python/tests/requirements-slow.txt maturin
-(cd src/python && "$project/venv/$bin/maturin" build --quiet --locked --profile published --out "../../$out/wheels")
+    hide_rust
+    for part in checksums command npm pnpm pip; do
+        echo "--- $part"
+        mkdir "$scratch/$part"
+        cd "$scratch/$part"
+        "try_$part"
+    done
+}
 
-# As users install them: from archives, with the newest dependencies that they allow.
-cp src/python/tests/apps/installed.py "$project"
-cd "$project"
-echo '{}' >package.json
-for folder in "$ROOT/$out"/npm/*; do
-    npm pack --silent "$folder"
-done
-npm install --no-audit --no-fund --loglevel=error ./*.tgz socket.io socket.io-client
-"${pip[@]}" "$ROOT/$out"/wheels/*.whl "uvicorn[standard]" requests
+try_checksums() {
+    for file in "$files"/*; do
+        [[ $file != *.sha256 ]] || continue
+        curl -fsSL -O "$downloads/${file##*/}" -O "$downloads/${file##*/}.sha256"
+        sha256 -c "${file##*/}.sha256"
+    done
+}
 
-"$python" installed.py
-npx roomcast --version
-node "$ROOT/cluster-tests/js/first-examples.mjs" "$python"
+try_command() {
+    commands docs/install.md roomcast-cli- | sed "s/linux-x64/$platform/; /win32/s/ roomcast\$/&.exe/" | run
+    has_version ./roomcast
+}
+
+try_npm() {
+    echo '{}' >package.json
+    commands README.md allow-remote | run
+    [[ $platform == linux-* ]] || commands docs/install.md --save-optional | sed "s/darwin-arm64/$platform/" | run
+    npm install socket.io-client
+    # As in a Docker build: from the lock file, with an empty cache.
+    npm ci --ignore-scripts --cache "$scratch/npm-cache"
+    has_version npm exec --no -- roomcast
+    first_example server.mjs
+}
+
+try_pnpm() {
+    mkdir "$scratch/tools"
+    (cd "$scratch/tools" && echo '{}' >package.json && npm install "$PNPM")
+    PATH=$scratch/tools/node_modules/.bin:$PATH
+    echo '{}' >package.json
+    pnpm add --store-dir "$scratch/store" socket.io socket.io-client "roomcast@$downloads/roomcast-$VERSION.tgz"
+    [[ $platform == linux-* ]] || pnpm add --store-dir "$scratch/store" --save-optional "$downloads/roomcast-$platform-$VERSION.tgz"
+    rm -rf node_modules "$scratch/store"
+    pnpm install --store-dir "$scratch/store" --frozen-lockfile --ignore-scripts
+    has_version node_modules/.bin/roomcast
+    first_example server.mjs
+}
+
+try_pip() {
+    local bin=$PWD/venv/bin
+    [[ $platform != win32-* ]] || bin=$PWD/venv/Scripts
+    "$PYTHON" -m venv venv
+    PATH=$bin:$PATH
+    if [[ $platform != *-musl ]] && compgen -G "$files/*-manylinux_2_17_$(uname -m).whl" >/dev/null; then
+        commands README.md .whl | run
+    else
+        # Another system, or a build for this machine's glibc: only the platform tag differs from the README's.
+        pip download --no-index --no-deps --find-links "$files" roomcast
+        local wheels=(*.whl)
+        commands README.md .whl | sed "s/manylinux.*\.whl/${wheels[0]##*-}/" | run
+    fi
+    pip install requests
+    cp "$ROOT/src/python/tests/apps/installed.py" .
+    python installed.py
+    # The clients are installed there.
+    cd "$scratch/npm"
+    first_example server.py "$bin/python"
+}
+
+# Replaces each folder of the PATH that has Rust with links to its other programs.
+hide_rust() {
+    local program folder others
+    while program=$(type -P cargo || type -P rustc); do
+        folder=${program%/*} others=$(mktemp -d "$scratch/path.XXXXXX")
+        [[ :$PATH: == *":$folder:"* ]] || fail "cannot hide $program: remove its folder from the PATH"
+        find "$folder/" -mindepth 1 -maxdepth 1 ! -name 'cargo*' ! -name 'rust*' -exec ln -s {} "$others" \;
+        PATH=$(tr : '\n' <<<"$PATH" | awk -v old="$folder" -v new="$others" '{ printf "%s%s", (NR > 1 ? ":" : ""), ($0 == old ? new : $0) }')
+    done
+}
+
+# `commands PAGE TEXT` prints a block of the manual, with the local server as the repository.
+commands() {
+    block "$ROOT/$1" "$2" | sed "s#<URL of this repository>#$url#"
+}
+
+run() {
+    bash -exo pipefail -c "$(cat)"
+}
+
+has_version() {
+    [ "$("$@" --version)" = "roomcast $VERSION" ] || fail "\`$* --version\` does not print $VERSION"
+}
+
+first_example() {
+    node "$ROOT/cluster-tests/js/first-examples.mjs" "$@"
+}
+
+main

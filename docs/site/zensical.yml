@@ -64,6 +64,7 @@ nav:
   - Overview: README.md
   - Start:
       - Tutorial: docs/tutorial.md
+      - Installation: docs/install.md
       - Node.js: src/nodejs/README.md
       - Python: src/python/README.md
       - Rust: src/README.md

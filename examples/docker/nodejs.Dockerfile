@@ -3,20 +3,20 @@
 # A server of yours in Node.js. Copy this file into its package as `Dockerfile`, and name its program in the last line. Then run:
 #   printf '%s\n' node_modules .git '*.env' >> .dockerignore
 #   docker build -t my-server .
-# `npm ci` sees only the package, so roomcast has to come from npm or from a git URL, not from a folder or file elsewhere.
-# Without Rust on your machine, add `--package-lock-only` to the `npm install` of roomcast's README: that writes what the build needs.
+# `npm ci` sees only the package, so roomcast has to come from a URL, not from a folder or file elsewhere.
 
 # Both stages use the same Debian, because the addon uses its C library.
 FROM node:24-trixie AS build
-# Rust, because npm builds roomcast when it comes from a git URL. The next three lines are only for that.
-COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
-COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
-ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
+# The file of a release needs no Rust. If roomcast comes from a git URL, npm builds it: uncomment the next three lines. Without Rust on
+# your own machine, `npm install --package-lock-only` adds that URL to the lock file.
+# COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
+# COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
+# ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 WORKDIR /app
 # Without the rest of the package, so that only other dependencies are a reason to install them anew.
 COPY package.json package-lock.json ./
-# npm 12 needs the flag for a git URL. The lock file fixes every source, so `all` admits nothing new; `root` fails in npm 11.9 to 11.12.
-RUN npm ci --omit=dev --allow-git=all
+# npm 12 needs these flags for URLs. The lock file fixes every source, so `all` admits nothing new; `root` fails in npm 11.9 to 11.12.
+RUN npm ci --omit=dev --allow-remote=all --allow-git=all
 
 FROM node:24-trixie-slim
 ENV NODE_ENV=production

@@ -6,12 +6,13 @@ import { dirname, join } from "node:path";
 
 /**
  * For the system that this runs on. Each text stands once, below the crates that have it.
+ * @param {string[]} selection The arguments of cargo that select the packages and their features.
  * @returns {string}
  */
-export function readLicences() {
+export function readLicences(selection = ["--package=roomcast-nodejs"]) {
   /** @type {(...args: string[]) => string} */
   const cargo = (...args) => execFileSync("cargo", args, { cwd: new URL(".", import.meta.url), encoding: "utf8", maxBuffer: 1 << 28 });
-  const tree = cargo("tree", "--package=roomcast-nodejs", "--edges=normal,no-proc-macro", "--prefix=none");
+  const tree = cargo("tree", ...selection, "--edges=normal,no-proc-macro", "--prefix=none");
   const linked = new Set(tree.match(/^\S+ v\S+/gm));
   const { packages } = JSON.parse(cargo("metadata", "--format-version=1", "--filter-platform=host-tuple"));
   /** @type {Map<string, string[]>} */

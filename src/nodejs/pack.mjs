@@ -2,11 +2,10 @@
 // own, which npm installs where it fits. Run it after `npm run build` and `npm run addon published`: `node pack.mjs FOLDER`. To try them,
 // `npm install` both folders in a project.
 //
-// `node pack.mjs FOLDER linux-arm64 linux-x64-musl` builds the addons for these platforms, and packs them instead.
+// `node pack.mjs FOLDER BINARIES/linux-arm64 BINARIES/darwin-x64` packs these addons of `build-binaries.sh` instead.
 
-import { execFileSync } from "node:child_process";
 import { copyFileSync, cpSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { basename, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { getPlatform } from "./dist/addon-loader.js";
 import { readLicences } from "./licences.mjs";
@@ -14,7 +13,7 @@ import { readLicences } from "./licences.mjs";
 const PLATFORMS = ["linux-x64", "linux-x64-musl", "linux-arm64", "linux-arm64-musl", "darwin-x64", "darwin-arm64", "win32-x64"];
 const here = fileURLToPath(new URL(".", import.meta.url));
 const folder = resolve(process.argv[2]);
-const platforms = process.argv.slice(3);
+const binaries = process.argv.slice(3);
 const { devDependencies: _, scripts: __, ...common } = JSON.parse(readFileSync(join(here, "package.json"), "utf8"));
 // Trusted publishing needs the repository of the workflow in every manifest.
 const { GITHUB_SERVER_URL, GITHUB_REPOSITORY } = process.env;
@@ -45,8 +44,9 @@ for (const name of Object.keys(common.dependencies)) {
   symlinkSync(join(here, "node_modules", name), join(modules, name), "junction");
 }
 
-const licences = readLicences();
-for (const platform of platforms.length ? platforms : [getPlatform()]) {
+for (const from of binaries.length ? binaries : [here]) {
+  const platform = binaries.length ? basename(from) : getPlatform();
+  const licences = binaries.length ? readFileSync(join(from, "THIRD-PARTY-LICENSES")) : readLicences();
   const [os, cpu, libc = "glibc"] = platform.split("-");
   const addon = write(`roomcast-${platform}`, {
     description: `The addon of roomcast for ${platform}`,
@@ -59,11 +59,7 @@ for (const platform of platforms.length ? platforms : [getPlatform()]) {
   writeFileSync(join(addon, "THIRD-PARTY-LICENSES"), licences);
   symlinkSync(addon, join(modules, `roomcast-${platform}`), "junction");
   const file = join(addon, "roomcast.node");
-  if (platforms.length) {
-    execFileSync(process.execPath, ["addon.mjs", "published", platform, file], { cwd: here, stdio: "inherit" });
-  } else {
-    // A server may have the old file loaded: it ends when that is overwritten.
-    rmSync(file, { force: true });
-    copyFileSync(join(here, "roomcast.node"), file);
-  }
+  // A server may have the old file loaded: it ends when that is overwritten.
+  rmSync(file, { force: true });
+  copyFileSync(join(from, "roomcast.node"), file);
 }

@@ -1,8 +1,9 @@
-// Finds and loads the addon: beside package.json if it was built from source, otherwise in the package for this platform.
+// Finds and loads the addon: beside package.json if it was built from source, in `addons` if the package is the file of a GitHub release,
+// and otherwise in the package for this platform.
 
 /* eslint-disable @typescript-eslint/no-require-imports -- the path of the addon is known only at run time */
 
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 // Compiles to a plain `require`, which file tracers understand.
 import os = require("os");
@@ -11,13 +12,16 @@ import os = require("os");
 export function loadAddon(): unknown {
   try {
     const built = join(__dirname, "..", "roomcast.node");
-    return existsSync(built) ? require(built) : loadPlatformPackage();
+    const file = existsSync(built) ? built : findIncluded();
+    return file ? require(file) : loadPlatformPackage();
   } catch (error) {
     const platform = getPlatform();
     throw new Error(
       `the addon of roomcast for ${platform} cannot be loaded (${String(error).split("\n")[0]}): install the package ` +
-        `roomcast-${platform}, which npm leaves out with --omit=optional and when node_modules comes from another platform, or ` +
-        "build roomcast on this platform: its README says how. If you use a bundler, mark roomcast as external: see docs/frameworks.md",
+        `roomcast-${platform} from where you got roomcast, or build roomcast on this platform. A GitHub release has the Linux addons ` +
+        "inside roomcast, and the others as files to add with `npm install --save-optional URL`: see docs/install.md. npm leaves an " +
+        "addon's package out with --omit=optional and when node_modules comes from another platform. " +
+        "If you use a bundler, mark roomcast as external: see docs/frameworks.md",
       { cause: error },
     );
   }
@@ -36,6 +40,27 @@ export function getPlatform(): string {
   const isMusl = !(report.getReport() as any).header.glibcVersionRuntime;
   report.excludeNetwork = excludeNetwork;
   return isMusl ? `${host}-musl` : host;
+}
+
+/** The path of this platform's addon in `addons`, if it is there. Both paths are computed in place, for file tracers. */
+function findIncluded(): string | undefined {
+  const glibc = join(__dirname, "..", "addons", `roomcast-${os.platform()}-${os.arch()}.node`);
+  const musl = join(__dirname, "..", "addons", `roomcast-${os.platform()}-${os.arch()}-musl.node`);
+  if (!existsSync(glibc) && !existsSync(musl)) {
+    return undefined;
+  }
+  // Trying one after the other is unsafe: musl may load an addon for glibc, and crash in it later.
+  const file = isGlibcMapped() || !getPlatform().endsWith("-musl") ? glibc : musl;
+  return existsSync(file) ? file : undefined;
+}
+
+/** Spares most processes the diagnostic report of `getPlatform`. */
+function isGlibcMapped(): boolean {
+  try {
+    return readFileSync("/proc/self/maps", "latin1").includes("/libc.so.6");
+  } catch {
+    return false;
+  }
 }
 
 /**

@@ -1,11 +1,11 @@
-// File tracers and bundlers handle the package, both as it is published and as it is installed from git.
+// File tracers and bundlers handle the package, whether it comes from the registry, a GitHub release or git.
 
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync, renameSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { test } from "node:test";
-import { ADDON_PACKAGE, FRAMEWORKS, deploy, installFromGit, installPublished, makeApplication, needsFrameworks } from "./frameworks/application.mjs";
+import { ADDON_PACKAGE, FRAMEWORKS, deploy, installFromGit, installFromRelease, installPublished, makeApplication, needsFrameworks } from "./frameworks/application.mjs";
 import { PACKAGE, end, run } from "./project.mjs";
 
 const tool = createRequire(join(FRAMEWORKS, "package.json"));
@@ -33,7 +33,7 @@ test("the addon for musl is traced", { skip: needsFrameworks.skip || (process.pl
   assert.equal(run(process.execPath, ["main.mjs"], await deployTraced(application)), "a\n");
 });
 
-for (const [layout, install] of Object.entries({ published: installPublished, "from git": installFromGit })) {
+for (const [layout, install] of Object.entries({ published: installPublished, "from a release": installFromRelease, "from git": installFromGit })) {
   test(`${layout}: a server starts from its traced files`, needsFrameworks, async () => {
     const application = makeApplication([], { "main.mjs": SERVER }, install);
     assert.equal(run(process.execPath, ["main.mjs"], await deployTraced(application)), "a\n");

@@ -1,18 +1,19 @@
-// The commands of the README and of the Dockerfile install the package from git. The build and the registry are stubs.
+// The commands of the README and of the Dockerfile install the package from git and from a release. The build and the registry are stubs.
 // Only `ROOMCAST_SLOW=1` runs them, because the first run downloads the oldest and the newest npm.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { createInterface } from "node:readline";
 import { after, test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { promisify } from "node:util";
-import { REPOSITORY, readJson, run } from "./project.mjs";
+import { PACKAGE, REPOSITORY, pack, readJson, run } from "./project.mjs";
 
 /** The npm of Node.js 18.0.0, the oldest that `engines` allows. */
 const OLDEST = "8.6.0";
@@ -24,7 +25,7 @@ const folder = mkdtempSync(join(tmpdir(), "roomcast-install-"));
 after(() => rm(folder, { recursive: true }));
 
 const read = (file) => readFileSync(join(REPOSITORY, file), "utf8");
-const installBlock = (page) => [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes("git+"))[1];
+const installBlock = (page, text = "git+") => [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes(text))[1];
 
 test("both READMEs give the same installation commands", () => {
   const commands = (page) => installBlock(page).replace(/ +#.*/g, "").replace(/"?git\+.*/, "URL");
@@ -35,6 +36,12 @@ test("both READMEs give the same installation commands", () => {
 if (process.env.ROOMCAST_SLOW === "1") {
   test("the README's commands, a later `npm ci` and the Dockerfile each build the package", { concurrency: true }, async (t) => {
     const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
+    const registry = await startRegistry(t);
+    await Promise.all([OLDEST, NEWEST].map((version) => t.test(`npm ${version}`, () => installsWith(version, install, registry))));
+  });
+
+  test("the README's commands, a later `npm ci` and the Dockerfile each install a release's file", { concurrency: true }, async (t) => {
+    const install = installBlock("README.md", "/releases/").replace("<URL of this repository>", await serveRelease(t));
     const registry = await startRegistry(t);
     await Promise.all([OLDEST, NEWEST].map((version) => t.test(`npm ${version}`, () => installsWith(version, install, registry))));
   });
@@ -77,6 +84,20 @@ function makeRepository() {
   const git = "git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false";
   run("sh", ["-c", `${git} init && ${git} add . && ${git} commit --no-verify -m stub`], repository);
   return pathToFileURL(repository).href;
+}
+
+/** Serves a release whose package has the real manifest, and a stub for the code. Returns the repository's URL. */
+async function serveRelease(t) {
+  const { version } = readJson(join(PACKAGE, "package.json"));
+  const files = makeFolder({ "linux-x64/roomcast.node": "", "linux-x64/THIRD-PARTY-LICENSES": "" });
+  run(process.execPath, [join(PACKAGE, "pack.mjs"), "registry", "linux-x64"], files);
+  run(process.execPath, [join(PACKAGE, "pack-release.mjs"), "registry", "release"], files);
+  writeFileSync(join(files, "release/roomcast/dist/index.js"), 'module.exports = "built";');
+  pack(join(files, "release/roomcast"), files);
+  const server = spawn(process.execPath, [join(REPOSITORY, "cluster-tests/js/serve-release.mjs"), files, `v${version}`]);
+  t.after(() => server.kill());
+  const [url] = await once(createInterface(server.stdout), "line");
+  return url;
 }
 
 /** Serves an empty package for each dependency, in the lowest version that the manifest allows. Returns its URL. */

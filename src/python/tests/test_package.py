@@ -1,6 +1,7 @@
 """The source archive, the wheel, and the package outside the checkout."""
 
 import email
+import importlib.metadata
 import json
 import os
 import shutil
@@ -112,6 +113,28 @@ def test_the_wheel_has_types_and_metadata(wheel):
         assert archive.read(f"{info}/licenses/LICENSE") == (REPOSITORY / "LICENSE").read_bytes()
         metadata = email.message_from_string(archive.read(f"{info}/METADATA").decode())
     assert metadata.get_payload().strip() == (PACKAGE / "README.md").read_text().strip()
+
+
+@pytest.mark.slow
+@needs_cargo
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.11")
+def test_the_wheel_of_a_release_matches_that_of_maturin(wheel, tmp_path):
+    binaries = tmp_path / "linux-x64"
+    binaries.mkdir()
+    (binaries / "_native.abi3.so").write_bytes(b"GLIBC_2.3 GLIBC_2.28")
+    (binaries / "THIRD-PARTY-LICENSES").touch()
+    output_of(sys.executable, REPOSITORY / "cluster-tests/scripts/make-wheel.py", binaries, tmp_path, cwd=tmp_path)
+    assert description_of(tmp_path / f"roomcast-{roomcast.__version__}-cp310-abi3-manylinux_2_28_x86_64.whl") == description_of(wheel)
+
+
+def description_of(wheel):
+    """The modules, entry points and metadata of a wheel. Only that of a release has the licences of the crates."""
+    [package] = importlib.metadata.distributions(path=[str(wheel)])
+    return (
+        {str(file) for file in package.files if file.parts[0] == "roomcast"},
+        {(entry.group, entry.name, entry.value) for entry in package.entry_points},
+        {(name, "".join(value.split())) for name, value in package.metadata.items() if name not in ("License-File", "Metadata-Version")},
+    )
 
 
 @pytest.mark.slow

@@ -32,6 +32,16 @@ export function installPublished(modules) {
   linkTree(join(published, ADDON_PACKAGE), join(modules, ADDON_PACKAGE));
 }
 
+/** Installs roomcast in the layout of a GitHub release. */
+export function installFromRelease(modules) {
+  const folder = makeFolder();
+  const binaries = join(folder, getPlatform());
+  cpSync(join(PACKAGE, "roomcast.node"), join(binaries, "roomcast.node"));
+  writeFileSync(join(binaries, "THIRD-PARTY-LICENSES"), "");
+  run(process.execPath, [join(PACKAGE, "pack.mjs"), "registry", binaries], folder);
+  run(process.execPath, [join(PACKAGE, "pack-release.mjs"), "registry", modules], folder);
+}
+
 /** Installs roomcast in the layout of a git dependency. */
 export function installFromGit(modules) {
   for (const path of ["package.json", ...readJson(join(REPOSITORY, "package.json")).files]) {
