@@ -72,7 +72,7 @@ try_pip() {
     [[ $platform != win32-* ]] || bin=$PWD/venv/Scripts
     "$PYTHON" -m venv venv
     PATH=$bin:$PATH
-    if [[ $platform != *-musl ]] && compgen -G "$files/*-manylinux_2_17_$(uname -m).whl" >/dev/null; then
+    if [[ $platform == linux-*64 ]] && compgen -G "$files/*-manylinux_2_17_$(uname -m).whl" >/dev/null; then
         commands README.md .whl | run
     else
         # Another system, or a build for this machine's glibc: only the platform tag differs from the README's.
