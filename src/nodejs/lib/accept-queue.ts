@@ -1,19 +1,13 @@
 // Closes the port of an HTTP server without resetting the connections in its accept queue. A proxy has already sent requests over them.
 
 import cluster from "node:cluster";
-import { type Server, Socket } from "node:net";
+import { Socket } from "node:net";
+import type { HttpServer } from "./internals/types";
 import { getNative } from "./native";
 
-/** The private members with which `node:net` tracks its connections. */
-interface Listening {
-  _handle?: { fd?: number } | null;
-  _connections: number;
-}
-
 /** Calls `close`, and then serves the connections that were waiting. */
-export function closePort(server: Server, close: () => void): void {
-  const listening = server as Server & Listening;
-  const fd = listening._handle?.fd ?? -1;
+export function closePort(server: HttpServer, close: () => void): void {
+  const fd = server._handle?.fd ?? -1;
   const { closeListener } = getNative();
   // Workers share their port. Windows has no descriptors, and those of Deno and Bun are other numbers.
   if (!closeListener || fd < 0 || cluster.isWorker || "deno" in process.versions || "bun" in process.versions) {
@@ -21,7 +15,7 @@ export function closePort(server: Server, close: () => void): void {
   }
   for (const accepted of closeListener(fd, close)) {
     const socket = new Socket({ fd: accepted, readable: true, writable: true, allowHalfOpen: true });
-    listening._connections++;
+    server._connections!++;
     server.emit("connection", Object.assign(socket, { server, _server: server }));
   }
 }

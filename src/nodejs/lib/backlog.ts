@@ -3,11 +3,12 @@
 // engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
 // a flush or during an upgrade, so only such connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
-import { type Session, hangUp } from "./hang-up";
+import { hangUp } from "./hang-up";
+import { allowFlushListener } from "./internals/batching";
+import type { Connection, Engine, PollResponse } from "./internals/types";
 import type { NativeNode } from "./native";
 import { performance, setTimeout } from "./timers";
-import { Batch } from "./writes/batch";
-import { allowFlushListener } from "./writes/internals";
+import { Batch, type Packet } from "./writes/batch";
 
 /** The minimum interval between two measurements, in milliseconds. */
 const MIN_INTERVAL_MS = 50;
@@ -20,7 +21,7 @@ const PACKET_BYTES = 96;
 /** V8 stores a string with two bytes per character if it has a character beyond Latin-1. */
 const WIDE_CHARACTER = /[\u0100-\uffff]/;
 
-/** The size of each text packet, by its `options`, so that a text is scanned once for all recipients and measurements. */
+/** The size of each text packet, by the `options` that all its recipients share, so that a text is scanned only once. */
 const textSizes = new WeakMap<object, DataSize>();
 /** The total time of those scans, in milliseconds. They do not recur, so they do not lengthen the interval. */
 let scanMs = 0;
@@ -33,54 +34,14 @@ interface DataSize {
   encodedBytes: number;
 }
 
-/** An engine.io packet. All recipients of a broadcast share its `options` and its data. */
-interface Packet {
-  data?: string | ArrayBufferView | ArrayBuffer;
-  options?: { wsPreEncodedFrame?: object };
-}
-
-/** An engine.io socket. */
-interface Connection {
-  readyState: string;
-  upgrading?: boolean;
-  writeBuffer: Packet[];
-  transport: { name: string; writable: boolean; socket?: WebSocket; res?: Response };
-  close(discard: boolean): unknown;
-  on(event: "upgrading", listener: () => void): unknown;
-  once: Session["once"];
-}
-
-/** A WebSocket of `ws`, or of another library. */
-interface WebSocket {
-  bufferedAmount?: number;
-  /** The TCP socket, in `ws` only. */
-  _socket?: { writableLength: number };
-  terminate?(): void;
-}
-
-/** The response to a poll. It holds its own copy of the packets until the client has read them. */
-interface Response {
-  writableFinished?: boolean;
-  destroyed?: boolean;
-  destroy?(): void;
-}
-
 /** The packets that a transport has taken last. */
 interface Flush {
   packets: Packet[];
-  response: Response | undefined;
+  response: PollResponse | undefined;
   /** Whether the server has `perMessageDeflate`. A WebSocket then holds a compressed copy of each packet that the kernel has not taken. */
   compresses: boolean;
   /** Whether a measurement has found it unfinished. */
   isSeen: boolean;
-}
-
-interface Engine {
-  opts?: { perMessageDeflate?: unknown };
-  on(event: "connection", listener: (connection: Connection) => void): unknown;
-  on(event: "flush", listener: (connection: Connection, packets: Packet[]) => void): unknown;
-  /** Follows each `flush` synchronously, when the transport has been given the packets. */
-  on(event: "drain", listener: () => void): unknown;
 }
 
 /** The messages that wait for one client. */
@@ -129,13 +90,13 @@ export class Backlogs {
       return;
     }
     this.engines.add(engine);
-    engine.on("connection", (connection) => {
+    engine.on("connection", (connection: Connection) => {
       if (connection.transport.name === "polling") {
         connection.on("upgrading", () => this.trackUpgrade(connection));
       }
     });
     allowFlushListener(engine);
-    engine.on("flush", (connection, packets) => {
+    engine.on("flush", (connection: Connection, packets: Packet[]) => {
       // A listener of the application may have flushed this connection before the previous one has drained.
       this.trackWriting();
       // Older versions of engine.io write several packets one at a time, so only a single one is complete at `drain`.
@@ -153,6 +114,7 @@ export class Backlogs {
         process.nextTick(() => this.enforce());
       }
     });
+    // Follows each `flush` synchronously, when the transport has been given the packets.
     engine.on("drain", () => {
       if (this.writing?.transport.socket?.bufferedAmount === 0) {
         this.flushed.delete(this.writing);
@@ -177,7 +139,7 @@ export class Backlogs {
     }
   }
 
-  private track(connection: Connection, packets: Packet[], response: Response | undefined, compresses: boolean): void {
+  private track(connection: Connection, packets: Packet[], response: PollResponse | undefined, compresses: boolean): void {
     this.flushed.set(connection, { packets, response, compresses, isSeen: false });
     this.schedule(MIN_INTERVAL_MS);
   }
@@ -250,7 +212,7 @@ export class Backlogs {
 }
 
 /** Node.js has no timeout for writes, so a client that does not read would keep its response and its connection for ever. */
-function limitLingering(response: Response | undefined): void {
+function limitLingering(response: PollResponse | undefined): void {
   if (isOpen(response)) {
     setTimeout(() => isOpen(response) && response.destroy?.(), LINGER_MS).unref();
   }
@@ -327,6 +289,6 @@ function sizeOf({ data, options }: Packet): DataSize {
   return size;
 }
 
-function isOpen(response: Response | undefined): response is Response {
+function isOpen(response: PollResponse | undefined): response is PollResponse {
   return response?.writableFinished === false && !response.destroyed;
 }

@@ -1,12 +1,13 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
-import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
 import { awaitConfirmations, prepareHangUp } from "./hang-up";
+import type { HttpServer, Namespace, Server } from "./internals/types";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
-import { type Engine, QuietConnections, REQUEST_MS } from "./quiet-connections";
+import { QuietConnections, REQUEST_MS } from "./quiet-connections";
 import { repelClients, takeOverClients } from "./sticky";
 import { StickyRequests } from "./sticky-requests";
 import { nextTurn, sleep } from "./timers";
@@ -18,13 +19,13 @@ const POLL_MS = 10;
  * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
  * keeps the port until the adapters have closed, and versions before 4.7.5 neither close them nor return a promise.
  */
-export function closeInOrder(io: any, node: Node): void {
+export function closeInOrder(io: Server, node: Node): void {
   const close = io.close.bind(io);
   const quiet = new QuietConnections();
   const sticky = new StickyRequests();
   onAttached(io, (httpServer, engine) => {
-    quiet.watch(httpServer, engine as Engine | undefined);
-    sticky.watch(httpServer as Server, engine);
+    quiet.watch(httpServer, engine);
+    sticky.watch(httpServer, engine);
     // After the code that sets up the server.
     process.nextTick(() => takeOverClients(io.engine));
   });
@@ -35,7 +36,7 @@ export function closeInOrder(io: any, node: Node): void {
       clientsOf(io.engine).forEach(prepareHangUp);
     }
     // Collected now, because a namespace may be removed with its last client.
-    const namespaces = new Set<any>(io._nsps.values());
+    const namespaces = new Set<Namespace>(io._nsps.values());
     let end = () => {};
     const ended = new Promise<void>((resolve) => (end = resolve));
     if (io.httpServer) {
@@ -66,7 +67,7 @@ export function closeInOrder(io: any, node: Node): void {
 }
 
 /** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */
-async function finishRequests(httpServer: (Server & { _connections?: number }) | undefined): Promise<void> {
+async function finishRequests(httpServer: HttpServer | undefined): Promise<void> {
   // The event `close` is no substitute: it may have passed, or another Socket.IO server may be delaying it.
   if (!httpServer?._connections) {
     return;
@@ -87,8 +88,8 @@ async function finishRequests(httpServer: (Server & { _connections?: number }) |
 }
 
 /** Closes the adapters of these namespaces, and of any namespace that a handler opens in the meantime. */
-async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
-  const closed = new Set<any>();
+async function closeAdapters(io: Server, namespaces: Set<Namespace>): Promise<void> {
+  const closed = new Set<Namespace>();
   while (namespaces.size > 0) {
     await Promise.allSettled(Array.from(namespaces, ({ adapter }) => adapter.close()));
     namespaces.forEach((namespace) => closed.add(namespace));
@@ -97,7 +98,7 @@ async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
 }
 
 /** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
-function freePort(httpServer: Server & { _connections?: number }, end: Promise<void>, quiet: QuietConnections): void {
+function freePort(httpServer: HttpServer, end: Promise<void>, quiet: QuietConnections): void {
   const { close, closeIdleConnections, emit, listening }: any = httpServer;
   let hasEnded = false;
   let isDelayed = false;

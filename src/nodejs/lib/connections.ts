@@ -2,6 +2,7 @@
 
 import cluster from "node:cluster";
 import { NO_PACKET } from "./hang-up";
+import type { Connection, Engine, Server } from "./internals/types";
 import { attractClients, repelClients } from "./sticky";
 import { performance, sleep } from "./timers";
 
@@ -16,7 +17,8 @@ const LAST_POLL_MS = 1000;
 const CHECK_MS = 10;
 
 /** Makes a Socket.IO server refuse new clients, until its HTTP server listens again or the returned function is called. */
-export function refuseClients({ engine, httpServer }: any): () => void {
+export function refuseClients(io: object): () => void {
+  const { engine, httpServer } = io as Server & { engine: Engine };
   const { allowRequest } = engine.opts;
   const restore = (): void => {
     engine.opts.allowRequest = allowRequest;
@@ -68,20 +70,20 @@ export function refuseClients({ engine, httpServer }: any): () => void {
  */
 export async function awaitLastPolls(engine: any, latest: number): Promise<void> {
   const end = Math.min(performance.now() + LAST_POLL_MS, latest);
-  const isPolling = ({ transport }: any): boolean => transport?.name === "polling";
+  const isPolling = ({ transport }: Connection): boolean => transport?.name === "polling";
   while (cluster.isWorker && performance.now() < end && clientsOf(engine).some(isPolling)) {
     await sleep(CHECK_MS);
   }
 }
 
 /** A framework that accepts WebSockets itself passes them to `onWebSocket`, which does not ask `allowRequest`. */
-function guardWebSockets(engine: any): void {
+function guardWebSockets(engine: Engine): void {
   const { onWebSocket } = engine;
   if (!onWebSocket || guarded.has(engine)) {
     return;
   }
   guarded.add(engine);
-  engine.onWebSocket = (req: any, socket: unknown, webSocket: any): void => {
+  engine.onWebSocket = (req, socket, webSocket) => {
     if (req._query?.sid || !refusals.has(engine.opts.allowRequest)) {
       return onWebSocket.call(engine, req, socket, webSocket);
     }
@@ -93,6 +95,7 @@ function guardWebSockets(engine: any): void {
 }
 
 /** The clients of an engine.io server. `@socket.io/bun-engine` keeps them in a map. */
-export function clientsOf({ clients }: any): any[] {
+export function clientsOf(engine: object): Connection[] {
+  const { clients } = engine as Engine;
   return clients instanceof Map ? [...clients.values()] : Object.values(clients);
 }

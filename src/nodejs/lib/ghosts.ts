@@ -1,26 +1,7 @@
 // Keeps sockets that have gone out of all rooms. Socket.IO keeps the rooms of a client that leaves during a middleware until that has finished.
 // Versions without `Socket._cleanup`, such as 4.4, keep them for ever, also after a refusal, and let a disconnected socket join further rooms.
 
-/** The members of a Socket.IO socket that this file uses. */
-interface Socket {
-  conn: Connection;
-  connected: boolean;
-  recovered?: boolean;
-  join(rooms: unknown): unknown;
-  leaveAll(): void;
-  _onclose(...args: unknown[]): unknown;
-  _cleanup?(): void;
-}
-
-interface Connection {
-  once(event: "close", listener: () => void): unknown;
-}
-
-interface Namespace {
-  /** The middlewares, and the method that runs them. An emitter's namespace has neither. */
-  _fns?: unknown[];
-  run?(socket: Socket, done: (error?: Error) => void): void;
-}
+import type { Connection, Namespace, Socket } from "./internals/types";
 
 /** The sockets of each connection that are in a middleware. */
 const connecting = new WeakMap<Connection, Set<Socket>>();

@@ -2,6 +2,7 @@
 // ignores a WebSocket close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
 
 import { randomBytes } from "node:crypto";
+import type { Connection, Transport, WebSocket } from "./internals/types";
 import { inform } from "./log";
 import { clearTimeout, setTimeout } from "./timers";
 
@@ -15,41 +16,9 @@ export const CONFIRM_MS = 5000;
 const CLOSE = "\x1e1";
 const NOOP = "6";
 
-/** A WebSocket of `ws`, or of another library with a part of its interface. */
-export interface ServerWebSocket {
-  /** The TCP or TLS connection. */
-  _socket?: { end?(): unknown } | null;
-  send(data: string): unknown;
-  ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
-  on?(event: "pong", listener: (data: Buffer) => void): unknown;
-  once?(event: "close", listener: () => void): unknown;
-  terminate?(): unknown;
-}
-
-interface Transport {
-  name?: string;
-  writable?: boolean;
-  socket?: object;
-  once?(event: "drain" | "close", listener: () => void): unknown;
-  send?(packets: unknown[]): void;
-  doClose?(onClosed?: () => void): void;
-  write?(payload: unknown, options: unknown): void;
-}
-
-/** A session of engine.io. */
-export interface Session {
-  protocol?: number;
-  request?: { _query?: { t?: unknown } };
-  server?: object;
-  transport?: Transport;
-  writeBuffer?: unknown[];
-  once(event: "upgrade", listener: () => void): unknown;
-  close(discard?: boolean): unknown;
-}
-
-const prepared = new WeakSet<Session>();
+const prepared = new WeakSet<Connection>();
 /** The sessions that have lost messages. */
-const broken = new WeakSet<Session>();
+const broken = new WeakSet<Connection>();
 /** The confirmations that each engine.io server waits for. */
 const confirmations = new WeakMap<object, Set<Promise<void>>>();
 /** The clients that have not confirmed in time, since the last line in the log. */
@@ -60,7 +29,7 @@ let unconfirmed = 0;
  *
  * @param hasLostMessages - whether messages for the client were dropped. Its WebSocket then ends without a confirmation.
  */
-export function hangUp(session: Session, discard?: boolean, { hasLostMessages = false } = {}): void {
+export function hangUp(session: Connection, discard?: boolean, { hasLostMessages = false } = {}): void {
   if (hasLostMessages) {
     broken.add(session);
   }
@@ -69,7 +38,7 @@ export function hangUp(session: Session, discard?: boolean, { hasLostMessages = 
 }
 
 /** Makes the session end like `hangUp`, whoever closes it. */
-export function prepareHangUp(session: Session): void {
+export function prepareHangUp(session: Connection): void {
   if (prepared.has(session)) {
     return;
   }
@@ -100,7 +69,7 @@ export async function awaitConfirmations(engine: object | undefined): Promise<vo
  * @param transport - the WebSocket's transport, if it has one
  * @param packets - what that transport still has to send
  */
-export function endWebSocket(webSocket: ServerWebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
+export function endWebSocket(webSocket: WebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
   const socket = webSocket._socket;
   const canPing = socket?.end && webSocket.ping && webSocket.on && webSocket.once;
   let isOpen = true;
@@ -131,7 +100,7 @@ export function endWebSocket(webSocket: ServerWebSocket, close: () => void, tran
 }
 
 /** Ends a WebSocket at once, if possible without a close frame. */
-function abortWebSocket(webSocket: ServerWebSocket, close: () => void): void {
+function abortWebSocket(webSocket: WebSocket, close: () => void): void {
   if (webSocket.terminate) {
     webSocket.terminate();
   } else if (sendNoPacket(webSocket)) {
@@ -140,7 +109,7 @@ function abortWebSocket(webSocket: ServerWebSocket, close: () => void): void {
 }
 
 /** Returns false if the WebSocket has closed, at which uWebSockets.js throws. */
-function sendNoPacket(webSocket: ServerWebSocket): boolean {
+function sendNoPacket(webSocket: WebSocket): boolean {
   try {
     webSocket.send(NO_PACKET);
     return true;
@@ -189,14 +158,14 @@ function afterWrites(transport: Transport | undefined, packets: unknown[], actio
   }
 }
 
-function limitClosing(webSocket: ServerWebSocket): void {
+function limitClosing(webSocket: WebSocket): void {
   const timer = setTimeout(() => webSocket.terminate?.(), CLOSE_MS).unref();
   webSocket.once?.("close", () => clearTimeout(timer));
 }
 
-function omitCloseFrame(session: Session): void {
+function omitCloseFrame(session: Connection): void {
   const { transport, server = session } = session;
-  const webSocket = transport?.socket as ServerWebSocket | undefined;
+  const webSocket = transport?.socket;
   const doClose = transport?.doClose?.bind(transport);
   if (transport?.name !== "websocket" || !webSocket || !doClose) {
     return;

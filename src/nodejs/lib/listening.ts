@@ -1,27 +1,21 @@
 // Tells the engine whether any HTTP server of its Socket.IO servers accepts clients. If none does, the status routes report "not ready".
 
 import cluster from "node:cluster";
-import type { Server } from "node:net";
+import type { Engine, HttpServer, Server } from "./internals/types";
 import type { NativeNode } from "./native";
 
-interface SocketIoServer {
-  httpServer?: Server;
-  engine?: unknown;
-  bind(engine: unknown): unknown;
-}
-
-type Engine = Pick<NativeNode, "setListening">;
+type Native = Pick<NativeNode, "setListening">;
 
 /** The HTTP servers of each engine that accept clients. */
-const accepting = new WeakMap<Engine, Set<Server>>();
+const accepting = new WeakMap<Native, Set<HttpServer>>();
 
-export function reportListening(io: SocketIoServer, native: Engine): void {
+export function reportListening(io: Server, native: Native): void {
   onAttached(io, (httpServer) => watchServer(httpServer, native));
 }
 
 /** Calls `listener` for the HTTP server that a Socket.IO server is attached to, and for each later one. */
-export function onAttached(io: SocketIoServer, listener: (httpServer: Server, engine: unknown) => void): void {
-  const watch = ({ httpServer }: SocketIoServer, engine: unknown): void => {
+export function onAttached(io: Server, listener: (httpServer: HttpServer, engine: Engine | undefined) => void): void {
+  const watch = ({ httpServer }: Server, engine: Engine | undefined): void => {
     if (typeof httpServer?.listening === "boolean") {
       listener(httpServer, engine);
     }
@@ -35,8 +29,8 @@ export function onAttached(io: SocketIoServer, listener: (httpServer: Server, en
   watch(io, io.engine);
 }
 
-function watchServer(httpServer: Server, native: Engine): void {
-  const servers = accepting.get(native) ?? new Set<Server>();
+function watchServer(httpServer: HttpServer, native: Native): void {
+  const servers = accepting.get(native) ?? new Set<HttpServer>();
   accepting.set(native, servers);
   const report = (): void => native.setListening(servers.size > 0);
   const opened = (): void => {

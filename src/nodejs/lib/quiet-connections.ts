@@ -3,6 +3,7 @@
 
 import type { Server, Socket } from "node:net";
 import { CONFIRM_MS } from "./hang-up";
+import type { Engine, NodeSocket } from "./internals/types";
 import { inform } from "./log";
 import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
 
@@ -10,18 +11,6 @@ import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
 const QUIET_MS = 2000;
 /** How long a keep-alive connection stays open for a request that a proxy has sent, or is about to send, in milliseconds. As in `hang_up.rs`. */
 export const REQUEST_MS = 250;
-
-export interface Engine {
-  onWebSocket?(request: { socket?: Socket }, ...rest: unknown[]): unknown;
-}
-
-/** The private handle of a socket. */
-interface Handle {
-  bytesWritten?: number;
-  writeQueueSize?: number;
-  /** With TLS, the handle of the TCP connection. */
-  _parent?: Handle;
-}
 
 /** The state of a connection at one check. */
 interface Check {
@@ -102,17 +91,17 @@ export class QuietConnections {
 
 /** Whether an HTTP/1 connection has written a response, and has no further one. */
 function isKeptAlive(socket: Socket): boolean {
-  const { parser, _httpMessage: response } = socket as { parser?: unknown; _httpMessage?: unknown };
+  const { parser, _httpMessage: response } = socket as NodeSocket;
   return Boolean(parser) && !response && socket.bytesWritten > 0;
 }
 
 function isDownloading(socket: Socket): boolean {
-  return (socket as { _httpMessage?: { writableEnded?: boolean } })._httpMessage?.writableEnded === true;
+  return (socket as NodeSocket)._httpMessage?.writableEnded === true;
 }
 
 /** With `@socket.io/sticky`, another process has read the start of the request. */
 function isUnused(socket: Socket): boolean {
-  return socket.bytesRead === 0 && !socket.bytesWritten && !(socket as { _httpMessage?: unknown })._httpMessage;
+  return socket.bytesRead === 0 && !socket.bytesWritten && !(socket as NodeSocket)._httpMessage;
 }
 
 function check(socket: Socket, previous: Check | undefined): Check {
@@ -123,7 +112,7 @@ function check(socket: Socket, previous: Check | undefined): Check {
 
 /** The bytes that the kernel has taken. The public counters, and those of the TLS layer, stay the same until a whole write has finished. */
 function countSent(socket: Socket): number {
-  const handle = (socket as { _handle?: Handle | null })._handle;
+  const handle = (socket as NodeSocket)._handle;
   const { bytesWritten = 0, writeQueueSize = 0 } = handle?._parent ?? handle ?? {};
   return bytesWritten - writeQueueSize;
 }

@@ -1,13 +1,8 @@
 // Compares the size of the messages that clients may send with the limits of the cluster.
 
+import type { Server } from "./internals/types";
 import { warn } from "./log";
 import type { NativeNode } from "./native";
-
-/** The options of Engine.IO come from Socket.IO, or from an engine that the application binds later. */
-interface Server {
-  opts?: { maxHttpBufferSize?: number };
-  engine?: Pick<Server, "opts">;
-}
 
 /** The default of `maxHttpBufferSize`. */
 const DEFAULT_BYTES = 1e6;
@@ -37,6 +32,7 @@ export function acceptsUploads(server: Server): boolean {
   return limitOf(server) > DEFAULT_BYTES;
 }
 
+/** The options of Engine.IO come from Socket.IO, or from an engine that the application binds later. */
 function limitOf({ engine, opts }: Server): number {
   return Number(engine?.opts?.maxHttpBufferSize ?? opts?.maxHttpBufferSize) || DEFAULT_BYTES;
 }

@@ -5,6 +5,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { Duplex } from "node:stream";
 import { CONFIRM_MS } from "../hang-up";
+import type { NodeSocket } from "../internals/types";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";
 import { type Pipes, platform } from "./pipes";
@@ -147,7 +148,7 @@ export class Forwarder {
         refuse();
       } else {
         end();
-        if ((socket as any)._handle === null) {
+        if ((socket as NodeSocket)._handle === null) {
           // The engine owns the connection.
           socket.destroy();
         } else {

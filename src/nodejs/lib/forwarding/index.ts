@@ -5,8 +5,9 @@
 import { type IncomingMessage, type Server, createServer } from "node:http";
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
+import type { Engine, Server as SocketIoServer } from "../internals/types";
 import type { NativeNode, NativePipeListener } from "../native";
-import { type EngineIo, type Handlers, sessionId } from "./engine-io";
+import { type Handlers, sessionId } from "./engine-io";
 import { Forwarder, openSocket } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
 import { type PipeSocket, Pipes, platform } from "./pipes";
@@ -23,12 +24,6 @@ const isBun = "bun" in process.versions;
 interface Requests {
   readonly questions: { delete(request: number): unknown };
   ask(question: { end(missing: string[], error?: string): void }): number;
-}
-
-interface SocketIoServer {
-  engine?: EngineIo;
-  httpServer?: Server;
-  bind(engine: EngineIo): unknown;
 }
 
 /** Session forwarding for the Socket.IO servers of one node. */
@@ -147,7 +142,7 @@ export class AnyServer implements InterceptorHost {
     return original;
   }
 
-  private addEngine(engine: EngineIo, httpServer?: Server): void {
+  private addEngine(engine: Engine, httpServer?: Server): void {
     // `@socket.io/bun-engine` has no option `transports`, and always accepts these two.
     const { transports = ["polling", "websocket"], allowUpgrades } = engine.opts;
     const hasPolling = transports.includes("polling");

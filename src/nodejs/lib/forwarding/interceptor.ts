@@ -2,13 +2,14 @@
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { prepareHangUp } from "../hang-up";
+import { allowFlushListener } from "../internals/batching";
+import type { AcceptedWebSocket, Engine, Connection as EngineSocket } from "../internals/types";
 import type { NativeNode } from "../native";
-import { type AcceptedWebSocket, type Connection, type EngineIo, type EngineSocket, type Handlers, type Packet, query, sessionId, token } from "./engine-io";
+import { type Connection, type Handlers, type Packet, query, sessionId, token } from "./engine-io";
 import type { Forward, Forwarder } from "./forwarder";
 import { warnSticky } from "./sticky-warning";
 import { canRelay, relayWebSocket } from "./websocket-relay";
 import { clearTimeout, performance, setTimeout, sleep } from "../timers";
-import { allowFlushListener } from "../writes/internals";
 
 /** The engine.io packet that ends a session. */
 const CLOSE = "1";
@@ -41,7 +42,7 @@ export class EngineIoInterceptor {
   isClosing = false;
 
   constructor(
-    readonly engine: EngineIo,
+    readonly engine: Engine,
     /** Belongs to the latest adapter. */
     public anyServer: InterceptorHost,
     httpServer?: Server,
@@ -54,7 +55,7 @@ export class EngineIoInterceptor {
       onWebSocket: engine.onWebSocket?.bind(engine),
     };
     allowFlushListener(engine);
-    engine.on("flush", (socket, [packet]) => {
+    engine.on("flush", (socket: EngineSocket, [packet]: Packet[]) => {
       // Socket.IO 2 clients also use the session id as their socket id.
       if (packet.type === "open" && socket.protocol === 4) {
         this.nameSession(socket, packet);

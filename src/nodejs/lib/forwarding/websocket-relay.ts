@@ -5,8 +5,8 @@ import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { WebSocket } from "ws";
 import { endWebSocket } from "../hang-up";
+import type { AcceptedWebSocket } from "../internals/types";
 import { Warnings } from "../warnings";
-import type { AcceptedWebSocket } from "./engine-io";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
 import { MemorySocket } from "./memory-socket";
 

@@ -2,6 +2,7 @@
 // server watches it, starting with a snapshot.
 
 import type { Adapter } from "socket.io-adapter";
+import type { Socket } from "../internals/types";
 import type { NativeNamespace } from "../native";
 import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
@@ -93,7 +94,7 @@ export class PresenceReporter {
   intercept(event: string, handler: (id: string) => void): () => void {
     const handlers = this.handlers.get(event) ?? new Set();
     this.handlers.set(event, handlers.add(handler));
-    this.adapter.nsp.sockets.forEach((socket: any) => this.hook(socket));
+    this.adapter.nsp.sockets.forEach((socket: Socket) => this.hook(socket));
     return () => {
       handlers.delete(handler);
       if (handlers.size === 0 && this.handlers.get(event) === handlers) {
@@ -103,13 +104,13 @@ export class PresenceReporter {
   }
 
   /** Intercepts events before the application sees them, because its middlewares may reject unknown event names. */
-  private hook(socket: any): void {
+  private hook(socket: Socket | undefined): void {
     if (!socket || this.handlers.size === 0 || this.hooked.has(socket)) {
       return;
     }
     this.hooked.add(socket);
     const { onevent } = socket;
-    socket.onevent = (packet: any) => {
+    socket.onevent = (packet) => {
       const handlers = this.handlers.get(packet.data?.[0]);
       if (!handlers) {
         return onevent.call(socket, packet);

@@ -1,6 +1,7 @@
 // Implements the `Host` of recovery on an adapter. It is the only file of this folder that reaches the node and the engine.
 
 import type { BroadcastOptions } from "socket.io-adapter";
+import type { Namespace, Socket } from "../internals/types";
 import type { NativeNamespace } from "../native";
 import { type Node, type Question, callUser } from "../node";
 import type { Packets, Payload } from "../packets";
@@ -12,19 +13,19 @@ const DEFAULT_WAIT_MS = 5000;
 
 /** The parts of the adapter that recovery uses. */
 interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
-  readonly nsp: any;
+  readonly nsp: Namespace;
   readonly node: Pick<Node, "serverId" | "areLinksMissing" | "members" | "dropped">;
   readonly packets: Packets;
   readonly native: Pick<NativeNamespace, "servers"> | undefined;
   readonly isClosed: boolean;
-  socket(id: string): any;
+  socket(id: string): Socket | undefined;
   ask(op: string, names: string[], opts: BroadcastOptions & { server?: string }, timeoutMs: number, payload: Payload, request: Question): void;
 }
 
 export function hostOf(adapter: AdapterParts): Host {
   const { nsp, packets } = adapter;
   const node = adapter.node;
-  const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts;
+  const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts!;
   return {
     serverId: node.serverId(nsp.server),
     // engine.io restarts its ping timeout when a packet other than the pong arrives.

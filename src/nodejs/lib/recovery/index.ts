@@ -9,6 +9,7 @@
 //   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
+import type { Socket } from "../internals/types";
 import type { Payload } from "../packets";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
@@ -97,7 +98,7 @@ export class Recovery {
   }
 
   /** Sends a client its missed messages. `convert` turns the logged events into the form for this client. */
-  connected(socket: any, convert: (events: unknown[][]) => unknown[][]): void {
+  connected(socket: Socket, convert: (events: unknown[][]) => unknown[][]): void {
     const missed = this.returning.get(socket.id);
     if (missed) {
       this.returning.delete(socket.id);
@@ -162,10 +163,10 @@ export class Recovery {
  * Sends a client its missed messages together with the next packet, which is CONNECT. Socket.IO would send them before it. The official client
  * buffers such early messages even if the connection breaks, and then gets them a second time over the next connection.
  */
-function sendMissed(socket: any, missed: () => unknown[][]): void {
+function sendMissed(socket: Socket, missed: () => unknown[][]): void {
   // Shadows the prototype method for one call.
-  socket.packet = (connected: object, options?: object) => {
-    delete socket.packet;
+  socket.packet = (connected, options) => {
+    delete (socket as Partial<Socket>).packet;
     const events = missed();
     const send = () => events.forEach((data) => socket.packet({ type: EVENT, data }));
     const { conn } = socket;

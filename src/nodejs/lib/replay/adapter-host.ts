@@ -1,15 +1,16 @@
 // Implements the `Host` of replay on an adapter. The namespace is hooked only if `keepMissed` is set.
 
-import type { Adapter } from "socket.io-adapter";
+import type { Namespace, Socket } from "../internals/types";
 import type { NativeNamespace } from "../native";
 import type { Node } from "../node";
 import type { Packets } from "../packets";
 import type { Broadcasts } from "../writes/broadcasts";
 import { admit } from "./admission";
-import type { Host, Socket } from "./host";
+import type { Host } from "./host";
 
 /** The parts of the adapter that replay uses. */
-interface AdapterParts extends Adapter {
+interface AdapterParts {
+  readonly nsp: Namespace;
   readonly node: Pick<Node, "options" | "ask" | "outgoing" | "warnings">;
   readonly packets: Packets;
   readonly broadcasts: Pick<Broadcasts, "send" | "begin">;
@@ -43,7 +44,7 @@ export function hostOf(adapter: AdapterParts): Host {
 /** Keeps the field `roomcast` of each socket from before the middlewares, which may replace `auth` with a validated copy. */
 function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
   const handshakes = new WeakMap<Socket, unknown>();
-  const run = nsp.run.bind(nsp);
+  const run = nsp.run!.bind(nsp);
   nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
     const handshake = socket.handshake.auth?.roomcast;
     if (handshake === undefined) {
@@ -60,7 +61,7 @@ function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
 function trackMiddlewares(adapter: AdapterParts): Map<string, Socket> {
   const { nsp } = adapter;
   const connecting = new Map<string, Socket>();
-  const run = nsp.run.bind(nsp);
+  const run = nsp.run!.bind(nsp);
   nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
     const forget = (): boolean => connecting.delete(socket.id);
     connecting.set(socket.id, socket);

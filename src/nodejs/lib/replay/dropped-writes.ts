@@ -2,22 +2,11 @@
 // page's cursor past the dropped ones. So after the first drop nothing more is written, and the page reconnects and gets a replay.
 
 import { hangUp } from "../hang-up";
+import type { Connection } from "../internals/types";
 import { setImmediate } from "../timers";
 
 /** The result of `send` in uWebSockets.js for a dropped message. */
 const DROPPED = 2;
-
-interface UwsSocket {
-  send(...args: unknown[]): number;
-  getBufferedAmount?(): number;
-}
-
-/** The members of an engine.io socket that this file uses. */
-export interface Connection {
-  transport: { socket?: UwsSocket };
-  close(discard?: boolean): unknown;
-  once(event: string, listener: () => void): unknown;
-}
 
 const guarded = new WeakSet<Connection>();
 

@@ -3,16 +3,11 @@
 //
 // Long-polling needs none, because a replay's flow control keeps each response short.
 
+import type { Connection } from "../internals/types";
+import type { Packet } from "../writes/batch";
+
 /** A link must carry this many bytes within `pingTimeout`. */
 const PING_EVERY_BYTES = 64 << 10;
-
-/** The members of an engine.io socket that this file uses. */
-export interface PingedConnection {
-  protocol?: number;
-  transport: { name?: string };
-  on(event: "packetCreate", listener: (packet: { data?: string | ArrayBufferView | ArrayBuffer }) => void): unknown;
-  sendPacket?(type: "ping"): void;
-}
 
 /** Counts the bytes that a connection has queued since its last ping. */
 export class Pings {
@@ -37,7 +32,7 @@ export function pingsOf(conn: object): Pings | undefined {
   return pinged.get(conn);
 }
 
-export function interleavePings(conn: PingedConnection): void {
+export function interleavePings(conn: Connection): void {
   // In the older protocol, it is the client that pings.
   if (conn.protocol !== 4 || pinged.has(conn)) {
     return;
@@ -45,7 +40,7 @@ export function interleavePings(conn: PingedConnection): void {
   const pings = new Pings();
   pinged.set(conn, pings);
   // Live messages count too, because they queue behind the replay.
-  conn.on("packetCreate", ({ data = "" }) => {
+  conn.on("packetCreate", ({ data = "" }: Packet) => {
     if (conn.transport.name !== "polling" && pings.takeDue()) {
       conn.sendPacket?.("ping");
     }

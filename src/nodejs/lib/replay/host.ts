@@ -1,35 +1,10 @@
 // The interface through which replay reaches the adapter, Socket.IO and the engine. Only `adapter-host.ts` knows the adapter itself.
 
 import type { BroadcastOptions } from "socket.io-adapter";
+import type { Socket } from "../internals/types";
 import type { NativeSession } from "../native";
 import type { Packets, Received } from "../packets";
 import type { Delivery } from "../writes/broadcasts";
-import type { Client } from "../writes/internals";
-import type { Connection } from "./dropped-writes";
-import type { PingedConnection } from "./heartbeats";
-
-/** The members of a Socket.IO socket that replay uses. Some are private in its types, and some are missing in older versions. */
-export interface Socket {
-  id: string;
-  connected: boolean;
-  recovered?: boolean;
-  rooms: Set<unknown>;
-  handshake: { auth?: { roomcast?: unknown } };
-  acks: Map<number, unknown>;
-  conn: Connection & PingedConnection & {
-    readyState: string;
-    writeBuffer: unknown[];
-    off(event: string, listener: () => void): unknown;
-  };
-  client: Client;
-  join(rooms: unknown[]): unknown;
-  disconnect(close?: boolean): unknown;
-  packet(packet: { type: number; data?: any }, options?: object): void;
-  _onclose(...args: unknown[]): unknown;
-  _anyOutgoingListeners?: unknown[];
-  listenersAnyOutgoing?(): unknown[];
-  notifyOutgoingListeners?(packet: { data: unknown[] }): void;
-}
 
 export interface Host {
   packets: Packets;

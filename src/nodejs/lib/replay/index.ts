@@ -5,10 +5,11 @@
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
 import { hangUp } from "../hang-up";
+import type { Socket } from "../internals/types";
 import type { Payload, Received } from "../packets";
 import { isShared, nameOf, twin } from "../rooms";
 import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
-import type { Host, Socket } from "./host";
+import type { Host } from "./host";
 import { type RoomName, Session } from "./session";
 import { setImmediate } from "../timers";
 import type { Visitor } from "../writes/broadcasts";

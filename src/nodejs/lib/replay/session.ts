@@ -2,13 +2,14 @@
 // the replay, so live messages never overtake replayed ones.
 
 import { isMark } from "../client";
+import type { Socket } from "../internals/types";
 import type { NativeSession } from "../native";
 import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
 import { closeOnDrop } from "./dropped-writes";
 import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
 import { interleavePings } from "./heartbeats";
-import type { Host, Socket } from "./host";
+import type { Host } from "./host";
 
 /** The type of the Socket.IO packet for an event. */
 const EVENT = 2;

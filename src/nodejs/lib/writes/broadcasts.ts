@@ -1,12 +1,13 @@
 // Delivers the broadcasts of one namespace to its local clients: in batches if the room is busy, and otherwise through Socket.IO.
 
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
+import { isOriginalApply, isOriginalBroadcast, isOriginalExcept } from "../internals/batching";
+import type { Socket } from "../internals/types";
 import { performance } from "../timers";
 import { Activity, type Pace } from "./activity";
 import { Message } from "./batch";
 import type { Part } from "./frames";
 import type { Writes } from "./index";
-import { type Socket, isOriginalApply, isOriginalBroadcast, isOriginalExcept } from "./internals";
 import { type Ids, Members } from "./members";
 import type { Outlet } from "./outlet";
 

@@ -8,9 +8,10 @@
 
 import type { EventEmitter } from "node:events";
 import { clientsOf } from "../connections";
+import { allowFlushListener } from "../internals/batching";
+import type { Client, Connection, Stream } from "../internals/types";
 import { setImmediate, setTimeout } from "../timers";
 import type { Message } from "./batch";
-import { type Client, type Connection, type Stream, allowFlushListener } from "./internals";
 import type { Ids } from "./members";
 import { Outlet } from "./outlet";
 

@@ -2,7 +2,7 @@
 // follows joins and leaves, also those that a listener makes during the visit.
 
 import type { Adapter, BroadcastOptions } from "socket.io-adapter";
-import type { Client, Socket } from "./internals";
+import type { Client, Socket } from "../internals/types";
 import type { Outlet } from "./outlet";
 
 /** The socket ids of a room, or of the whole namespace. */

@@ -1,9 +1,10 @@
 // Puts batches into the write buffer of one connection. Order, backpressure and closing stay with engine.io.
 
+import { isObserved, isWebSocketOpen, takesFrames } from "../internals/batching";
+import type { Client, Connection } from "../internals/types";
 import { type Pings, pingsOf } from "../replay/heartbeats";
 import { BATCH_BYTES, Batch, type Message, type Packet } from "./batch";
 import { textFrame } from "./frames";
-import { type Client, type Connection, isObserved, isWebSocketOpen, takesFrames } from "./internals";
 import { TlsFlusher } from "./tls";
 
 const PING: Packet = { type: "ping", options: { wsPreEncodedFrame: [textFrame("2")] } };

@@ -1,7 +1,7 @@
 // Node.js reports a finished TLS write just before the immediates of a turn, and batches are written in an immediate. So the transport would be
 // busy for all of the next turn, and drop its volatile messages. Here it is ready as soon as the kernel has the batch, as it is without TLS.
 
-import type { Connection, Stream } from "./internals";
+import type { Connection, Stream } from "../internals/types";
 
 export class TlsFlusher {
   /** Whether the transport was made ready for a write that it has not reported yet. */

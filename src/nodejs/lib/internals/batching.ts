@@ -1,55 +1,8 @@
-// The private members of Socket.IO, engine.io and `ws` that batching uses, and the tests for whether a connection may get batches. A batch bypasses
-// the methods and events through which applications observe packets. Anything unknown counts as an observer, which only costs speed.
+// Tests whether a connection may get batches. A batch bypasses the methods and events through which applications observe packets. Anything
+// unknown counts as an observer, which only costs speed.
 
-import type { EventEmitter } from "node:events";
-import type { Packet } from "./batch";
-import type { Part } from "./frames";
-
-export interface Socket {
-  connected: boolean;
-  client: Client;
-  _anyOutgoingListeners?: unknown[];
-  notifyOutgoingListeners?(packet: object): void;
-}
-
-export interface Client {
-  conn: Connection;
-  writeToEngine(parts: Part[], options: object): void;
-}
-
-/** An engine.io socket. */
-export interface Connection extends EventEmitter {
-  readyState: string;
-  protocol: number;
-  server: EventEmitter;
-  transport: Transport;
-  writeBuffer: Packet[];
-  write: unknown;
-  sendPacket: unknown;
-  flush(): void;
-  close(discard?: boolean): unknown;
-}
-
-interface Transport extends EventEmitter {
-  name: string;
-  writable: boolean | 0;
-  supportsBinary?: boolean;
-  socket?: { readyState?: number; _socket?: Stream; _sender?: { _socket?: Stream } };
-  send: unknown;
-  /** Since engine.io 6.6, which also has the event `ready`. */
-  _onSentLast?: unknown;
-  _canSendPreEncodedFrame?(packet: Packet): boolean;
-}
-
-export interface Stream {
-  encrypted?: boolean;
-  writableLength?: number;
-  writableCorked?: number;
-  /** With TLS, the parent is the TCP handle. Its queue has the bytes that the kernel has not taken. */
-  _handle?: { _parent?: { writeQueueSize?: number } } | null;
-  cork?(): void;
-  uncork(): void;
-}
+import type { Packet } from "../writes/batch";
+import type { Client, Connection } from "./types";
 
 const OPEN = 1;
 const PRE_ENCODED: Packet = { type: "message", options: { wsPreEncodedFrame: [] } };

@@ -1,0 +1,243 @@
+// Socket.IO, engine.io, `ws` and Node.js as this package sees them. No other file of the server declares their private members.
+//
+// `Private` has the members that are private, protected or undocumented in their library. Each needs a row in `members.ts`.
+
+import type { EventEmitter } from "node:events";
+import type { IncomingMessage, Server as NodeHttpServer, ServerResponse } from "node:http";
+import type { Duplex } from "node:stream";
+import type { BroadcastOptions } from "socket.io-adapter";
+import type { Packet } from "../writes/batch";
+import type { Part } from "../writes/frames";
+
+export interface Private {
+  Server: {
+    _nsps: Map<string, Namespace>;
+    _parser: object;
+    encoder: object;
+    /** Before Socket.IO 4.6, it is set after the first adapter. */
+    opts?: { connectionStateRecovery?: object; maxHttpBufferSize?: number; pingInterval?: number; pingTimeout?: number };
+    parentNsps: Map<unknown, unknown>;
+  };
+  Namespace: {
+    _ids: number;
+    _onServerSideEmit(args: unknown[]): void;
+    _preConnectSockets?: Map<string, Socket>;
+    /** The middlewares, and the method that runs them. An emitter's namespace has neither. */
+    _fns?: unknown[];
+    run?(socket: Socket, done: (error?: Error) => void): void;
+  };
+  Socket: {
+    acks: Map<number, unknown>;
+    pid?: string;
+    packet(packet: SocketPacket, options?: object): void;
+    onevent(packet: SocketPacket): void;
+    ack(id: number): () => void;
+    leaveAll(): void;
+    _onclose(...args: unknown[]): unknown;
+    _cleanup?(): void;
+    _anyOutgoingListeners?: unknown[];
+    notifyOutgoingListeners?(packet: object): void;
+  };
+  Client: {
+    writeToEngine(parts: Part[], options: object): void;
+  };
+  BroadcastOperator: {
+    adapter?: object;
+    rooms?: Set<string>;
+    exceptRooms?: Set<string>;
+    flags?: BroadcastOptions["flags"];
+  };
+  Adapter: {
+    encoder: object;
+    apply(opts: BroadcastOptions, action: (socket: Socket) => void): void;
+    _encode(packet: object, options: object): Part[];
+    computeExceptSids?: unknown;
+  };
+  Decoder: {
+    opts?: Record<string, unknown>;
+  };
+  Engine: {
+    /** The local sessions, by id. */
+    clients: Record<string, Connection>;
+    /** Absent if the server does not use the Node.js HTTP server. */
+    onWebSocket?(req: Request, socket: Duplex, webSocket: AcceptedWebSocket): void;
+  };
+  Request: {
+    _query?: Record<string, unknown>;
+  };
+  Connection: {
+    id: string;
+    server: EventEmitter;
+    upgrading?: boolean;
+    writeBuffer: Packet[];
+    sendPacket?(type: "ping"): void;
+    flush(): void;
+    onClose(reason: string): void;
+  };
+  Transport: {
+    writable: boolean | 0;
+    supportsBinary?: boolean;
+    discard?(): void;
+    onError(reason: string): void;
+  };
+  PollingTransport: {
+    res?: PollResponse;
+    write?(payload: unknown, options: unknown): void;
+  };
+  WebSocketTransport: {
+    socket?: WebSocket;
+    send?(packets: unknown[]): void;
+    doClose?(onClosed?: () => void): void;
+    /** Since engine.io 6.6, which also has the event `ready`. */
+    _onSentLast?: unknown;
+    _canSendPreEncodedFrame?(packet: Packet): boolean;
+  };
+  WebSocket: {
+    _socket?: Stream | null;
+    _sender?: { _socket?: Stream };
+  };
+}
+
+type PrivateOf<Owner extends keyof Private> = Private[Owner];
+
+export interface Server extends PrivateOf<"Server"> {
+  engine?: Engine;
+  httpServer?: HttpServer;
+  /** Since Socket.IO 4.6, like connection state recovery. */
+  serverSideEmitWithAck?: unknown;
+  bind(engine: Engine): unknown;
+  close(listener?: (error?: Error) => void): unknown;
+}
+
+export interface Namespace extends PrivateOf<"Namespace"> {
+  server: Server;
+  sockets: Map<string, Socket>;
+  adapter: { close(): unknown };
+}
+
+export interface Socket extends PrivateOf<"Socket"> {
+  id: string;
+  connected: boolean;
+  recovered?: boolean;
+  rooms: Set<any>;
+  data: unknown;
+  handshake: { auth?: { roomcast?: unknown } };
+  conn: Connection;
+  client: Client;
+  join(rooms: unknown): unknown;
+  disconnect(close?: boolean): unknown;
+  listenersAnyOutgoing?(): unknown[];
+}
+
+export interface SocketPacket {
+  type: number;
+  data?: any;
+  id?: number;
+}
+
+export interface Client extends PrivateOf<"Client"> {
+  conn: Connection;
+}
+
+/** An engine.io server. */
+export interface Engine extends EventEmitter, PrivateOf<"Engine"> {
+  opts: {
+    transports?: string[];
+    allowUpgrades?: boolean;
+    allowEIO3?: boolean;
+    allowRequest?: any;
+    perMessageDeflate?: unknown;
+    maxHttpBufferSize: number;
+    maxBufferedChunks?: number;
+    httpRequestBodyTimeout?: number;
+  };
+  clientsCount: number;
+  handleRequest(req: IncomingMessage, res: ServerResponse): void;
+  handleUpgrade(req: IncomingMessage, socket: Duplex, head: Buffer): void;
+  close(): unknown;
+}
+
+export type Request = IncomingMessage & Private["Request"];
+
+/** An engine.io socket, which is one session. */
+export interface Connection extends EventEmitter, PrivateOf<"Connection"> {
+  readyState: string;
+  /** The Engine.IO protocol version. */
+  protocol: number;
+  /** The handshake request. Absent with WebTransport. */
+  request?: Request;
+  transport: Transport;
+  write: unknown;
+  close(discard?: boolean): unknown;
+}
+
+export interface Transport extends EventEmitter, PrivateOf<"Transport">, PrivateOf<"PollingTransport">, PrivateOf<"WebSocketTransport"> {
+  name: string;
+}
+
+/** The response to a poll. It holds its own copy of the packets until the client has read them. */
+export interface PollResponse {
+  writableFinished?: boolean;
+  destroyed?: boolean;
+  destroy?(): void;
+}
+
+/** A WebSocket of `ws`, or of another library with a part of its interface. */
+export interface WebSocket extends PrivateOf<"WebSocket"> {
+  readyState?: number;
+  bufferedAmount?: number;
+  /** In uWebSockets.js only. */
+  getBufferedAmount?(): number;
+  send(data: string): unknown;
+  ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
+  on?(event: "pong", listener: (data: Buffer) => void): unknown;
+  once?(event: "close", listener: () => void): unknown;
+  terminate?(): unknown;
+}
+
+/** A WebSocket of `ws`, as a framework passes it to engine.io. */
+export interface AcceptedWebSocket {
+  readonly readyState: number;
+  on(event: "message", listener: (data: Buffer, isBinary: boolean) => void): unknown;
+  on(event: "close", listener: (code: number, reason: Buffer) => void): unknown;
+  on(event: "pong", listener: (data: Buffer) => void): unknown;
+  on(event: "open" | "error", listener: () => void): unknown;
+  send(data: Buffer, options: { binary: boolean }, onSent: () => void): void;
+  send(text: string): void;
+  pause(): void;
+  resume(): void;
+  close(code?: number, reason?: Buffer): void;
+  terminate(): void;
+}
+
+// The private members of Node.js are not checked. Deno and Bun lack some of them, so each use has a fallback.
+
+/** The TCP or TLS connection of a WebSocket. */
+export interface Stream extends NodeSocket {
+  encrypted?: boolean;
+  writableLength?: number;
+  writableCorked?: number;
+  cork?(): void;
+  uncork(): void;
+  end?(): unknown;
+}
+
+export interface NodeSocket {
+  _handle?: Handle | null;
+  _httpMessage?: { writableEnded?: boolean };
+  parser?: unknown;
+}
+
+export interface HttpServer extends NodeHttpServer {
+  _handle?: Handle | null;
+  _connections?: number;
+}
+
+interface Handle {
+  fd?: number;
+  bytesWritten?: number;
+  /** The bytes that the kernel has not taken. */
+  writeQueueSize?: number;
+  /** With TLS, the handle of the TCP connection. */
+  _parent?: Handle;
+}
