@@ -5,6 +5,7 @@ import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
 import { awaitConfirmations, prepareHangUp } from "./hang-up";
 import type { HttpServer, Namespace, Server } from "./internals/types";
+import { wrap, wrapNextCall } from "./internals/wrap";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
 import { QuietConnections, REQUEST_MS } from "./quiet-connections";
@@ -20,7 +21,6 @@ const POLL_MS = 10;
  * keeps the port until the adapters have closed, and versions before 4.7.5 neither close them nor return a promise.
  */
 export function closeInOrder(io: Server, node: Node): void {
-  const close = io.close.bind(io);
   const quiet = new QuietConnections();
   const sticky = new StickyRequests();
   onAttached(io, (httpServer, engine) => {
@@ -29,7 +29,7 @@ export function closeInOrder(io: Server, node: Node): void {
     // After the code that sets up the server.
     process.nextTick(() => takeOverClients(io.engine));
   });
-  io.close = async (listener?: (error?: Error) => void): Promise<void> => {
+  wrap(io, "close", (close) => async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
     repelClients(io.engine);
     if (io.engine) {
@@ -63,7 +63,7 @@ export function closeInOrder(io: Server, node: Node): void {
     // Socket.IO closes the HTTP server right after the adapters.
     void closeAdapters(io, namespaces).then(() => nextTurn()).then(onAdaptersClosed);
     await Promise.all([closed.finally(() => ended), departed]);
-  };
+  });
 }
 
 /** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */
@@ -99,17 +99,17 @@ async function closeAdapters(io: Server, namespaces: Set<Namespace>): Promise<vo
 
 /** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
 function freePort(httpServer: HttpServer, end: Promise<void>, quiet: QuietConnections): void {
-  const { close, closeIdleConnections, emit, listening }: any = httpServer;
+  const { closeIdleConnections, listening } = httpServer;
   let hasEnded = false;
   let isDelayed = false;
-  httpServer.emit = (event: string, ...args: unknown[]) => {
+  wrap(httpServer, "emit", (emit) => (event: string, ...args: unknown[]) => {
     if (event !== "close" || hasEnded) {
-      return emit.call(httpServer, event, ...args);
+      return emit(event, ...args);
     }
     // The event comes twice if the application has closed the HTTP server, too.
     isDelayed = true;
     return true;
-  };
+  });
   void end.then(() => {
     hasEnded = true;
     if (isDelayed) {
@@ -119,15 +119,14 @@ function freePort(httpServer: HttpServer, end: Promise<void>, quiet: QuietConnec
   // Bun does not report its connections.
   const endIdle = httpServer._connections ? () => quiet.endIdle() : closeIdleConnections;
   if (listening) {
-    // Socket.IO would get an error, because the server is closed already.
-    httpServer.close = (listener) => {
-      httpServer.close = close;
-      endIdle?.call(httpServer);
-      return listener ? httpServer.once("close", listener) : httpServer;
-    };
     // `close` calls it, also when another Socket.IO server closes the same HTTP server.
     httpServer.closeIdleConnections = endIdle;
     void end.then(() => (httpServer.closeIdleConnections = closeIdleConnections));
-    closePort(httpServer, () => close.call(httpServer));
+    closePort(httpServer, () => httpServer.close());
+    // Socket.IO would get an error, because the server is closed already.
+    wrapNextCall(httpServer, "close", () => (listener) => {
+      endIdle?.call(httpServer);
+      return listener ? httpServer.once("close", listener) : httpServer;
+    });
   }
 }

@@ -3,6 +3,7 @@
 import cluster from "node:cluster";
 import { NO_PACKET } from "./hang-up";
 import type { Connection, Engine, Server } from "./internals/types";
+import { wrap } from "./internals/wrap";
 import { attractClients, repelClients } from "./sticky";
 import { performance, sleep } from "./timers";
 
@@ -78,20 +79,19 @@ export async function awaitLastPolls(engine: any, latest: number): Promise<void>
 
 /** A framework that accepts WebSockets itself passes them to `onWebSocket`, which does not ask `allowRequest`. */
 function guardWebSockets(engine: Engine): void {
-  const { onWebSocket } = engine;
-  if (!onWebSocket || guarded.has(engine)) {
+  if (guarded.has(engine)) {
     return;
   }
   guarded.add(engine);
-  engine.onWebSocket = (req, socket, webSocket) => {
+  wrap(engine, "onWebSocket", (accept) => (req, socket, webSocket) => {
     if (req._query?.sid || !refusals.has(engine.opts.allowRequest)) {
-      return onWebSocket.call(engine, req, socket, webSocket);
+      return accept(req, socket, webSocket);
     }
     webSocket.on("error", () => {});
     // The official client ignores a close before the handshake until its timeout, but retries at once after a message that is no packet.
     webSocket.send(NO_PACKET);
     webSocket.close(TRY_AGAIN);
-  };
+  });
 }
 
 /** The clients of an engine.io server. `@socket.io/bun-engine` keeps them in a map. */

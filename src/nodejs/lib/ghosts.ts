@@ -2,16 +2,13 @@
 // Versions without `Socket._cleanup`, such as 4.4, keep them for ever, also after a refusal, and let a disconnected socket join further rooms.
 
 import type { Connection, Namespace, Socket } from "./internals/types";
+import { wrap } from "./internals/wrap";
 
 /** The sockets of each connection that are in a middleware. */
 const connecting = new WeakMap<Connection, Set<Socket>>();
 
 export function preventGhosts(nsp: Namespace): void {
-  const run = nsp.run?.bind(nsp);
-  if (!run) {
-    return;
-  }
-  nsp.run = (socket, done) => {
+  wrap(nsp, "run", (run) => (socket, done) => {
     // A recovered socket shares its id with its successor, and Socket.IO's own cleanup stores its rooms for that one.
     const waiting = nsp._fns?.length && !socket.recovered ? connectingOn(socket.conn).add(socket) : undefined;
     run(socket, (error) => {
@@ -22,7 +19,7 @@ export function preventGhosts(nsp: Namespace): void {
         process.nextTick(() => (socket.connected ? banishAtDisconnect(socket) : banish(socket)));
       }
     });
-  };
+  });
 }
 
 function connectingOn(conn: Connection): Set<Socket> {
@@ -37,14 +34,13 @@ function connectingOn(conn: Connection): Set<Socket> {
 }
 
 function banishAtDisconnect(socket: Socket): void {
-  const disconnect = socket._onclose.bind(socket);
-  socket._onclose = (...args) => {
+  wrap(socket, "_onclose", (disconnect) => (...args) => {
     try {
       return disconnect(...args);
     } finally {
       banish(socket);
     }
-  };
+  });
 }
 
 function banish(socket: Socket): void {

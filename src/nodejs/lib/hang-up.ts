@@ -3,6 +3,7 @@
 
 import { randomBytes } from "node:crypto";
 import type { Connection, Transport, WebSocket } from "./internals/types";
+import { wrap } from "./internals/wrap";
 import { inform } from "./log";
 import { clearTimeout, setTimeout } from "./timers";
 
@@ -166,11 +167,10 @@ function limitClosing(webSocket: WebSocket): void {
 function omitCloseFrame(session: Connection): void {
   const { transport, server = session } = session;
   const webSocket = transport?.socket;
-  const doClose = transport?.doClose?.bind(transport);
-  if (transport?.name !== "websocket" || !webSocket || !doClose) {
+  if (transport?.name !== "websocket" || !webSocket) {
     return;
   }
-  transport.doClose = (onClosed) => {
+  wrap(transport, "doClose", (doClose) => (onClosed) => {
     if (broken.has(session)) {
       // First, because uWebSockets.js reports the end synchronously, with another reason.
       onClosed?.();
@@ -183,14 +183,11 @@ function omitCloseFrame(session: Connection): void {
     confirmations.set(server, pending.add(confirmed));
     void confirmed.then(() => pending.delete(confirmed));
     onClosed?.();
-  };
+  });
 }
 
 function omitClosePacket(transport: Transport): void {
-  const write = transport.write?.bind(transport);
-  if (write) {
-    transport.write = (payload, options) => write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options);
-  }
+  wrap(transport, "write", (write) => (payload, options) => write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options));
 }
 
 /** A payload with messages stays readable. The client's next poll then fails, because its session is unknown. */

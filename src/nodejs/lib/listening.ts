@@ -2,6 +2,7 @@
 
 import cluster from "node:cluster";
 import type { Engine, HttpServer, Server } from "./internals/types";
+import { wrap } from "./internals/wrap";
 import type { NativeNode } from "./native";
 
 type Native = Pick<NativeNode, "setListening">;
@@ -21,11 +22,10 @@ export function onAttached(io: Server, listener: (httpServer: HttpServer, engine
     }
   };
   // `attach` calls this once it has set the HTTP server.
-  const { bind } = io;
-  io.bind = (engine) => {
+  wrap(io, "bind", (bind) => (engine) => {
     watch(io, engine);
-    return bind.call(io, engine);
-  };
+    return bind(engine);
+  });
   watch(io, io.engine);
 }
 
@@ -39,13 +39,12 @@ function watchServer(httpServer: HttpServer, native: Native): void {
   };
   httpServer.on("listening", opened);
   // The `close` event is too late: it waits for the last connection to end.
-  const close = httpServer.close.bind(httpServer);
-  httpServer.close = (listener) => {
+  wrap(httpServer, "close", (close) => (listener) => {
     httpServer.off("connection", opened);
     servers.delete(httpServer);
     report();
     return close(listener);
-  };
+  });
   if (httpServer.listening) {
     opened();
   } else {

@@ -4,6 +4,7 @@
 import type { Server, Socket } from "node:net";
 import { CONFIRM_MS } from "./hang-up";
 import type { Engine, NodeSocket } from "./internals/types";
+import { wrap } from "./internals/wrap";
 import { inform } from "./log";
 import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
 
@@ -40,12 +41,11 @@ export class QuietConnections {
     connectionsOf(httpServer).forEach(add);
     // With TLS, the first socket also counts the bytes of the handshake.
     httpServer.on("connection", add).on("secureConnection", add);
-    const onWebSocket = engine?.onWebSocket;
-    if (onWebSocket) {
-      engine.onWebSocket = (request, ...rest) => {
+    if (engine) {
+      wrap(engine, "onWebSocket", (accept) => (request, ...rest) => {
         if (request.socket) webSockets.add(request.socket);
-        return onWebSocket.call(engine, request, ...rest);
-      };
+        return accept(request, ...rest);
+      });
     }
   }
 

@@ -6,6 +6,7 @@ import { type IncomingMessage, type Server, createServer } from "node:http";
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import type { Engine, Server as SocketIoServer } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeNode, NativePipeListener } from "../native";
 import { type Handlers, sessionId } from "./engine-io";
 import { Forwarder, openSocket } from "./forwarder";
@@ -74,13 +75,12 @@ export class AnyServer implements InterceptorHost {
       return;
     }
     this.servers.add(io);
-    const bind = io.bind.bind(io);
-    io.bind = (engine) => {
+    wrap(io, "bind", (bind) => (engine) => {
       const bound = bind(engine);
       // Earlier adapters of this server have done the same by now, so the latest one wins.
       this.addEngine(engine, io.httpServer);
       return bound;
-    };
+    });
     if (io.engine) {
       this.addEngine(io.engine, io.httpServer);
     }

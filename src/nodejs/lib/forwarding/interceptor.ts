@@ -4,6 +4,7 @@ import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { prepareHangUp } from "../hang-up";
 import { allowFlushListener } from "../internals/batching";
 import type { AcceptedWebSocket, Engine, Connection as EngineSocket } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeNode } from "../native";
 import { type Connection, type Handlers, type Packet, query, sessionId, token } from "./engine-io";
 import type { Forward, Forwarder } from "./forwarder";
@@ -33,7 +34,7 @@ export const interceptors = new WeakMap<object, EngineIoInterceptor>();
 /** Makes an engine.io server forward the requests whose session is on another server. */
 export class EngineIoInterceptor {
   /** The original handlers of engine.io. */
-  readonly original: Handlers;
+  readonly original = {} as Handlers;
   /** The requests and WebSockets that are being forwarded, oldest first. */
   readonly forwards = new Set<Forward>();
   /** When the last upgrade was forwarded, on the `performance` clock. */
@@ -48,12 +49,6 @@ export class EngineIoInterceptor {
     httpServer?: Server,
   ) {
     interceptors.set(engine, this);
-    const handleRequest = engine.handleRequest.bind(engine);
-    this.original = {
-      handleRequest: (req, res) => this.checkPoll(req, res, () => handleRequest(req, res)),
-      handleUpgrade: engine.handleUpgrade.bind(engine),
-      onWebSocket: engine.onWebSocket?.bind(engine),
-    };
     allowFlushListener(engine);
     engine.on("flush", (socket: EngineSocket, [packet]: Packet[]) => {
       // Socket.IO 2 clients also use the session id as their socket id.
@@ -64,23 +59,30 @@ export class EngineIoInterceptor {
         this.anyServer.native.beginPolls(encodeURIComponent(JSON.parse(packet.data).sid), token(socket.request));
       }
     });
-    engine.handleRequest = (req, res) => this.handleRequest(req, res);
-    engine.handleUpgrade = (req, socket, head) => this.handleUpgrade(req, socket, head);
-    engine.onWebSocket = (req, socket, webSocket) => this.onWebSocket(req, socket, webSocket);
+    wrap(engine, "handleRequest", (next) => {
+      this.original.handleRequest = (req, res) => this.checkPoll(req, res, () => next(req, res));
+      return (req, res) => this.handleRequest(req, res);
+    });
+    wrap(engine, "handleUpgrade", (next) => {
+      this.original.handleUpgrade = next;
+      return (req, socket, head) => this.handleUpgrade(req, socket, head);
+    });
+    wrap(engine, "onWebSocket", (next) => {
+      this.original.onWebSocket = next;
+      return (req, socket, webSocket) => this.onWebSocket(req, socket, webSocket);
+    });
     const end = () => this.forwards.forEach((forward) => forward.destroy());
-    const close = engine.close.bind(engine);
-    engine.close = () => {
+    wrap(engine, "close", (close) => () => {
       end();
       return close();
-    };
+    });
     if (httpServer) {
       // The HTTP server also waits for forwarded clients, and some applications close it before the Socket.IO server.
-      const close = httpServer.close.bind(httpServer);
-      httpServer.close = (listener) => {
+      wrap(httpServer, "close", (close) => (listener) => {
         // If the HTTP server listens again by then, `isClosing` is false, and these clients stay.
         void endUpgrades({ engine, httpServer }).then(() => this.isClosing && end());
         return close(listener);
-      };
+      });
     }
   }
 

@@ -3,6 +3,7 @@
 
 import type { Adapter } from "socket.io-adapter";
 import type { Socket } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeNamespace } from "../native";
 import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
@@ -109,18 +110,17 @@ export class PresenceReporter {
       return;
     }
     this.hooked.add(socket);
-    const { onevent } = socket;
-    socket.onevent = (packet) => {
+    wrap(socket, "onevent", (onevent) => (packet) => {
       const handlers = this.handlers.get(packet.data?.[0]);
       if (!handlers) {
-        return onevent.call(socket, packet);
+        return onevent(packet);
       }
       handlers.forEach((handler) => handler(socket.id));
       if (packet.id !== undefined) {
         // A client with the option `retries` sends nothing else until it has this acknowledgement.
         socket.ack(packet.id)();
       }
-    };
+    });
   }
 
   /** Whether a connected socket is in a room. Its private room, which is named after its id, does not count. */

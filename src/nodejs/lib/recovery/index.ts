@@ -10,6 +10,7 @@
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
 import type { Socket } from "../internals/types";
+import { wrapNextCall } from "../internals/wrap";
 import type { Payload } from "../packets";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
@@ -164,27 +165,25 @@ export class Recovery {
  * buffers such early messages even if the connection breaks, and then gets them a second time over the next connection.
  */
 function sendMissed(socket: Socket, missed: () => unknown[][]): void {
-  // Shadows the prototype method for one call.
-  socket.packet = (connected, options) => {
-    delete (socket as Partial<Socket>).packet;
+  wrapNextCall(socket, "packet", (write) => (connected, options) => {
     const events = missed();
-    const send = () => events.forEach((data) => socket.packet({ type: EVENT, data }));
+    const send = () => events.forEach((data) => write({ type: EVENT, data }));
     const { conn } = socket;
     const { transport } = conn;
     if (transport.name !== "polling") {
       // Each message arrives separately. A connected client remembers the offset of the last one.
-      socket.packet(connected, options);
+      write(connected, options);
       return send();
     }
     // One poll response carries all of them, and arrives atomically. So Socket.IO's order is safe.
     const { writable } = transport;
     transport.writable = false;
     send();
-    socket.packet(connected, options);
+    write(connected, options);
     transport.writable = writable;
     // It is not `true` if no poll is pending, or if the transport is corked for messages from other servers.
     if (writable === true) {
       conn.flush();
     }
-  };
+  });
 }

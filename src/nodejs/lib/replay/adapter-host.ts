@@ -1,6 +1,7 @@
 // Implements the `Host` of replay on an adapter. The namespace is hooked only if `keepMissed` is set.
 
 import type { Namespace, Socket } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeNamespace } from "../native";
 import type { Node } from "../node";
 import type { Packets } from "../packets";
@@ -44,8 +45,7 @@ export function hostOf(adapter: AdapterParts): Host {
 /** Keeps the field `roomcast` of each socket from before the middlewares, which may replace `auth` with a validated copy. */
 function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
   const handshakes = new WeakMap<Socket, unknown>();
-  const run = nsp.run!.bind(nsp);
-  nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
+  wrap(nsp, "run", (run) => (socket, done) => {
     const handshake = socket.handshake.auth?.roomcast;
     if (handshake === undefined) {
       return run(socket, done);
@@ -53,7 +53,7 @@ function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
     handshakes.set(socket, handshake);
     // Socket.IO discards a socket whose connection has closed meanwhile. The error makes sure that it never connects without its middlewares.
     admit(() => (socket.conn.readyState === "open" ? run(socket, done) : done(new Error("the connection has closed"))));
-  };
+  });
   return handshakes;
 }
 
@@ -61,8 +61,7 @@ function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
 function trackMiddlewares(adapter: AdapterParts): Map<string, Socket> {
   const { nsp } = adapter;
   const connecting = new Map<string, Socket>();
-  const run = nsp.run!.bind(nsp);
-  nsp.run = (socket: Socket, done: (error?: Error) => void): void => {
+  wrap(nsp, "run", (run) => (socket, done) => {
     const forget = (): boolean => connecting.delete(socket.id);
     connecting.set(socket.id, socket);
     socket.conn.once("close", forget);
@@ -77,6 +76,6 @@ function trackMiddlewares(adapter: AdapterParts): Map<string, Socket> {
         }
       });
     });
-  };
+  });
   return connecting;
 }

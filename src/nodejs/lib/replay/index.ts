@@ -6,6 +6,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
 import { hangUp } from "../hang-up";
 import type { Socket } from "../internals/types";
+import { wrapNextCall } from "../internals/wrap";
 import type { Payload, Received } from "../packets";
 import { isShared, nameOf, twin } from "../rooms";
 import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
@@ -103,17 +104,15 @@ export class Replay {
       return;
     }
     session.willConnect();
-    const { packet: write } = socket;
-    socket.packet = (packet, options) => {
-      socket.packet = write;
-      socket.packet(packet, options);
+    wrapNextCall(socket, "packet", (write) => (packet, options) => {
+      write(packet, options);
       if (!this.ended.has(socket)) {
         if (session.version === 1) {
           this.legacy.add(session);
         }
         session.connected();
       }
-    };
+    });
   }
 
   /** A socket leaves all rooms: because it ends, or because the application has called `leaveAll`. Returns whether it keeps its session. */

@@ -3,6 +3,7 @@
 
 import { isMark } from "../client";
 import type { Socket } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeSession } from "../native";
 import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
@@ -62,16 +63,14 @@ export class Session {
     this.stage = "connected";
     socket.conn.off("close", this.onAbort);
     // The adapter cannot tell a disconnect from `leaveAll`, and applications remove listeners.
-    const disconnect = socket._onclose.bind(socket);
-    socket._onclose = (...args) => {
+    wrap(socket, "_onclose", (disconnect) => (...args) => {
       this.stage = "disconnecting";
       return disconnect(...args);
-    };
-    const kick = socket.disconnect.bind(socket);
-    socket.disconnect = (close) => {
+    });
+    wrap(socket, "disconnect", (kick) => (close) => {
       this.writeRevoked();
       return kick(close);
-    };
+    });
   }
 
   /** The CONNECT packet has been written. The engine sends no direct record before this. */
@@ -262,9 +261,8 @@ export class Session {
 
 /** Escapes the events of `socket.emit`, which do not pass the adapter, for a version-1 client. */
 function escapeEmits(socket: Socket): void {
-  const write = socket.packet.bind(socket);
-  socket.packet = (packet, options) => {
+  wrap(socket, "packet", (write) => (packet, options) => {
     const isAmbiguous = packet.type === EVENT && isMark(packet.data.at(-1));
     write(isAmbiguous ? { ...packet, data: [...packet.data, ESCAPE] } : packet, options);
-  };
+  });
 }
