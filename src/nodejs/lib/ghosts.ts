@@ -9,6 +9,9 @@ const connecting = new WeakMap<Connection, Set<Socket>>();
 
 export function preventGhosts(nsp: Namespace): void {
   wrap(nsp, "run", (run) => (socket, done) => {
+    if (!socket.leaveAll) {
+      return run(socket, done);
+    }
     // A recovered socket shares its id with its successor, and Socket.IO's own cleanup stores its rooms for that one.
     const waiting = nsp._fns?.length && !socket.recovered ? connectingOn(socket.conn).add(socket) : undefined;
     run(socket, (error) => {

@@ -3,6 +3,7 @@
 
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { RESERVED_EVENTS } from "../emitter";
+import { checkFeature } from "../internals/check";
 import type { NativeWatch } from "../native";
 import { callUser } from "../node";
 import { isShared, nameOf } from "../rooms";
@@ -152,6 +153,7 @@ export function informPresence(namespace: NamespaceOrServer, event: string, opti
   if (!checkFunction("value", options?.value)) {
     throw new TypeError("the option value is missing: expected a function that returns what clients see, like ({ clients }) => clients.length");
   }
+  checkFeature(adapter.nsp.server, "informPresence");
   return pushPresence(adapter, adapter.telling, event, options);
 }
 
