@@ -1,5 +1,6 @@
 // Lints the JavaScript and TypeScript of the whole repository: `just lint` runs it from the root.
 
+import { readFileSync } from "node:fs";
 import js from "@eslint/js";
 import { defineConfig, globalIgnores } from "eslint/config";
 import globals from "globals";
@@ -22,6 +23,18 @@ const OLDER = [
 /** Build output. `src/client` holds the committed output of `src/nodejs/bundle.mjs`. */
 const GENERATED = ["**/dist", "**/target", "src/client"];
 
+/** The names with an underscore that the npm package's list of private members declares. */
+const DECLARED = readFileSync(new URL("../../src/nodejs/lib/internals/types.ts", import.meta.url), "utf8").match(/\b_\w+/g);
+const UNDECLARED = `/^(?!(${DECLARED.join("|")})$)_/`;
+
+/** The ways around that list. `internals-uses.test.mjs` finds the private names without an underscore. */
+const PRIVATE_USES = [
+  ":matches(TSPropertySignature, TSMethodSignature)[key.name=/^_/]",
+  `MemberExpression[property.name=${UNDECLARED}][object.type!="ThisExpression"]`,
+  `MemberExpression[property.value=${UNDECLARED}]`,
+  `ObjectPattern > Property[key.name=${UNDECLARED}]`,
+].map((selector) => ({ selector, message: "Declare private members in lib/internals/types.ts, so that they are checked at the start." }));
+
 export default defineConfig(
   globalIgnores([...GENERATED, ...OLDER]),
   js.configs.recommended,
@@ -36,6 +49,7 @@ export default defineConfig(
     },
   },
   { files: ["**/*.cjs"], rules: { "@typescript-eslint/no-require-imports": "off" } },
+  { files: ["src/nodejs/lib/**"], ignores: ["src/nodejs/lib/internals/types.ts"], rules: { "no-restricted-syntax": ["error", ...PRIVATE_USES] } },
   // Functions here run in a page.
   { files: ["cluster-tests/js/**"], languageOptions: { globals: globals.browser } },
   // The scripts of the dashboard are one program.
