@@ -1,12 +1,14 @@
 // Gives `io.close()` the same shutdown order in every version of Socket.IO. The HTTP server reports `close` only after the node has drained.
 
-import type { IncomingMessage, Server, ServerResponse } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
 import { awaitConfirmations, prepareHangUp } from "./hang-up";
+import type { HttpServer, Namespace, Server } from "./internals/types";
+import { wrap, wrapNextCall } from "./internals/wrap";
 import { onAttached } from "./listening";
 import type { Node } from "./node";
-import { type Engine, QuietConnections, REQUEST_MS } from "./quiet-connections";
+import { QuietConnections, REQUEST_MS } from "./quiet-connections";
 import { repelClients, takeOverClients } from "./sticky";
 import { StickyRequests } from "./sticky-requests";
 import { nextTurn, sleep } from "./timers";
@@ -18,24 +20,23 @@ const POLL_MS = 10;
  * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
  * keeps the port until the adapters have closed, and versions before 4.7.5 neither close them nor return a promise.
  */
-export function closeInOrder(io: any, node: Node): void {
-  const close = io.close.bind(io);
+export function closeInOrder(io: Server, node: Node): void {
   const quiet = new QuietConnections();
   const sticky = new StickyRequests();
   onAttached(io, (httpServer, engine) => {
-    quiet.watch(httpServer, engine as Engine | undefined);
-    sticky.watch(httpServer as Server, engine);
+    quiet.watch(httpServer, engine);
+    sticky.watch(httpServer, engine);
     // After the code that sets up the server.
     process.nextTick(() => takeOverClients(io.engine));
   });
-  io.close = async (listener?: (error?: Error) => void): Promise<void> => {
+  wrap(io, "close", (close) => async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
     repelClients(io.engine);
     if (io.engine) {
       clientsOf(io.engine).forEach(prepareHangUp);
     }
     // Collected now, because a namespace may be removed with its last client.
-    const namespaces = new Set<any>(io._nsps.values());
+    const namespaces = new Set<Namespace>(io._nsps.values());
     let end = () => {};
     const ended = new Promise<void>((resolve) => (end = resolve));
     if (io.httpServer) {
@@ -62,11 +63,11 @@ export function closeInOrder(io: any, node: Node): void {
     // Socket.IO closes the HTTP server right after the adapters.
     void closeAdapters(io, namespaces).then(() => nextTurn()).then(onAdaptersClosed);
     await Promise.all([closed.finally(() => ended), departed]);
-  };
+  });
 }
 
 /** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */
-async function finishRequests(httpServer: (Server & { _connections?: number }) | undefined): Promise<void> {
+async function finishRequests(httpServer: HttpServer | undefined): Promise<void> {
   // The event `close` is no substitute: it may have passed, or another Socket.IO server may be delaying it.
   if (!httpServer?._connections) {
     return;
@@ -87,8 +88,8 @@ async function finishRequests(httpServer: (Server & { _connections?: number }) |
 }
 
 /** Closes the adapters of these namespaces, and of any namespace that a handler opens in the meantime. */
-async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
-  const closed = new Set<any>();
+async function closeAdapters(io: Server, namespaces: Set<Namespace>): Promise<void> {
+  const closed = new Set<Namespace>();
   while (namespaces.size > 0) {
     await Promise.allSettled(Array.from(namespaces, ({ adapter }) => adapter.close()));
     namespaces.forEach((namespace) => closed.add(namespace));
@@ -97,18 +98,18 @@ async function closeAdapters(io: any, namespaces: Set<any>): Promise<void> {
 }
 
 /** Frees the port of an HTTP server. Applications may exit on its `close` event, so that event is delayed until `end` resolves. */
-function freePort(httpServer: Server & { _connections?: number }, end: Promise<void>, quiet: QuietConnections): void {
-  const { close, closeIdleConnections, emit, listening }: any = httpServer;
+function freePort(httpServer: HttpServer, end: Promise<void>, quiet: QuietConnections): void {
+  const { closeIdleConnections, listening } = httpServer;
   let hasEnded = false;
   let isDelayed = false;
-  httpServer.emit = (event: string, ...args: unknown[]) => {
+  wrap(httpServer, "emit", (emit) => (event: string, ...args: unknown[]) => {
     if (event !== "close" || hasEnded) {
-      return emit.call(httpServer, event, ...args);
+      return emit(event, ...args);
     }
     // The event comes twice if the application has closed the HTTP server, too.
     isDelayed = true;
     return true;
-  };
+  });
   void end.then(() => {
     hasEnded = true;
     if (isDelayed) {
@@ -118,15 +119,14 @@ function freePort(httpServer: Server & { _connections?: number }, end: Promise<v
   // Bun does not report its connections.
   const endIdle = httpServer._connections ? () => quiet.endIdle() : closeIdleConnections;
   if (listening) {
-    // Socket.IO would get an error, because the server is closed already.
-    httpServer.close = (listener) => {
-      httpServer.close = close;
-      endIdle?.call(httpServer);
-      return listener ? httpServer.once("close", listener) : httpServer;
-    };
     // `close` calls it, also when another Socket.IO server closes the same HTTP server.
     httpServer.closeIdleConnections = endIdle;
     void end.then(() => (httpServer.closeIdleConnections = closeIdleConnections));
-    closePort(httpServer, () => close.call(httpServer));
+    closePort(httpServer, () => httpServer.close());
+    // Socket.IO would get an error, because the server is closed already.
+    wrapNextCall(httpServer, "close", () => (listener) => {
+      endIdle?.call(httpServer);
+      return listener ? httpServer.once("close", listener) : httpServer;
+    });
   }
 }

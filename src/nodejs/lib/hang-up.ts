@@ -2,6 +2,8 @@
 // ignores a WebSocket close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
 
 import { randomBytes } from "node:crypto";
+import type { Connection, Transport, WebSocket } from "./internals/types";
+import { wrap } from "./internals/wrap";
 import { inform } from "./log";
 import { clearTimeout, setTimeout } from "./timers";
 
@@ -15,41 +17,9 @@ export const CONFIRM_MS = 5000;
 const CLOSE = "\x1e1";
 const NOOP = "6";
 
-/** A WebSocket of `ws`, or of another library with a part of its interface. */
-export interface ServerWebSocket {
-  /** The TCP or TLS connection. */
-  _socket?: { end?(): unknown } | null;
-  send(data: string): unknown;
-  ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
-  on?(event: "pong", listener: (data: Buffer) => void): unknown;
-  once?(event: "close", listener: () => void): unknown;
-  terminate?(): unknown;
-}
-
-interface Transport {
-  name?: string;
-  writable?: boolean;
-  socket?: object;
-  once?(event: "drain" | "close", listener: () => void): unknown;
-  send?(packets: unknown[]): void;
-  doClose?(onClosed?: () => void): void;
-  write?(payload: unknown, options: unknown): void;
-}
-
-/** A session of engine.io. */
-export interface Session {
-  protocol?: number;
-  request?: { _query?: { t?: unknown } };
-  server?: object;
-  transport?: Transport;
-  writeBuffer?: unknown[];
-  once(event: "upgrade", listener: () => void): unknown;
-  close(discard?: boolean): unknown;
-}
-
-const prepared = new WeakSet<Session>();
+const prepared = new WeakSet<Connection>();
 /** The sessions that have lost messages. */
-const broken = new WeakSet<Session>();
+const broken = new WeakSet<Connection>();
 /** The confirmations that each engine.io server waits for. */
 const confirmations = new WeakMap<object, Set<Promise<void>>>();
 /** The clients that have not confirmed in time, since the last line in the log. */
@@ -60,7 +30,7 @@ let unconfirmed = 0;
  *
  * @param hasLostMessages - whether messages for the client were dropped. Its WebSocket then ends without a confirmation.
  */
-export function hangUp(session: Session, discard?: boolean, { hasLostMessages = false } = {}): void {
+export function hangUp(session: Connection, discard?: boolean, { hasLostMessages = false } = {}): void {
   if (hasLostMessages) {
     broken.add(session);
   }
@@ -69,7 +39,7 @@ export function hangUp(session: Session, discard?: boolean, { hasLostMessages = 
 }
 
 /** Makes the session end like `hangUp`, whoever closes it. */
-export function prepareHangUp(session: Session): void {
+export function prepareHangUp(session: Connection): void {
   if (prepared.has(session)) {
     return;
   }
@@ -100,7 +70,7 @@ export async function awaitConfirmations(engine: object | undefined): Promise<vo
  * @param transport - the WebSocket's transport, if it has one
  * @param packets - what that transport still has to send
  */
-export function endWebSocket(webSocket: ServerWebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
+export function endWebSocket(webSocket: WebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
   const socket = webSocket._socket;
   const canPing = socket?.end && webSocket.ping && webSocket.on && webSocket.once;
   let isOpen = true;
@@ -131,7 +101,7 @@ export function endWebSocket(webSocket: ServerWebSocket, close: () => void, tran
 }
 
 /** Ends a WebSocket at once, if possible without a close frame. */
-function abortWebSocket(webSocket: ServerWebSocket, close: () => void): void {
+function abortWebSocket(webSocket: WebSocket, close: () => void): void {
   if (webSocket.terminate) {
     webSocket.terminate();
   } else if (sendNoPacket(webSocket)) {
@@ -140,7 +110,7 @@ function abortWebSocket(webSocket: ServerWebSocket, close: () => void): void {
 }
 
 /** Returns false if the WebSocket has closed, at which uWebSockets.js throws. */
-function sendNoPacket(webSocket: ServerWebSocket): boolean {
+function sendNoPacket(webSocket: WebSocket): boolean {
   try {
     webSocket.send(NO_PACKET);
     return true;
@@ -189,19 +159,18 @@ function afterWrites(transport: Transport | undefined, packets: unknown[], actio
   }
 }
 
-function limitClosing(webSocket: ServerWebSocket): void {
+function limitClosing(webSocket: WebSocket): void {
   const timer = setTimeout(() => webSocket.terminate?.(), CLOSE_MS).unref();
   webSocket.once?.("close", () => clearTimeout(timer));
 }
 
-function omitCloseFrame(session: Session): void {
+function omitCloseFrame(session: Connection): void {
   const { transport, server = session } = session;
-  const webSocket = transport?.socket as ServerWebSocket | undefined;
-  const doClose = transport?.doClose?.bind(transport);
-  if (transport?.name !== "websocket" || !webSocket || !doClose) {
+  const webSocket = transport?.socket;
+  if (transport?.name !== "websocket" || !webSocket) {
     return;
   }
-  transport.doClose = (onClosed) => {
+  wrap(transport, "doClose", (doClose) => (onClosed) => {
     if (broken.has(session)) {
       // First, because uWebSockets.js reports the end synchronously, with another reason.
       onClosed?.();
@@ -214,14 +183,11 @@ function omitCloseFrame(session: Session): void {
     confirmations.set(server, pending.add(confirmed));
     void confirmed.then(() => pending.delete(confirmed));
     onClosed?.();
-  };
+  });
 }
 
 function omitClosePacket(transport: Transport): void {
-  const write = transport.write?.bind(transport);
-  if (write) {
-    transport.write = (payload, options) => write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options);
-  }
+  wrap(transport, "write", (write) => (payload, options) => write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options));
 }
 
 /** A payload with messages stays readable. The client's next poll then fails, because its session is unknown. */
