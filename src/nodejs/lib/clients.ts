@@ -55,7 +55,7 @@ export async function countSockets(selection: Selection): Promise<number> {
   const operator = selection.in([]) as any;
   const { adapter, rooms, exceptRooms: except, flags } = operator;
   // A server that is alone may have another adapter.
-  return adapter instanceof RoomcastAdapter ? adapter.countSockets({ rooms, except, flags }) : (await operator.fetchSockets()).length;
+  return adapter instanceof RoomcastAdapter && rooms && except && flags ? adapter.countSockets({ rooms, except, flags }) : (await operator.fetchSockets()).length;
 }
 
 /**

@@ -3,6 +3,7 @@ import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside/index";
 import { closeInOrder } from "./closing";
 import type { FlushOptions } from "./flush";
+import { checkFeature, checkInternals } from "./internals/check";
 import { warn } from "./log";
 import { Node } from "./node";
 import type { NodeOptions } from "./options";
@@ -67,6 +68,7 @@ export function createAdapter(options: NodeOptions | Node = {}): AdapterConstruc
     if (nsp.name === "/") {
       prepare(nsp.server, node);
     }
+    checkInternals(nsp, node);
     return new Adapter(nsp, node, isOwn);
   } as AdapterConstructor;
 }
@@ -91,6 +93,7 @@ export function alongside(adapter: AdapterConstructor, old: (nsp: any) => any): 
     if (!(both instanceof AlongsideAdapter)) {
       throw new TypeError(`the first adapter of alongside is not that of roomcast: ${usage}`);
     }
+    checkFeature(nsp.server, "alongside");
     try {
       both.join(old);
     } catch (cause: any) {

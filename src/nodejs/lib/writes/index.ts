@@ -143,7 +143,7 @@ export class Writes {
     if (!transport.writable) {
       return;
     }
-    if (transport.name !== "websocket" || transport.socket?._socket) {
+    if (conn.flush !== undefined && (transport.name !== "websocket" || transport.socket?._socket)) {
       transport.writable = CORKED;
       this.corked.push(conn);
     } else {
