@@ -7,5 +7,6 @@ pub(crate) mod chitchat;
 pub(crate) mod departures;
 pub(crate) mod discovery;
 pub(crate) mod member;
+pub(crate) mod neighbours;
 pub(crate) mod readiness;
 pub(crate) mod table;

@@ -8,9 +8,10 @@ use quinn::AsyncUdpSocket;
 
 use super::Node;
 use crate::base::ids::Incarnation;
-use crate::base::parse::{bind, list, plain};
+use crate::base::parse::{bind, each_port, list, plain};
 use crate::base::trace::Tracer;
 use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
+use crate::gossip::neighbours::other_cluster;
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::platform::{Os, Platform};
@@ -50,9 +51,27 @@ impl Port {
             Service::Redis => ("listen on ROOMCAST_REDIS", 6379),
         };
         StartError::Config(format!(
-            "cannot {action}={}: {error}; expected an address of this machine and a free port, like 127.0.0.1:{example}",
-            self.setting
+            "cannot {action}={}: {error}; expected an address of this machine and a free port, like 127.0.0.1:{example}, or for several \
+             servers a range of ports, like 127.0.0.1:{example}-{}",
+            self.setting,
+            example + 7
         ))
+    }
+
+    /// Warns if the port takes emits and is one of a range that clusters share, because a restart can swap their ports.
+    pub(crate) fn warn_if_ambiguous(&self, node: &Node) {
+        if node.inner.emit_token.is_some()
+            && each_port(self.addr()).len() > 1
+            && let Some(other) = other_cluster(node.cluster())
+        {
+            tracing::warn!(
+                ports = self.setting,
+                cluster = node.cluster(),
+                other,
+                "an emit to one of these ports reaches whichever \
+                cluster has taken it: unset ROOMCAST_EMIT_TOKEN, and use an emitter with the cluster's name"
+            );
+        }
     }
 }
 
@@ -126,6 +145,7 @@ impl NodeBuilder {
     }
 
     /// The cluster name: 1 to 63 letters, digits or `-`, case-insensitive. Default is `roomcast`. Servers of other clusters are refused.
+    /// The clusters of one process can share a secret and a range of ports.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
         self
@@ -283,6 +303,7 @@ impl NodeBuilder {
         for port in ports {
             let serving = bind(port.addr()).and_then(|listener| (port.serve)(&node, listener));
             serving.map_err(|error| port.error(&error))?;
+            port.warn_if_ambiguous(&node);
         }
         Ok(node)
     }

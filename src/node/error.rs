@@ -20,7 +20,10 @@ pub enum StartError {
     #[error(transparent)]
     Secret(#[from] crate::quic::tls::SecretError),
     /// The server cannot listen on the UDP address.
-    #[error("cannot listen on {listen}/udp: {source}; expected an address of this machine and a free port")]
+    #[error(
+        "cannot listen on {listen}/udp: {source}; expected an address of this machine and a free port, or for several servers a \
+         range of ports, like 7946-7953, in ROOMCAST_LISTEN and ROOMCAST_SEEDS"
+    )]
     Bind {
         /// The address.
         listen: std::net::SocketAddr,

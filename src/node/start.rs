@@ -21,7 +21,7 @@ use crate::base::clock::Clock;
 use crate::base::domain::Domain;
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, NodeId};
-use crate::base::parse::{MAX_PORTS, own_addresses, plain};
+use crate::base::parse::{MAX_PORTS, each_port, own_addresses, plain};
 use crate::base::tasks;
 use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
@@ -32,6 +32,7 @@ use crate::gossip::actor::{Deps, MemberList, Stage, own_member};
 use crate::gossip::chitchat::{Gossip, GossipConfig, GossipSender};
 use crate::gossip::discovery::{Discovery, Seed};
 use crate::gossip::member::Member;
+use crate::gossip::neighbours::Neighbours;
 use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
 use crate::peers::handshake::ServerIdentity;
@@ -101,6 +102,7 @@ impl NodeBuilder {
         let begun = Instant::now();
         let Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
+        let neighbours = self.neighbours(&identity, is_simulated);
         let (engine, gossip, member_lists) = self.engine(&identity);
         let setup_time = begun.elapsed();
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
@@ -128,6 +130,7 @@ impl NodeBuilder {
             identity: identity.clone(),
             own_ip,
             discovery: Arc::clone(&discovery),
+            neighbours,
             runtime: tokio::runtime::Handle::current(),
             config: config.members(),
             gossip_interval: config.gossip.interval,
@@ -171,6 +174,7 @@ impl NodeBuilder {
                 endpoint.quinn(),
                 membership,
                 link,
+                neighbours,
                 watch_bootstrap(readiness.clone(), Arc::clone(&discovery), clock),
             )));
         }
@@ -269,6 +273,18 @@ impl NodeBuilder {
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
         let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter, domain };
         Ok(Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed })
+    }
+
+    /// Simulated servers stand for separate processes, so they have no neighbours.
+    fn neighbours(&self, identity: &ServerIdentity, is_simulated: bool) -> Neighbours {
+        let has_range = self.seeds.iter().chain([&self.listen]).any(|text| each_port(text).len() > 1);
+        if !has_range || is_simulated {
+            Neighbours::None
+        } else if identity.is_emitter {
+            Neighbours::Any
+        } else {
+            Neighbours::register(identity.cluster.as_str())
+        }
     }
 
     /// The id of this process, which has bound `port`. An id from a shared environment gets a suffix.

@@ -198,7 +198,7 @@ pub(crate) fn decode_hello(
             RefusalKind::Stale { newer } => LinkError::Replaced { newer: Incarnation(newer) },
             RefusalKind::Duplicate => LinkError::Duplicate,
             RefusalKind::Stopping => LinkError::Left,
-            _ => LinkError::closed(&refusal.text.chars().take(256).collect::<String>()),
+            _ => LinkError::refused(&refusal.text.chars().take(256).collect::<String>()),
         }),
         _ => Err(LinkError::Violation("the first frame is not a hello".into())),
     }

@@ -50,7 +50,8 @@ pub enum LinkError {
     },
     /// The other server is in another cluster.
     #[error(
-        "the other server is in the cluster {theirs:?}, this one in {ours:?}: give both the same cluster name"
+        "the other server is in the cluster {theirs:?}, this one in {ours:?}: give both the same cluster name. If one process \
+         runs both clusters, give ROOMCAST_LISTEN and ROOMCAST_SEEDS a range of ports"
     )]
     Cluster {
         /// The cluster name of this server.
@@ -111,6 +112,9 @@ pub enum LinkError {
     /// The other server closed the link for this reason.
     #[error("closed by the other server: {0}")]
     Closed(String),
+    /// The other server is in another cluster that this process also runs, and that shares the range of ports.
+    #[error("the port belongs to another cluster of this application")]
+    Neighbour,
 }
 
 impl LinkError {
@@ -118,8 +122,24 @@ impl LinkError {
     pub(crate) fn is_expected(&self) -> bool {
         matches!(
             self,
-            Self::Own | Self::Duplicate | Self::Lost(_) | Self::Deserted | Self::Stopping | Self::Left
+            Self::Own
+                | Self::Duplicate
+                | Self::Lost(_)
+                | Self::Deserted
+                | Self::Stopping
+                | Self::Left
+                | Self::Neighbour
         )
+    }
+
+    /// The error for a refusal without a specific kind. Only its text shows that the other server is in another cluster.
+    pub(crate) fn refused(text: &str) -> Self {
+        match text.split('"').collect::<Vec<_>>()[..] {
+            ["the other server is in the cluster ", ours, ", this one in ", theirs, _] => {
+                Self::Cluster { ours: ours.to_owned(), theirs: theirs.to_owned() }
+            }
+            _ => Self::closed(text),
+        }
     }
 
     /// The error for a link that the other server closed. If the reason already begins with this error's text, that prefix is removed.
@@ -132,5 +152,18 @@ impl LinkError {
 impl From<FrameError> for LinkError {
     fn from(error: FrameError) -> Self {
         Self::Violation(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_by_another_cluster_names_both() {
+        let error =
+            |ours: &str, theirs: &str| LinkError::Cluster { ours: ours.into(), theirs: theirs.into() };
+        assert_eq!(LinkError::refused(&error("a", "b").to_string()), error("b", "a"));
+        assert_eq!(LinkError::refused("full"), LinkError::Closed("full".into()));
     }
 }

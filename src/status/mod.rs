@@ -113,7 +113,7 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
 
 /// Like [`serve`], until the server stops. Does not keep the server running.
 pub(crate) fn serve_until_stopped(node: &Node, listener: std::net::TcpListener) -> io::Result<()> {
-    tracing::info!(node = %node.id(), addr = %listener.local_addr()?, "the status endpoint listens");
+    tracing::info!(node = %node.id(), cluster = %node.cluster(), addr = %listener.local_addr()?, "the status endpoint listens");
     serve_with(node, listener, router, |_| false)
 }
 

@@ -14,6 +14,7 @@ use crate::base::tasks;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
 use crate::gossip::actor::{Membership, Offer};
+use crate::gossip::neighbours::Neighbours;
 use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{NewLink, PeerActor};
@@ -108,6 +109,7 @@ pub(crate) async fn accept_all(
     endpoint: quinn::Endpoint,
     membership: Addr<Membership>,
     config: LinkConfig,
+    neighbours: Neighbours,
     is_bootstrapped: watch::Receiver<bool>,
 ) {
     let LinkConfig { max_handshakes, handshake_timeout, .. } = config;
@@ -136,6 +138,7 @@ pub(crate) async fn accept_all(
             let error = match outcome {
                 Ok(Ok(None)) => return,
                 Ok(Ok(Some(established))) => return forwarder.accept(established).await,
+                Ok(Err(error)) if neighbours.may_explain(&error) => return,
                 Ok(Err(error)) => error,
                 Err(_) => LinkError::Lost("the handshake took too long".into()),
             };

@@ -37,6 +37,7 @@ use crate::gossip::departures::Departures;
 use crate::gossip::discovery::Discovery;
 use crate::gossip::member::Facts;
 use crate::gossip::member::{Member, MembersConfig};
+use crate::gossip::neighbours::Neighbours;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{Input, LocalNode, MemberTable, Now, Output};
 use crate::peers::LinkError;
@@ -70,6 +71,7 @@ pub(crate) struct Deps {
     /// `None` if the advertised address is configured.
     pub(crate) own_ip: Option<OwnIp>,
     pub(crate) discovery: Arc<Discovery>,
+    pub(crate) neighbours: Neighbours,
     pub(crate) runtime: Handle,
     pub(crate) config: MembersConfig,
     pub(crate) gossip_interval: Duration,
@@ -198,9 +200,17 @@ impl Membership {
         let (limit, membership) = (self.deps.link.handshake_timeout, ctx.address());
         let (platform, begun_ms) = (Arc::clone(&self.deps.platform), self.now_ms());
         let probes = Arc::clone(&self.probes);
+        let neighbours = self.deps.neighbours;
+        let discovery = Arc::clone(&self.deps.discovery);
         let dialling = self.deps.runtime.spawn(async move {
             let dial = dial(&endpoint, addr, &identity, &router, limit, &membership);
-            dial_and_probe(dial, &*platform, &probes, addr, || membership.do_send(PortClosed(addr))).await
+            let on_closed = || membership.do_send(PortClosed(addr));
+            match dial_and_probe(dial, &*platform, &probes, addr, on_closed).await {
+                Err(error) if neighbours.may_explain(&error) => {
+                    Err(neighbours.judge(error, addr, &discovery.addresses()).await)
+                }
+                result => result,
+            }
         });
         ctx.spawn(dialling.into_actor(self).map(move |result, own, ctx| {
             let result = result.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string())));
@@ -218,7 +228,7 @@ impl Membership {
     fn dial_failed(&self, addr: SocketAddr, error: &LinkError, is_new: bool) {
         count(&self.router().counters.dials_failed, 1);
         let node = &self.router().id;
-        if error.is_expected() {
+        if error.is_expected() || self.deps.identity.is_emitter && self.deps.neighbours.may_explain(error) {
             tracing::debug!(%node, %addr, %error, "failed to link");
         } else if is_new {
             tracing::warn!(%node, %addr, %error, "failed to link");

@@ -53,7 +53,9 @@ impl Membership {
                 // The addresses in a stale DNS response may be silent by now, or belong to pods of another cluster.
                 _ if is_unlisted && deps.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
-                None if deps.discovery.only_own(|addr| *addr == own || dialer.is_own(addr)) => Alone::First,
+                None if deps.discovery.only_own(|addr| *addr == own || dialer.is_passed_over(addr)) => {
+                    Alone::First
+                }
                 None if dialer.is_silence(&seeds, own) => {
                     Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
                 }

@@ -36,6 +36,8 @@ const BUSY_YOUNG_MS: u64 = 3_000;
 const MAX_HALVINGS: u32 = 3;
 /// How long to wait before dialling an address again that led to this server itself.
 const OWN_PAUSE_MS: u64 = 30_000;
+/// The same for a seed that led to another cluster. Each dial costs both sides a TLS handshake, and a successor there dials by itself.
+const FOREIGN_PAUSE_MS: u64 = 30_000;
 /// After a link has lived for this long, its address may be dialled again at once.
 const USEFUL_MS: u64 = 5_000;
 /// How long an address is still dialled after its link has closed. This lets both sides of a long network partition find each other again,
@@ -362,7 +364,7 @@ impl Dialer {
         let mut reason = None;
         for addr in seeds.iter().flat_map(|seed| &seed.addresses).filter(|addr| **addr != own) {
             match &self.addresses.get(addr)?.failed {
-                Some(LinkError::Own) => {}
+                Some(LinkError::Own | LinkError::Neighbour) => {}
                 Some(error @ LinkError::Cluster { .. }) => reason = Some(error),
                 Some(error @ LinkError::Tls(text)) if text != OTHER_PROTOCOL => reason = Some(error),
                 _ => return None,
@@ -389,6 +391,21 @@ impl Dialer {
         self.failed(addr) == Some(&LinkError::Own)
     }
 
+    /// Whether the last dial of the address reached this server itself, or a [neighbour](crate::gossip::neighbours).
+    pub(crate) fn is_passed_over(&self, addr: &SocketAddr) -> bool {
+        matches!(self.failed(addr), Some(LinkError::Own | LinkError::Neighbour))
+    }
+
+    /// Whether the address has recently led to a neighbour, or with `any_cluster` to any other cluster.
+    pub(super) fn is_foreign(&self, addr: &SocketAddr, any_cluster: bool, now_ms: u64) -> bool {
+        self.addresses.get(addr).is_some_and(|address| {
+            let is_foreign = address.failed == Some(LinkError::Neighbour)
+                || any_cluster && matches!(address.failed, Some(LinkError::Cluster { .. }));
+            let is_recent = now_ms < address.backoff.next_ms.saturating_add(FOREIGN_PAUSE_MS);
+            is_foreign && is_recent && address.first_try == Try::Answered
+        })
+    }
+
     /// Why the last dial of the address failed. `None` if it succeeded.
     pub(crate) fn failed(&self, addr: &SocketAddr) -> Option<&LinkError> {
         self.addresses.get(addr)?.failed.as_ref()
@@ -413,7 +430,7 @@ impl Dialer {
                     text => format!("{} at {text}", seed.source),
                 };
                 match self.failed(addr) {
-                    Some(LinkError::Own) => {}
+                    Some(LinkError::Own | LinkError::Neighbour) => {}
                     Some(error) => tried.push(format!("{name} ({error})")),
                     None => tried.push(format!("{name} (no answer yet)")),
                 }
@@ -484,6 +501,20 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+
+    #[test]
+    fn a_neighbour_is_not_dialled_as_a_seed_for_a_while() {
+        let mut dialer = Dialer::default();
+        dialer.begin(vec![addr(1)], 0, addr(0));
+        dialer.ended(addr(1), Err(LinkError::Neighbour), 1, 0.0);
+        assert!(dialer.is_foreign(&addr(1), false, FOREIGN_PAUSE_MS));
+        assert!(!dialer.is_foreign(&addr(1), false, 2 * FOREIGN_PAUSE_MS));
+        assert_eq!(
+            dialer.begin_servers(vec![addr(1)], 1_000, addr(0)),
+            [addr(1)],
+            "a member has the port now"
+        );
+    }
 
     #[test]
     fn a_new_server_is_dialled_at_once_whatever_its_address_did_before() {

@@ -42,7 +42,10 @@ impl MemberTable {
             let hints = seeds.into_iter().chain(remembered);
             let (reached, unreached): (Vec<_>, Vec<_>) = hints.partition(is_reached);
             reached.into_iter().for_each(|addr| self.dialer.begin_try(addr, now.ms));
-            wanted.extend(unreached.into_iter().filter(now.can_dial));
+            // An emitter with a link learns of new servers from the member lists.
+            let any_cluster = self.own.is_emitter && !linked.is_empty();
+            let is_due = |addr: &SocketAddr| !self.dialer.is_foreign(addr, any_cluster, now.ms);
+            wanted.extend(unreached.into_iter().filter(now.can_dial).filter(is_due));
         }
         let mut begun = self.dialer.begin(wanted, now.ms, now.addr);
         begun.extend(self.dialer.begin_servers(servers, now.ms, now.addr));

@@ -66,7 +66,10 @@ impl MemberTable {
             |addr: &SocketAddr| seeds.iter().any(|seed| seed.is_fixed() && seed.addresses.contains(addr));
         let has_ended = |addr: &SocketAddr, vacancy: &Vacancy<'_>| {
             vacancy.has_ended
-                || matches!(vacancy.failed, Some((LinkError::Deserted | LinkError::Own | LinkError::Left, _)))
+                || matches!(
+                    vacancy.failed,
+                    Some((LinkError::Deserted | LinkError::Own | LinkError::Left | LinkError::Neighbour, _))
+                )
                 || vacancy.was_seed && !is_listed(addr)
         };
         let entry =

@@ -212,3 +212,13 @@ def test_an_orphan_leaves_the_ports_to_the_next_worker(kind):
     with urllib.request.urlopen(f"http://{status}/cluster", timeout=DEADLINE_SECONDS) as response:
         assert [it["address"] for it in json.load(response)["servers"]] == [env["ROOMCAST_LISTEN"]]
     assert "roomcast cannot" not in server.output
+
+
+def test_named_tenants_share_a_range_of_ports():
+    first = free_port(4)
+    ports = f"127.0.0.1:{first}-{first + 3}"
+    env = {"BUILD": "named", "ROOMCAST_SECRET": "5f" * 32, "ROOMCAST_LISTEN": ports, "ROOMCAST_SEEDS": ports}
+    server = serve("gunicorn", "layouts.tenants:app", *GUNICORN, "--threads=10", workers=2, env=env)
+    one, other = find_workers(server, 2)
+    assert [ask(server, one, "open", name)["members"] for name in ("shop", "blog")] == [1, 1]
+    until(lambda: [ask(server, other, "open", name)["members"] for name in ("blog", "shop")] == [2, 2])

@@ -30,7 +30,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{CertificateError, RootCertStore};
 
-pub(crate) use refused::{OTHER_PROTOCOL, explain, verify_peer_name};
+pub(crate) use refused::{OTHER_PROTOCOL, cluster_names, explain, verify_peer_name};
 pub(crate) use secret::ClusterName;
 pub use secret::{ClusterSecret, SecretError};
 

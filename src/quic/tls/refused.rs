@@ -22,6 +22,8 @@ pub(crate) const OTHER_PROTOCOL: &str = "the other side speaks a different proto
 
 /// The maximum number of characters shown from a peer-supplied text.
 const MAX_TEXT: usize = 200;
+/// The TLS alert for a trusted certificate with another name.
+const BAD_CERTIFICATE: u64 = 42;
 
 /// Verifies that a dialler's certificate is for this cluster. The handshake itself verifies the acceptor's certificate.
 pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -> anyhow::Result<()> {
@@ -38,6 +40,33 @@ pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -
 /// verifies the dialler's certificate last (RFC 8446, section 4.4). The dialler therefore considers a link up only when the acceptor's
 /// first bytes arrive.
 pub(crate) fn explain(error: &ConnectionError) -> Option<String> {
+    let (alert, text) = alert(error)?;
+    // The alerts of RFC 8446, section 6, as rustls uses them.
+    let reason = match alert {
+        // All derived authorities have the same subject, so a different secret shows up as a bad signature: `decrypt_error`.
+        48 | 51 => OTHER_SECRET,
+        BAD_CERTIFICATE => OTHER_CLUSTER,
+        45 => EXPIRED,
+        116 => NO_CERTIFICATE,
+        120 => OTHER_PROTOCOL,
+        _ => return Some(format!("the TLS handshake failed: alert {alert}: {}", printable(&text))),
+    };
+    Some(reason.to_owned())
+}
+
+/// The cluster names of this side and of the other, if TLS rejected a connection because they differ. On an acceptor, they are the word of
+/// an unauthenticated peer.
+pub(crate) fn cluster_names(error: &ConnectionError) -> Option<[ClusterName; 2]> {
+    let (_, text) = alert(error).filter(|(alert, _)| *alert == BAD_CERTIFICATE)?;
+    // QUIC passes on only the text of the dialler's error, which quotes the expected name and then those of the certificate.
+    let mut names = text.split('"').filter_map(ClusterName::of_server_name);
+    let (dialler, acceptor) = (names.next()?, names.next()?);
+    let is_dialler = matches!(error, ConnectionError::TransportError(_));
+    Some(if is_dialler { [dialler, acceptor] } else { [acceptor, dialler] })
+}
+
+/// Extracts the TLS alert from a QUIC error code (RFC 9001, section 4.8), with its text.
+fn alert(error: &ConnectionError) -> Option<(u64, String)> {
     let (code, text) = match error {
         ConnectionError::TransportError(error) => (error.code, error.reason.clone()),
         ConnectionError::ConnectionClosed(close) => {
@@ -45,19 +74,7 @@ pub(crate) fn explain(error: &ConnectionError) -> Option<String> {
         }
         _ => return None,
     };
-    // Extract the TLS alert from the QUIC error code (RFC 9001, section 4.8).
-    let alert = u64::from(code).checked_sub(0x100).filter(|alert| *alert < 0x100)?;
-    // The alerts of RFC 8446, section 6, as rustls uses them.
-    let reason = match alert {
-        // All derived authorities have the same subject, so a different secret shows up as a bad signature: `decrypt_error`.
-        48 | 51 => OTHER_SECRET,
-        42 => OTHER_CLUSTER,
-        45 => EXPIRED,
-        116 => NO_CERTIFICATE,
-        120 => OTHER_PROTOCOL,
-        _ => return Some(format!("the TLS handshake failed: alert {alert}: {}", printable(&text))),
-    };
-    Some(reason.to_owned())
+    Some((u64::from(code).checked_sub(0x100).filter(|alert| *alert < 0x100)?, text))
 }
 
 /// Truncates a text and replaces its control characters, because it may come from an unauthenticated peer.

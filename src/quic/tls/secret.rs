@@ -234,6 +234,11 @@ impl ClusterName {
     pub(crate) fn server_name(&self) -> String {
         format!("node.{}.roomcast", self.0)
     }
+
+    /// The inverse of [`server_name`](Self::server_name).
+    pub(super) fn of_server_name(text: &str) -> Option<Self> {
+        Self::new(text.strip_prefix("node.")?.strip_suffix(".roomcast")?).ok()
+    }
 }
 
 impl fmt::Display for ClusterName {

@@ -128,6 +128,10 @@ async fn another_secret_is_refused() {
 #[tokio::test]
 async fn another_cluster_is_refused() {
     refused(&of("one", "chat").quinn(), &of("one", "game"), "chat", OTHER_CLUSTER).await;
+    let (chat, game) = (of("one", "chat"), of("one", "game"));
+    let (dialed, accepted) = connect(&chat.quinn(), &game, "chat").await;
+    assert_eq!(cluster_names(&dialed.unwrap_err()), Some([name("chat"), name("game")]));
+    assert_eq!(cluster_names(&accepted.unwrap_err()), Some([name("game"), name("chat")]));
 }
 
 /// A dialler that trusts the cluster `chat` of the secret `one`, with another protocol or certificate.
