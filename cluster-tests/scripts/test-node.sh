@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 # The files that need `ROOMCAST_SLOW=1`, unless they are named: long variants of what other files test, and those that pack or install.
 SLOW_FILES=" alongside-start alongside-timeouts build-tools costs crash emitters-differential forwarding-load-balancer \
 forwarding-pipes-all forwarding-stalled-client frameworks frameworks-next frameworks-nuxt install kicks-stalled manual pack pages replaced \
-replay-guarantees rolling testing-domains "
+replay-guarantees rolling testing-domains two-clusters-workers "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
 options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::messages::{ClusterEvent, Message};
 use super::seeds::Seeds;
 use super::system::trim_memory;
+use super::workers::scripts::Script;
 use super::workers::{Turn, Worker, has_settings, ports, recycling, services};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
@@ -41,6 +42,7 @@ pub struct Launch {
     role: Role,
     has_replay: bool,
     worker_keys: Vec<String>,
+    script: Option<Script>,
     temp_dir: PathBuf,
     /// Seeds that do not count as settings.
     more_seeds: Vec<String>,
@@ -69,6 +71,7 @@ impl Launch {
     /// Reads the options and the environment.
     pub fn new(mut options: Options, role: Role, queue: Arc<Queue>) -> Result<Self> {
         let worker_keys = std::mem::take(&mut options.worker_keys);
+        let script = options.script.take();
         let more_seeds = std::mem::take(&mut options.more_seeds);
         let temp_dir = options.variables.temp_dir();
         let has_replay = options.keep_missed;
@@ -82,6 +85,7 @@ impl Launch {
             role,
             has_replay,
             worker_keys,
+            script,
             temp_dir,
             more_seeds,
             seeds,
@@ -112,8 +116,18 @@ impl Launch {
 
     /// Starts the host. A server waits until it is linked to the others, because its clients would otherwise miss their messages.
     pub async fn start(self) -> Result<Host> {
-        let Self { mut builder, role, has_replay, worker_keys, temp_dir, more_seeds, seeds, queue, prepare } =
-            self;
+        let Self {
+            mut builder,
+            role,
+            has_replay,
+            worker_keys,
+            script,
+            temp_dir,
+            more_seeds,
+            seeds,
+            queue,
+            prepare,
+        } = self;
         let is_on_its_own = !has_settings(&builder);
         let warn = |error: &std::io::Error| {
             if is_on_its_own {
@@ -153,6 +167,7 @@ impl Launch {
             for port in &ports {
                 let opening = ports::open(&node, worker.as_deref(), port.service, port.addr());
                 opening.await.map_err(|error| port.error(&error))?;
+                port.warn_if_ambiguous(&node);
             }
             if let Some(worker) = &worker {
                 worker.meet_siblings(&node).await;
@@ -164,6 +179,9 @@ impl Launch {
             // This frees the port.
             node.stop().await;
             return Err(error.into());
+        }
+        if let Some(script) = script.filter(|_| is_on_its_own) {
+            script.watch(&node, temp_dir);
         }
         let weak = Box::new(node.downgrade());
         let engine = Arc::clone(node.engine());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::workers::scripts::Script;
 use super::{Queue, Result};
 use crate::base::variables::Variables;
 use crate::node::NodeBuilder;
@@ -42,6 +43,8 @@ pub struct Options {
     /// Names of the application. Processes of this user on this machine that share one are its workers.
     #[serde(default)]
     pub(super) worker_keys: Vec<String>,
+    /// Enables the warning about processes that run the same script apart.
+    pub(super) script: Option<Script>,
     /// The environment, as the binding's language sees it.
     #[serde(default)]
     pub(super) variables: Variables,

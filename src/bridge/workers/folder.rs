@@ -136,6 +136,12 @@ impl Folder {
         self.write(serde_json::to_vec(&Entry { keys: keys.to_vec(), record })?)
     }
 
+    /// Registers under these keys unless a live worker has, so that only one worker gives a warning.
+    pub(super) async fn claim(&self, keys: &[String]) -> Option<Registration> {
+        let _turn = self.take_turn().await.ok()?;
+        self.list::<()>(keys).ok()?.is_empty().then(|| self.register(keys, &()).ok())?
+    }
+
     fn write(&self, content: Vec<u8>) -> io::Result<Registration> {
         make_private(&self.0)?;
         let path = self.0.join(format!("{}.{EXTENSION}", unique_name()?));

@@ -10,6 +10,7 @@
 // metrics    merges the metrics of siblings
 // recycling  siblings end one at a time
 // strangers  warns of workers that belong together, but are apart
+// scripts    warns of processes that run one script, but are apart
 // services   warns of workers that are together, but may belong apart
 
 mod folder;
@@ -17,6 +18,7 @@ mod lending;
 mod metrics;
 pub(super) mod ports;
 pub(super) mod recycling;
+pub(super) mod scripts;
 pub(super) mod services;
 mod status;
 mod strangers;
@@ -88,10 +90,8 @@ pub(super) fn has_settings(builder: &NodeBuilder) -> bool {
 
 impl Turn {
     pub(super) async fn take(keys: &[String], temp_dir: &Path, builder: &NodeBuilder) -> io::Result<Self> {
-        // Containers can share a temporary folder without sharing their loopback interface.
-        let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
         let scoped = |kind: &str| -> Vec<_> {
-            let scope = format!("{} {} {kind}", network.display(), builder.cluster.to_lowercase());
+            let scope = scope(&builder.cluster, kind);
             keys.iter().map(|key| format!("{scope} {key}")).collect()
         };
         let has_settings = has_settings(builder);
@@ -142,7 +142,9 @@ impl Turn {
     pub(super) fn configure(&mut self, mut builder: NodeBuilder, is_emitter: bool) -> Result<NodeBuilder> {
         let is_on_its_own = !has_settings(&builder);
         if is_on_its_own {
-            let shared = self.siblings.iter().find_map(|sibling| sibling.secret.as_deref());
+            // If the siblings differ in their secrets, the first key decides, so that a reload ends with one cluster.
+            let closest: Vec<Record> = self.worker.folder.list(&self.worker.keys[..1]).unwrap_or_default();
+            let shared = closest.iter().chain(&self.siblings).find_map(|sibling| sibling.secret.as_deref());
             let secret = shared.map_or_else(ClusterSecret::generate, ClusterSecret::parse)?;
             self.worker.own.secret = Some(secret.to_text());
             builder.advertise = None;
@@ -206,8 +208,16 @@ impl Turn {
         let is_taken = |id: &&String| !gets_suffix && self.siblings.iter().any(|it| it.id == **id);
         let Some(id) = builder.id.as_ref().filter(is_taken) else { return builder };
         // An id has at most 63 characters, and pod names differ in their last ones.
-        let end: String = id.chars().skip(id.len().saturating_sub(52)).collect();
-        builder.id(format!("{end}.{}", std::process::id()))
+        let end = |chars: usize| id.chars().skip(id.len().saturating_sub(chars)).collect::<String>();
+        let process = std::process::id();
+        let mut unique = format!("{}.{process}", end(52));
+        // The threads of a process need a further number.
+        let mut number = 1;
+        while is_taken(&&unique) {
+            number += 1;
+            unique = format!("{}.{process}.{number}", end(46));
+        }
+        builder.id(unique)
     }
 }
 
@@ -269,6 +279,13 @@ impl Worker {
         tracing::error!(node = %self.own.id, "the workers form separate clusters, because one started while it could not see the others: \
             restart all workers at once, or set ROOMCAST_SECRET");
     }
+}
+
+/// The start of a key.
+fn scope(cluster: &str, kind: &str) -> String {
+    // Containers can share a temporary folder without sharing their loopback interface.
+    let network = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
+    format!("{} {} {kind}", network.display(), cluster.to_lowercase())
 }
 
 fn dial(node: &Node, servers: Vec<SocketAddr>) {

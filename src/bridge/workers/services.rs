@@ -36,21 +36,13 @@ pub(in crate::bridge) fn report_port(node: &Node, worker: &Arc<Worker>, port: St
     node.run_until_stopped(registration.keep());
     node.run_until_stopped(async move {
         sleep(SETTLE_TIME).await;
-        let Ok(turn) = worker.folder.take_turn().await else { return };
         let served: Vec<Served> = worker.folder.list(&keys).unwrap_or_default();
         let Some(other) = find_other(&served, &own.id) else { return };
-        let warned = worker.keys_for(WARNED);
-        if worker.folder.list::<()>(&warned).is_ok_and(|marks| !marks.is_empty()) {
-            return;
-        }
-        let mark = worker.folder.register(&warned, &());
-        drop(turn);
+        let Some(claim) = worker.folder.claim(&worker.keys_for(WARNED)).await else { return };
         tracing::warn!(node = own.id, port = own.port, peer = other.id, peer_port = other.port, "workers that listen on different ports \
             form one cluster, and get each other's broadcasts. If they are different services, give each its own ROOMCAST_CLUSTER. \
             If they are one, the option findWorkers: true hides this warning");
-        if let Ok(mark) = mark {
-            mark.keep().await;
-        }
+        claim.keep().await;
     });
 }
 

@@ -15,12 +15,13 @@ import { noteExit, openLog, readLog, reportAtExit, warn } from "./log";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
+import { checkPathOf, forgetPath, watchPath } from "./paths";
 import { lastPause, watchPauses } from "./patience";
 import { reportPorts } from "./ports";
 import { type SeedFunction, lookUpSeeds } from "./seeds";
 import { Uploads } from "./uploads";
 import { Warnings } from "./warnings";
-import { type WorkerSlot, findWorkerSlot, warnOfOtherInstances } from "./workers";
+import { type WorkerSlot, describeScript, findWorkerSlot, keyOfName, warnOfOtherInstances } from "./workers";
 import { clearInterval, performance, setInterval, sleep } from "./timers";
 import { Writes } from "./writes/index";
 
@@ -183,7 +184,10 @@ export class Node extends EventEmitter {
     this.workerSlot = findWorkers && !isEmitter ? findWorkerSlot(sizes.cluster) : undefined;
     // The emitter of a worker that has left needs the secret that the workers have generated.
     const workerKey = this.workerSlot?.key ?? serverKey;
-    const settings = { ...rest, moreSeeds, workerKeys: workerKey ? [workerKey] : [], queueBytes, keepMissed, missedBytes, verbose: debug.enabled };
+    // A named worker keeps its other key, so that the reload that adds the option does not split the workers.
+    const workerKeys = [findWorkers === "name" && keyOfName(sizes.cluster), workerKey].filter(Boolean);
+    const script = findWorkers === true && !isEmitter ? describeScript() : undefined;
+    const settings = { ...rest, moreSeeds, workerKeys, script, queueBytes, keepMissed, missedBytes, verbose: debug.enabled };
     this.closeLog = openLog(logger, debug.enabled);
     try {
       this.engine = start({ ...settings, variables: readEnvironment() }, isEmitter, () => self.deref()?.read());
@@ -195,7 +199,7 @@ export class Node extends EventEmitter {
     this.reportsPorts = this.workerSlot?.hasOwnPort === false && sizes.findWorkers === undefined;
     if (!isEmitter && !this.engine.hasSettings()) {
       watchLateVariables();
-      if (findWorkers) {
+      if (findWorkers === true) {
         warnOfOtherInstances();
       }
     }
@@ -297,6 +301,7 @@ export class Node extends EventEmitter {
 
   private async stop(): Promise<void> {
     this.workerSlot?.free();
+    forgetPath(this);
     const wordsMs = this.lastGone + LAST_WORDS_MS - performance.now();
     if (wordsMs > 0) {
       this.engine.leave();
@@ -423,6 +428,7 @@ export class Node extends EventEmitter {
     this.receivers.set(receiver.number, receiver);
     if (namespace === "/" && !this.isEmitter) {
       reportListening(receiver.nsp.server, this.engine);
+      watchPath(receiver.nsp.server, this);
       if (this.reportsPorts) {
         reportPorts(receiver.nsp.server, this.engine);
       }
@@ -520,6 +526,8 @@ export class Node extends EventEmitter {
       this.receivers.forEach((receiver) => receiver.lose());
     } else if (event === "state" && what.state === "live") {
       this.returnedAt = performance.now();
+    } else if (event === "join") {
+      checkPathOf(what, this);
     }
     callUser(() => this.emit(event, what));
   }

@@ -7,7 +7,8 @@ import type { SeedFunction } from "./seeds";
 /** The settings of a server. What is not set comes from the environment variable beside it; what is set replaces the variable. */
 export interface RoomcastOptions {
   /**
-   * The name of the cluster; upper and lower case are the same. Servers of other clusters are refused. `ROOMCAST_CLUSTER`
+   * The name of the cluster; upper and lower case are the same. Servers of other clusters are refused. A name for each keeps the
+   * Socket.IO servers of one process apart, and they can share a secret and a range of ports. `ROOMCAST_CLUSTER`
    * @default "roomcast"
    */
   cluster?: string | undefined;
@@ -129,9 +130,12 @@ export interface RoomcastOptions {
    * Whether the workers of one application under PM2 or `node:cluster` find each other. Without `listen`, `seeds` and `secret`, they form a
    * cluster on loopback. With them, they can all have the same id and ports. An explicit `true` hides the warning about workers that listen on
    * different ports.
+   *
+   * With `"name"`, all processes, threads and emitters of this user on this machine join if they have the same `cluster` name, whatever has
+   * started them. That name is then required.
    * @default true
    */
-  findWorkers?: boolean | undefined;
+  findWorkers?: boolean | "name" | undefined;
   /**
    * Takes the warnings, errors and cluster changes, for example a logger of pino or winston. A process has one log, so the newest logger gets all.
    * @default warnings and errors go to standard error
@@ -187,9 +191,12 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   maxNamespaces: WHOLE,
   anyServer: BOOLEAN,
   batchWrites: BOOLEAN,
-  findWorkers: BOOLEAN,
+  findWorkers: ['a boolean or "name"', (value) => BOOLEAN[1](value) || value === "name", readJson],
   logger: LOGGER,
 };
+
+/** The options with which the official adapters keep applications apart. */
+const CHANNEL_OPTIONS = ["key", "channelPrefix", "streamName"];
 
 /** Unknown options that a warning has named. */
 const warned = new Set<string>();
@@ -225,6 +232,9 @@ export function refuseRedis(options: object): void {
 function warnOfUnknown(names: string[], logger?: Logger): void {
   const told = names.filter((name) => !warned.has(name)).map((name) => {
     warned.add(name);
+    if (CHANNEL_OPTIONS.includes(name)) {
+      return `${name} (to keep Socket.IO servers apart, give each its own name in the option cluster)`;
+    }
     const meant = getNative().closestName(name, Object.keys(OPTIONS));
     return meant ? `${name} (did you mean ${meant}?)` : name;
   });

@@ -1,6 +1,7 @@
-// Names the application of a PM2 or `node:cluster` worker. The engine joins the workers that have the same name.
+// Names the application of a worker. The engine joins the workers that have the same name.
 
 import cluster from "node:cluster";
+import { threadId } from "node:worker_threads";
 import { warn } from "./log";
 
 /** A worker's place for one of its servers. The first server of each worker joins the first of the others, and so on. */
@@ -20,9 +21,29 @@ const PM2_FORK = /[\\/]ProcessContainerFork\w*\.js$/;
 
 let hasWarned = false;
 
+/** The key for `findWorkers: "name"`, which Python's named managers have, too. The engine adds the cluster name. */
+export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
+  // The engine ignores quotes and spaces. With the default name, unrelated applications would join.
+  if (!/\w/.test(clusterName ?? "")) {
+    throw new TypeError('findWorkers: "name" needs the name of your application: set the option cluster, or ROOMCAST_CLUSTER');
+  }
+  return "named";
+}
+
+/** What this process runs, for the engine's warning about siblings that are apart. The processes of one `group` are joined. */
+export function describeScript(): { key: string; group: string } | undefined {
+  const { JEST_WORKER_ID, VITEST_WORKER_ID, pm_exec_path: path } = process.env;
+  const script = PM2_FORK.test(process.argv[1] ?? "") ? path : process.argv[1];
+  // The workers of a test runner have its script, whichever test they run.
+  if (!script || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
+    return undefined;
+  }
+  return { key: JSON.stringify([process.ppid, script]), group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]) };
+}
+
 /** The first free slot for a server of this cluster. `undefined` if the process is no worker. */
 export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "roomcast"): WorkerSlot | undefined {
-  if (!cluster.isWorker && !isForkInstance()) {
+  if (!isWorker()) {
     return undefined;
   }
   const taken = ((process as { [TAKEN]?: Set<string> })[TAKEN] ??= new Set());
@@ -40,15 +61,24 @@ export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "ro
  * such as `npm start` or the application's own primary, and those of `pm2 scale` in fork mode, which look like those of `pm2 start --force`.
  */
 export function warnOfOtherInstances(): void {
-  const { exec_mode: mode, instance_var: variable } = process.env;
-  const hasOthers = mode && (hasSeveralInstances() || Number(process.env[variable || "NODE_APP_INSTANCE"]) > 0);
-  if (hasOthers && !isForkInstance() && !isClusterInstance() && !hasWarned) {
+  if (hasUnjoinedInstances() && !hasWarned) {
     hasWarned = true;
     warn(
       "roomcast cannot find the other instances of this PM2 application, so broadcasts reach only some clients: let PM2 run the script itself, with " +
-        "its option instances, or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
+        'its option instances, or give createAdapter a cluster name and findWorkers: "name", ' +
+        "or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
     );
   }
+}
+
+function hasUnjoinedInstances(): boolean {
+  const { exec_mode: mode, instance_var: variable } = process.env;
+  const hasOthers = Boolean(mode) && (hasSeveralInstances() || Number(process.env[variable || "NODE_APP_INSTANCE"]) > 0);
+  return hasOthers && !isForkInstance() && !isClusterInstance();
+}
+
+function isWorker(): boolean {
+  return cluster.isWorker || isForkInstance();
 }
 
 /** Whether PM2 itself has started this process as one of several in fork mode. The variables are no evidence, because child processes inherit them. */

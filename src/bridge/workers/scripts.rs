@@ -1,0 +1,46 @@
+//! Warns when one parent has started the same script several times, and these processes are not joined. They may be the workers of an
+//! unknown launcher, or unrelated, so only the user can join them.
+
+use std::io;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use super::folder::Folder;
+use super::scope;
+use crate::node::Node;
+
+/// What a server without settings runs, in the binding's words.
+#[derive(Deserialize)]
+pub(in crate::bridge) struct Script {
+    /// Names the parent and the script.
+    key: String,
+    /// The same for all processes that are joined.
+    group: String,
+}
+
+impl Script {
+    /// Lists the server until it stops. One process warns if the script runs in several groups.
+    pub(in crate::bridge) fn watch(self, node: &Node, temp_dir: PathBuf) {
+        let (id, scope) = (node.id().to_string(), scope(node.cluster(), "script"));
+        // Without a usable folder, there is no warning.
+        node.run_until_stopped(async move { _ = self.look(id, scope, temp_dir).await });
+    }
+
+    async fn look(self, id: String, scope: String, temp_dir: PathBuf) -> io::Result<()> {
+        let board = Folder::common().map_or_else(|| Folder::find(&temp_dir), Ok)?;
+        let keys = [format!("{scope} {}", self.key)];
+        let registration = board.register(&keys, &self.group)?;
+        let is_apart = board.list::<String>(&keys)?.iter().any(|group| *group != self.group);
+        let warning = async {
+            if is_apart && let Some(claim) = board.claim(&[format!("warned {scope} {}", self.key)]).await {
+                tracing::warn!(node = %id, "this script runs in several processes or threads that are not joined, so broadcasts reach \
+                    only some clients: give createAdapter a cluster name and findWorkers: \"name\". If they are unrelated, the option \
+                    findWorkers: false hides this warning");
+                claim.keep().await;
+            }
+        };
+        tokio::join!(registration.keep(), warning);
+        Ok(())
+    }
+}

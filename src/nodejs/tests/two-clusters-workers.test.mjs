@@ -1,0 +1,69 @@
+// Workers that each run two clusters on one range of ports.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { io as connect } from "socket.io-client";
+import { keepUp } from "../dist/client.js";
+import { Machine, untilCluster } from "./application.mjs";
+import { SECRET, listen, until } from "./cluster.mjs";
+import { stablePort } from "./ports.mjs";
+
+const OPTIONS = { timeout: 200_000, skip: process.platform === "win32" && "a Unix system" };
+const SCRIPT = fileURLToPath(new URL("fixtures/two-clusters.mjs", import.meta.url));
+const NAMES = ["public", "staff"];
+
+async function start(t) {
+  const first = await stablePort(8);
+  const range = `127.0.0.1:${first}-${first + 7}`;
+  const env = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: range, ROOMCAST_SEEDS: range, ROOMCAST_STATUS: range, CLUSTERS: NAMES.join() };
+  const get = (index, route) => fetch(`http://127.0.0.1:${first + index}/${route}`);
+  return { application: new Machine(t).start(env, SCRIPT), get };
+}
+
+test("the clusters stay apart and healthy through a reload that swaps their ports", OPTIONS, async (t) => {
+  const { application, get } = await start(t);
+  const old = await application.fork();
+  const kept = await application.fork();
+  const clients = [...NAMES, ...NAMES].map((name) => {
+    const client = keepUp(connect(old.url, { path: `/${name}`, forceNew: true, reconnectionDelay: 50, timeout: 60_000 }));
+    t.after(() => client.close());
+    return { name, joined: once(client, "joined"), got: listen(client, "said"), verdicts: listen(client, "rejoined") };
+  });
+  await Promise.all(clients.map(({ joined }) => joined));
+  let rounds = 0;
+  const emit = async (worker) => {
+    for (const name of NAMES) assert.equal(await worker.ask("emit", [name, `${name} ${rounds}`]), "flushed");
+    rounds++;
+    await until("the clients have the messages", () => clients.every(({ got }) => got.length >= rounds));
+  };
+  await emit(old);
+  await Promise.all([old.end("SIGTERM"), emit(kept)]);
+  const successor = await application.fork({ CLUSTERS: NAMES.toReversed().join() });
+  assert.deepEqual(successor.addresses, old.addresses.toReversed());
+  await Promise.all([0, 1].map((index) => untilCluster([kept, successor], index)));
+  await emit(successor);
+  for (const { name, got, verdicts } of clients) {
+    assert.deepEqual(got.map(([text]) => text), [0, 1, 2].map((round) => `${name} ${round}`));
+    assert.deepEqual([...new Set(verdicts.map(([, , isComplete]) => isComplete))], [true]);
+  }
+  for (const [index, name] of ["staff", "public", "public", "staff"].entries()) {
+    await until(`status port ${index} reports a healthy cluster ${name}`, async () => {
+      const { cluster, problems, servers } = await (await get(index, "cluster")).json();
+      return cluster === name && problems.length === 0 && servers.filter(({ state }) => state === "ready").length === 2;
+    });
+  }
+  for (const worker of [kept, successor]) assert.deepEqual((await worker.ask("warnings")).filter((text) => /cluster|link|alone/.test(text)), []);
+});
+
+test("a misspelt name is reported on both sides, and its server is not ready", OPTIONS, async (t) => {
+  const { application, get } = await start(t);
+  const right = await application.fork();
+  const wrong = await application.fork({ CLUSTERS: "public,staf" });
+  const warns = (worker, pattern) => until(`a warning: ${pattern}`, async () => pattern.test((await worker.ask("warnings")).join("\n")));
+  await warns(wrong, /cannot join the cluster.*staff.*staf\b/);
+  await warns(right, /rejected an incoming connection.*"staf", this one in "staff"/);
+  assert.equal((await get(3, "readyz")).status, 503);
+  await untilCluster([right, wrong]);
+});
