@@ -1,6 +1,7 @@
 // Names the application of a worker. The engine joins the workers that have the same name.
 
 import cluster from "node:cluster";
+import { isAbsolute } from "node:path";
 import { threadId } from "node:worker_threads";
 import { warn } from "./log";
 
@@ -34,8 +35,8 @@ export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
 export function describeScript(): { key: string; group: string } | undefined {
   const { JEST_WORKER_ID, VITEST_WORKER_ID, pm_exec_path: path } = process.env;
   const script = PM2_FORK.test(process.argv[1] ?? "") ? path : process.argv[1];
-  // The workers of a test runner have its script, whichever test they run.
-  if (!script || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
+  // With `--eval`, that is an argument. The workers of a test runner have its script, whichever test they run.
+  if (!script || !isAbsolute(script) || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
     return undefined;
   }
   return { key: JSON.stringify([process.ppid, script]), group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]) };
