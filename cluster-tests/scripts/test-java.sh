@@ -23,5 +23,5 @@ for json; do
     fi
     echo "with $json"
     "${compile[@]}" -cp "$json:$out/declarations" -d "$out/classes" examples/java/KeepUp.java cluster-tests/java/StateTest.java
-    java -XX:TieredStopAtLevel=1 -cp "$json:$out/classes" roomcast.StateTest cluster-tests/replay-vectors.json
+    java -XX:TieredStopAtLevel=1 -cp "$json:$out/classes" roomcast.StateTest cluster-tests/vectors/replay.json
 done

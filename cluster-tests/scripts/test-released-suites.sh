@@ -19,7 +19,7 @@ make_tree() {
         git ls-files --cached --others --exclude-standard | grep -vxFf <(git ls-files --deleted)
         printf '%s\n' src/nodejs/{dist,node_modules,roomcast.node} src/python/roomcast/_native.abi3.so
     } | tar -cf - -T - | tar -xf - -C "$2"
-    (cd "$2" && rm -r "${FROM_RELEASE[@]}")
+    (cd "$2" && rm -rf "${FROM_RELEASE[@]}")
     # shellcheck disable=SC2046 # One word for each path that the release has.
     git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
     # Tests compare this page with the package, and so would fail for every addition.

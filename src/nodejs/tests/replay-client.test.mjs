@@ -189,7 +189,7 @@ function offline(maxPayload = 1e6) {
 }
 
 describe("test vectors", () => {
-  for (const { name, steps } of readJson(join(REPOSITORY, "cluster-tests/replay-vectors.json"))) {
+  for (const { name, steps } of readJson(join(REPOSITORY, "cluster-tests/vectors/replay.json"))) {
     test(name, () => {
       const page = offline();
       for (const step of steps) {

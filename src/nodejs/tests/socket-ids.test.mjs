@@ -11,7 +11,7 @@ import { CHAT, startChat } from "./chat.mjs";
 import { SECRET, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
-const VECTORS = JSON.parse(readFileSync(new URL("../../../cluster-tests/command-vectors.json", import.meta.url), "utf8"));
+const VECTORS = JSON.parse(readFileSync(new URL("../../../cluster-tests/vectors/command.json", import.meta.url), "utf8"));
 const SELECTIONS = VECTORS.selections.map(({ rooms, except, selected }) => [rooms, except, selected]);
 const COMMANDS = ["emit", "join", "leave", "disconnect"];
 

@@ -10,7 +10,7 @@ from roomcast._client.state import ReplayState
 from socketio.msgpack_packet import MsgPackPacket
 from socketio.packet import EVENT, Packet
 
-VECTORS = json.loads((REPOSITORY / "cluster-tests/replay-vectors.json").read_text())
+VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/replay.json").read_text())
 LIMIT = 100_000
 
 

@@ -9,7 +9,7 @@ import pytest
 from harness import APPS, REPOSITORY, Process, PythonClient, free_port, until
 from puppets import Puppet, step, unique
 
-VECTORS = json.loads((REPOSITORY / "cluster-tests/command-vectors.json").read_text())
+VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/command.json").read_text())
 SELECTIONS = [(case["rooms"], case["except"], case["selected"]) for case in VECTORS["selections"]]
 SERVERS = ["asyncio", "threads", "Node.js", "Rust"]
 PAIRS = [pair for pair in itertools.product(SERVERS, repeat=2) if len({"Node.js", "Rust"}.intersection(pair)) == 1 and pair[0] != pair[1]]

@@ -1,4 +1,4 @@
-"""Servers of all three languages pass `cluster-tests/presence-vectors.json`. Python and Node.js also share queries and server events.
+"""Servers of all three languages pass `cluster-tests/vectors/presence.json`. Python and Node.js also share queries and server events.
 
 A vector is a list of steps, each by one client. `server` is an index into the cluster, modulo its size, and `reconnect` uses the data and
 the rooms of `connect` again. `then` has for some rooms the clients by key and their count, as every server watches them, and the list that
@@ -14,7 +14,7 @@ import pytest
 from features import WEB_SERVERS
 from harness import APPS, REPOSITORY, Process, free_port, js_clients, serve, until
 
-VECTORS = json.loads((REPOSITORY / "cluster-tests/presence-vectors.json").read_text(encoding="utf-8"))
+VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/presence.json").read_text(encoding="utf-8"))
 ROOMS = sorted({room for vector in VECTORS for step in vector["steps"] for room in step["then"]})
 NEEDS_RUST = pytest.mark.skipif("SELECTS" not in os.environ, reason="the Rust example `selects` in SELECTS")
 MIXED = [

@@ -151,7 +151,7 @@ fn by_room(field: &Value) -> BTreeMap<String, Value> {
 
 #[test]
 fn the_simulated_page_passes_the_test_vectors() {
-    let cases: Vec<Value> = serde_json::from_str(include_str!("../../../replay-vectors.json")).unwrap();
+    let cases: Vec<Value> = serde_json::from_str(include_str!("../../../vectors/replay.json")).unwrap();
     assert!(cases.len() > 20);
     for case in cases {
         // The simulated page has no decoder that could refuse a packet.
