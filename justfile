@@ -206,7 +206,7 @@ grid:
 
 # Plays random faults that overlap, with SEEDS seeds from FIRST on, and judges every replay verdict.
 oracle SEEDS="100" FIRST="1":
-    ROOMCAST_SEEDS="$1" ROOMCAST_SEED="$2" cargo test --release -p roomcast-testing --test simulated every_verdict_is_right_when_faults_overlap
+    ROOMCAST_SEED_COUNT="$1" ROOMCAST_SEED="$2" cargo test --release -p roomcast-testing --test simulated every_verdict_is_right_when_faults_overlap
 
 # Runs the CI gate.
 ci:

@@ -1,6 +1,6 @@
 //! Runs simulated tests deterministically: each seed gets its own process with seeded entropy, so that the seed reproduces the history.
 //!
-//! `ROOMCAST_SEED=7` plays that seed instead of the test's seeds, in the test's own process. `ROOMCAST_SEEDS=100` plays a hundred seeds
+//! `ROOMCAST_SEED=7` plays that seed instead of the test's seeds, in the test's own process. `ROOMCAST_SEED_COUNT=100` plays a hundred seeds
 //! from there on. With a single seed, `RUST_LOG` enables the servers' logs.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use tracing_subscriber::EnvFilter;
 roomcast_testing::seeded_getrandom!();
 
 const SEED: &str = "ROOMCAST_SEED";
-const SEEDS: &str = "ROOMCAST_SEEDS";
+const SEEDS: &str = "ROOMCAST_SEED_COUNT";
 /// From this many seeds on, they are played on all processors.
 const SWEEP: usize = 20;
 /// Precedes the JSON with which a child process reports its counts.
