@@ -1,5 +1,5 @@
 //! The client protocol: the resume request that a client sends when it connects, and the control events that it receives (pure).
-//! `docs/protocol.md` describes it.
+//! `docs/client-protocol.md` describes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
