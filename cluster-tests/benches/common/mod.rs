@@ -125,8 +125,8 @@ pub(crate) fn compare<T>(
         table.print();
     }
     println!(
-        "\nRounds: {}, with measurements of {} s. The tables show medians. In brackets: the ratio of roomcast to that system, which is \"level\" if each \
-         was ahead in some round. The tables of the noise have the range of the rounds, and of their ratios.",
+        "\nRounds: {}, with measurements of {} s. The tables show medians. In brackets: the ratio of roomcast to that system. If each was ahead in \
+         some round, it is \"level\" up to a factor of 1.25, and \"inconclusive\" beyond. The tables of the noise have the range of the rounds, and of their ratios.",
         options.rounds, options.seconds
     );
     for remark in steal::summary(&stolen).into_iter().chain(failures) {

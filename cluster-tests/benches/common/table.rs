@@ -4,6 +4,8 @@ use super::{FORWARDED, Outcome, ROOMCAST, System};
 
 /// With fewer rounds, a difference cannot be told from noise.
 const MIN_ROUNDS: usize = 3;
+/// Medians that are further apart are not level, whatever single rounds show.
+const LEVEL_RATIO: f64 = 1.25;
 
 pub(super) struct Table {
     title: String,
@@ -41,7 +43,11 @@ impl Table {
         self.print_cells(&self.title, |row, system| {
             let median = significant(row.median(system)?);
             let Some(ratio) = self.ratio(row, system) else { return Some(median) };
-            let verdict = if row.is_level(system) { ", level" } else { "" };
+            let verdict = match row.is_mixed(system) {
+                true if ratio.max(ratio.recip()) <= LEVEL_RATIO => ", level",
+                true => ", inconclusive",
+                false => "",
+            };
             Some(format!("{median} ({ratio:.2}{verdict})"))
         });
         self.print_forwarded();
@@ -113,7 +119,7 @@ impl Row {
     }
 
     /// Whether neither system has the larger value in every round. Of two equal systems, one has it by chance in one of 16 runs of five rounds.
-    fn is_level(&self, system: usize) -> bool {
+    fn is_mixed(&self, system: usize) -> bool {
         let ratios = self.ratios(system);
         ratios.len() >= MIN_ROUNDS && range(&ratios).is_some_and(|(least, most)| least <= 1.0 && 1.0 <= most)
     }
