@@ -1,6 +1,5 @@
 // Hooks the send and receive methods of an official adapter. Outgoing messages are marked, and each incoming one goes to exactly one role.
 
-import { promisify } from "node:util";
 import { findStamp } from "./cutover";
 import { type Host, type LegacyRoles, MARK, type Options, derive, publishMethod } from "./legacy-roles";
 
@@ -72,8 +71,11 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
     return receivedStamp ? host.route(receivedStamp, (isChosen) => isChosen && host.deliver(packet, opts)) : host.deliver(packet, opts);
   };
   const isRedisV4 = typeof pubClient.pSubscribe === "function";
-  // Before version 4, the Redis client returns no promise.
-  const send = (isRedisV4 ? pubClient.publish : promisify(pubClient.publish)).bind(pubClient);
+  // Before version 4, the Redis client returns no promise. ioredis returns one beside the callback, for which `promisify` warns at every call.
+  const send = (channel: string, message: string | Buffer): Promise<unknown> =>
+    isRedisV4
+      ? pubClient.publish(channel, message)
+      : new Promise((resolve, reject) => pubClient.publish(channel, message, (error: unknown, count: number) => (error ? reject(error) : resolve(count))));
   const publish = (channel: string, message: string | Buffer) => {
     // The official adapter leaves an error unhandled, which would end the process.
     roles.sendBounded(message.length, () => send(channel, message)).catch(() => {});
