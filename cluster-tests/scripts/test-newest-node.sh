@@ -1,21 +1,40 @@
 #!/usr/bin/env bash
-# Tests the npm package with the newest Node.js, and the newest dependencies that its `package.json` allows. The other tests run with the
-# Node.js of the system, which is older in most places, and with the packages of the lock file.
+# Runs all tests of the npm package, with the slow ones, on the newest Node.js and the newest dependencies that its `package.json` allows.
+# A deprecation warning is an error, also in child processes. The arguments are those of `test-node.sh`.
 set -euo pipefail
+export ROOMCAST_SLOW=1
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
-"$SCRIPTS/prepare.sh" node
-folder=$ROOT/target/newest-packages
-rm -rf "$folder"
-mkdir -p "$folder"
-# Node.js resolves packages relative to the importing file.
-cp -r "$ROOT"/src/nodejs/{package.json,dist,tests,roomcast.node} "$folder"
-cd "$folder"
-# The package `node` fetches its binary in an install script, which npm 12 has to allow.
-npm pkg set --json allowScripts.node=true
-npm install --no-audit --no-fund --no-package-lock --loglevel=error node@latest socket.io@4 socket.io-client@4
+cd "$ROOT"
 
-node=node_modules/node/bin/node
-"$node" --version
-unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS
-"$node" --test --test-concurrency=4 --test-timeout=480000 --test-force-exit \
-    tests/{adapter,arrives,forwarding,forwarding-load-balancer,parser-limits,recovery,several}.test.mjs
+for part in node "packages cluster-tests/js" "packages cluster-tests/frameworks"; do
+    # shellcheck disable=SC2086 # A part and its argument.
+    "$SCRIPTS/prepare.sh" $part
+done
+
+# Node.js resolves packages relative to the importing file, so the tests run in a copy of the checkout.
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export TEST_TREE=$work/checkout
+mkdir "$TEST_TREE" "$work/runtime"
+{
+    git ls-files --cached --others --exclude-standard | grep -vxFf <(git ls-files --deleted)
+    printf '%s\n' src/nodejs/{dist,roomcast.node}
+} | tar -cf - -T - | tar -xf - -C "$TEST_TREE"
+for folder in target cluster-tests/{js,frameworks}/node_modules; do
+    ln -s "$ROOT/$folder" "$TEST_TREE/$folder"
+done
+
+install=(npm install --no-audit --no-fund --loglevel=error)
+cd "$TEST_TREE/src/nodejs"
+rm package-lock.json
+npm pkg set 'devDependencies[socket.io]=4' 'devDependencies[socket.io-client]=4'
+"${install[@]}" --include=dev
+
+cd "$work/runtime"
+# The package `node` fetches its binary in an install script, which npm 12 has to allow.
+echo '{ "allowScripts": { "node": true } }' >package.json
+"${install[@]}" node@latest
+
+PATH=$work/runtime/node_modules/node/bin:$PATH
+node --version
+NODE_OPTIONS="${NODE_OPTIONS:-} --throw-deprecation" "$SCRIPTS/test-node.sh" "$@"

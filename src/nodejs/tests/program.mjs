@@ -35,7 +35,7 @@ export function writeProgram(source) {
 /** Starts a program. It is killed with its workers when the test ends. */
 export function startProgram(t, source, env = {}) {
   const folder = writeProgram(source);
-  const child = spawn(process.execPath, ["main.mjs"], { cwd: folder, env: { TMPDIR: folder, ...env }, detached: true });
+  const child = spawn(process.execPath, ["main.mjs"], { cwd: folder, env: { TMPDIR: folder, NODE_OPTIONS: process.env.NODE_OPTIONS, ...env }, detached: true });
   let isOver = false;
   const program = {
     stdout: "",
