@@ -14,7 +14,8 @@ import { hostOf } from "./recovery/adapter-host";
 import { Replay } from "./replay";
 import { ESCAPE, type LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
-import { NUMBERS, hasTwin, isShared, nameOf, textOf, typesOf } from "./rooms";
+import { TYPED, fromTyped, hintsFor, valueOf } from "./room-types";
+import { NUMBERS, hasTwin, isShared, nameOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
@@ -341,7 +342,7 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override addSockets(opts: BroadcastOptions, rooms: string[]): void {
     const names = rooms.map(nameOf);
-    const values = rooms.map((room: unknown) => (typeof room === "number" && Number.isFinite(room) ? room : textOf(room)));
+    const values = rooms.map(valueOf);
     // Numbers, and texts that are known by a digest, are sent as they are: sockets on other servers join the same rooms as those here.
     const areSame = names.every((name, index) => name === values[index]);
     const payload = areSame ? undefined : { body: Buffer.from(JSON.stringify(values)), attachments: [] };
@@ -443,7 +444,7 @@ export class RoomcastAdapter extends ServingAdapter {
   async allRooms(): Promise<Set<string>> {
     const rooms = new Set<string>(this.rooms.keys());
     if (this.native) {
-      const error = await this.gather("Rooms", [], { rooms: new Set() }, (there: string[]) => there.forEach((room) => rooms.add(room)));
+      const error = await this.gather("Rooms", [TYPED], { rooms: new Set() }, (there: string[]) => there.forEach((room) => rooms.add(fromTyped(room))));
       if (error) {
         throw error;
       }
@@ -516,6 +517,7 @@ export class RoomcastAdapter extends ServingAdapter {
   ) {
     const [isVolatile, isCompressed] = [flags?.volatile, flags?.compress !== false];
     const types = typesOf(rooms, except, left);
+    const hints = types === 0 ? hintsFor(rooms, except, left) : [];
     return {
       kind,
       flags:
@@ -525,7 +527,7 @@ export class RoomcastAdapter extends ServingAdapter {
         // Where a server of 0.1.0 has ordered to join a room 5, its members are in the room "5".
         (types === NUMBERS && this.node.hasOlder() ? 0 : types),
       rooms: namesOf(rooms),
-      except: namesOf(except),
+      except: hints.length > 0 && !this.node.hasOlder() ? hints.concat(namesOf(except)) : namesOf(except),
       attachments: payload?.attachments ?? [],
       server,
     };

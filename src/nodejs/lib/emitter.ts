@@ -81,6 +81,10 @@ export class BroadcastOperator<EmitEvents extends EventsMap = DefaultEventsMap> 
     if (RESERVED_EVENTS.has(event)) {
       throw new Error(`"${event}" is a reserved event name`);
     }
+    if (typeof args.at(-1) === "function") {
+      const text = `an Emitter gets no acknowledgements, so the callback for ${JSON.stringify(event)} is never called: remove it, or emit from a server`;
+      this.adapter.node.warnings.warn("callback", text);
+    }
     this.adapter.broadcast({ type: defaultParser.PacketType.EVENT, data: [event, ...args] }, this.options());
     return true;
   }

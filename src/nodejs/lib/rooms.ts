@@ -34,7 +34,7 @@ export function nameOf(room: unknown): string {
 
 /** Flags of a message: its names that could be numbers or texts are all numbers, or all texts. Without these flags, they are both. */
 export const NUMBERS = 16;
-const TEXTS = 32;
+export const TEXTS = 32;
 /** How the text of a number begins, also that of `Infinity`. */
 const LIKE_NUMBER = /^[-\dI]/;
 

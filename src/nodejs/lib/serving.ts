@@ -12,6 +12,7 @@ import { encode, type Entry } from "./records";
 import type { Recovery } from "./recovery/index";
 import type { Replay } from "./replay";
 import { type LocalEvent, endsInMark } from "./replay/forms";
+import { TYPED, needsType, readHints, toTyped, valueOf } from "./room-types";
 import { meant, nameOf, textOf } from "./rooms";
 import { acceptsUploads } from "./uploads";
 import { fromJson, toJson } from "./values";
@@ -207,7 +208,7 @@ export abstract class ServingAdapter extends Adapter {
       (this as any).apply(opts, (socket: any) => sockets.push(socket));
       return sockets;
     };
-    const rooms = (socket: any) => Array.from(socket.rooms, textOf);
+    const rooms = (socket: any) => Array.from(socket.rooms, names.includes(TYPED) ? toTyped : textOf);
     switch (op) {
       case "Deliver":
         return this.serveDeliver(asked, this.received(to, body), opts, found());
@@ -222,7 +223,7 @@ export abstract class ServingAdapter extends Adapter {
       }
       case "Leave": {
         // A room may be known here by its number.
-        const left = [...this.known(names, to.flags)];
+        const left = [...this.known(names, to.flags, readHints(to.except, "l"))];
         const leave = (socket: any) => left.forEach((room) => this.joins.isAfter(socket.id, room, asked.beforeUs) || socket.leave(room));
         found().forEach((socket) => callUser(() => leave(socket)));
         break;
@@ -381,8 +382,8 @@ export abstract class ServingAdapter extends Adapter {
   /** The sockets that another server means; none when there are none here. */
   private select({ kind, flags, rooms, except, socket }: Selected): BroadcastOptions | undefined {
     const opts = {
-      rooms: this.known(rooms, flags),
-      except: this.known(except, flags),
+      rooms: this.known(rooms, flags, readHints(except, "r")),
+      except: this.known(except, flags, readHints(except, "e")),
       // Volatile ones are looked after here.
       flags: flags & UNCOMPRESSED ? { compress: false } : {},
     };
@@ -396,8 +397,8 @@ export abstract class ServingAdapter extends Adapter {
   }
 
   /** Rooms by the names that they have here. */
-  known(names: string[], flags = 0): Set<any> {
-    return new Set(names.flatMap((name) => this.digests.get(name) ?? meant(name, flags, this.rooms)));
+  known(names: string[], flags = 0, hinted?: (name: string) => number): Set<any> {
+    return new Set(names.flatMap((name) => this.digests.get(name) ?? meant(name, hinted?.(name) || flags, this.rooms)));
   }
 
   /**
@@ -503,7 +504,9 @@ function plainJson(value: any): string | undefined {
 function dataWithHandshake(socket: any): string {
   // Middleware puts its `sessionStore` there, which may refer to itself.
   const { sessionStore: _, ...handshake } = socket.handshake;
-  return `${HANDSHAKE}{"data":${dataAlone(socket)},"handshake":${plainJson(handshake)}}`;
+  const rooms = [...socket.rooms];
+  const typed = rooms.some(needsType) ? `,"rooms":${JSON.stringify(rooms.map(valueOf))}` : "";
+  return `${HANDSHAKE}{"data":${dataAlone(socket)},"handshake":${plainJson(handshake)}${typed}}`;
 }
 
 /** As Rust servers know the id of a socket. For a client of version 2, it begins with the namespace. */
