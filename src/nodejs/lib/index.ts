@@ -7,6 +7,7 @@ import { checkFeature, checkInternals } from "./internals/check";
 import { warn } from "./log";
 import { Node } from "./node";
 import type { NodeOptions } from "./options";
+import { warnOfOverrides } from "./subclasses";
 
 export { closeInSlices, countSockets, rejoin, type RejoinOptions, type RejoinReason, type Selection, type Slices } from "./clients";
 export { Emitter, type BroadcastOperator, type DefaultEventsMap, type LostMessages } from "./emitter";
@@ -65,6 +66,7 @@ export function createAdapter(options: NodeOptions | Node = {}): AdapterConstruc
   const node = isOwn ? new Node(options) : options;
   // Called with `new`, so it is no arrow function.
   return function (nsp: any, Adapter = implementation.RoomcastAdapter): RoomcastAdapter {
+    warnOfOverrides(new.target);
     if (nsp.name === "/") {
       prepare(nsp.server, node);
     }
@@ -89,6 +91,7 @@ export function alongside(adapter: AdapterConstructor, old: (nsp: any) => any): 
     throw new TypeError(`alongside takes two adapters: ${usage}`);
   }
   return function (nsp: any): RoomcastAdapter {
+    warnOfOverrides(new.target);
     const both = (adapter as any)(nsp, AlongsideAdapter);
     if (!(both instanceof AlongsideAdapter)) {
       throw new TypeError(`the first adapter of alongside is not that of roomcast: ${usage}`);
