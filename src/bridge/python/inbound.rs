@@ -8,7 +8,7 @@ use serde_json::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::answers::short_id;
-use super::rooms::{Room, is_meant};
+use super::rooms::{Room, is_meant, typed_rooms};
 use super::writer::Write;
 use super::{Client, Clients};
 use crate::base::hash::HashSet;
@@ -226,7 +226,9 @@ fn record(client: &Client, request: &Request<'_, '_>) -> SocketRecord {
     }
     let mut record = client.record();
     if request.header.names.contains(&WITH_HANDSHAKE) {
-        record.data = [WITH_HANDSHAKE.as_bytes(), br#"{"handshake":{},"data":"#, &record.data, b"}"].concat();
+        let rooms = typed_rooms(client, &record.rooms).map(|rooms| format!(r#""rooms":{rooms},"#));
+        let start = format!(r#"{WITH_HANDSHAKE}{{{}"handshake":{{}},"data":"#, rooms.unwrap_or_default());
+        record.data = [start.as_bytes(), &record.data, b"}"].concat();
     }
     record
 }

@@ -58,6 +58,18 @@ pub(super) fn ticket_name(client: &Client, room: &Room) -> Option<RoomName> {
     (*room.name != *client.sink.id).then(|| Some(room.name.as_str().into()))
 }
 
+/// A client's rooms with these names as a JSON array for Node.js, if any of them is a number.
+pub(super) fn typed_rooms(client: &Client, names: &[String]) -> Option<Value> {
+    let types = client.sink.types.0.lock();
+    let meant = |name: &String| {
+        // JavaScript would round a larger number, and so name another room.
+        let is_exact = name.parse::<i64>().is_ok_and(|number| number.unsigned_abs() < (1 << 53));
+        Room::meant(name, types.get(name).copied().filter(|_| is_exact).unwrap_or(TEXTS))
+    };
+    let rooms: Vec<Value> = names.iter().flat_map(meant).map(|room| room.to_json()).collect();
+    rooms.iter().any(Value::is_number).then_some(Value::Array(rooms))
+}
+
 /// Whether a client in a room with one of these names is in one that the flags mean.
 pub(super) fn is_meant(client: &Client, names: &RoomNames<'_, &str>, flags: u8) -> bool {
     let flag = flags & (NUMBERS | TEXTS);

@@ -166,3 +166,9 @@ def test_binary_data_and_numeric_rooms_cross_languages(cluster):
         assert textual.received(event) == []
     assert [cluster["threads"].call("echo", arguments=data, to=client.sid) for client in everyone] == [data] * len(everyone)
     assert cluster["Node.js"].order("ask", "echo", [numbered[0].sid], args=data[:1]) == data[:1]
+
+
+def test_node_fetches_the_rooms_of_a_python_client_with_their_types(cluster):
+    client = cluster["asyncio"].connect(4201, "4202", 4203, "4203")
+    assert set(cluster["Node.js"].order("rooms", "", [4201])) - {client.sid} == {4201, "4202", 4203, "4203"}
+    client.sio.disconnect()

@@ -19,6 +19,7 @@ io.use((socket, next) => {
       leave: () => selection.socketsLeave(name),
       disconnect: () => selection.disconnectSockets(),
       fetch: async () => (await selection.fetchSockets()).map(({ id }) => id),
+      rooms: async () => (await selection.fetchSockets()).flatMap(({ rooms }) => [...rooms]),
       ask: () => selection.emitWithAck(name, ...args),
     };
     acknowledge(await operations[op]());
