@@ -2,6 +2,8 @@
 //!
 //! Invariant: [`LocalRooms::complete_until_us`] never passes a join that the peers have yet to learn of.
 
+use std::collections::BTreeMap;
+
 use crate::base::ids::RoomKey;
 use crate::rooms::RoomMap;
 
@@ -16,8 +18,8 @@ pub(crate) struct LocalRooms {
     changed: Vec<RoomKey>,
     /// The time of the earliest join to a room that is not advertised yet.
     since_us: Option<u64>,
-    /// The start times of joins in progress: see [`begin_joins`](Self::begin_joins).
-    joining: Vec<u64>,
+    /// The number of joins in progress, by start time: see [`begin_joins`](Self::begin_joins).
+    joining: BTreeMap<u64, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -84,13 +86,13 @@ impl LocalRooms {
     /// Registers joins in progress that will take effect from `since_us`. Until [`end_joins`](Self::end_joins),
     /// [`complete_until_us`](Self::complete_until_us) does not pass this time.
     pub(crate) fn begin_joins(&mut self, since_us: u64) {
-        self.joining.push(since_us);
+        *self.joining.entry(since_us).or_default() += 1;
     }
 
     /// Unregisters the joins with this start time, once the clients have joined.
     pub(crate) fn end_joins(&mut self, since_us: u64) {
-        if let Some(index) = self.joining.iter().position(|joining| *joining == since_us) {
-            self.joining.swap_remove(index);
+        if let Some(count) = self.joining.remove(&since_us).filter(|count| *count > 1) {
+            self.joining.insert(since_us, count - 1);
         }
     }
 
@@ -132,7 +134,7 @@ impl LocalRooms {
 
     /// A watermark: the updates so far contain every join before this time.
     pub(crate) fn complete_until_us(&self, now_us: u64) -> u64 {
-        self.joining.iter().copied().chain(self.since_us).fold(now_us, u64::min)
+        self.joining.keys().take(1).copied().chain(self.since_us).fold(now_us, u64::min)
     }
 
     /// The rooms that have been advertised to the peers.

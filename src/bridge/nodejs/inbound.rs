@@ -92,7 +92,7 @@ impl Adapter for Namespace {
             }
             state.last = state.last.wrapping_add(1);
             let number = state.last;
-            if header.op == Op::Join {
+            if header.may_join() {
                 // The binding executes the join later, but the clients must receive messages that are emitted from now on.
                 let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);

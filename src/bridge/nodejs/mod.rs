@@ -67,8 +67,8 @@ struct State {
     open: HashMap<u32, (Op, PayloadKind, Reply)>,
     /// The number of the last request or command.
     last: u32,
-    /// The pending join commands by number, each with the time from which its joins take effect. Until they finish, it is not known which
-    /// rooms have clients.
+    /// The pending join commands and server events by number, each with the time from which its joins take effect. Until they finish, it
+    /// is not known which rooms have clients.
     joins: HashMap<u32, u64>,
 }
 
@@ -85,6 +85,8 @@ enum Command {
     OutgoingRequest(u64, u64, Op, Vec<String>, Selector),
     /// A response to the request with this number: the responding socket, and the attachment lengths.
     Answer(u32, String, Vec<u32>),
+    /// The handlers of the server event with this number have returned, and may still respond.
+    Handled(u32),
     /// The request with this number is finished. The flag says whether it failed.
     End(u32, bool),
     /// A presence report for a subscribed room, and whether it includes client data.
@@ -264,6 +266,7 @@ impl Namespace {
                 }
                 result?;
             }
+            Command::Handled(number) => self.end_joins(&mut self.state.lock(), number),
             Command::End(to, failed) => self.end(to, failed.then_some(EndStatus::Failed)),
             Command::Present(room, has_data) => self.apply_report(&room, has_data, payload)?,
         }
@@ -323,11 +326,16 @@ impl Namespace {
         Ok(())
     }
 
+    fn end_joins(&self, state: &mut State, number: u32) {
+        if let Some(since_us) = state.joins.remove(&number) {
+            self.handle.engine.router.rooms.end_joins(since_us);
+        }
+    }
+
     fn end(&self, number: u32, status: Option<EndStatus>) {
         self.leaves.lock().remove(number);
         let mut state = self.state.lock();
-        let rooms = &self.handle.engine.router.rooms;
-        state.joins.remove(&number).into_iter().for_each(|since_us| rooms.end_joins(since_us));
+        self.end_joins(&mut state, number);
         if let Some((_, _, reply)) = state.open.remove(&number) {
             status.into_iter().for_each(|status| reply.end_as(status));
         }
@@ -403,6 +411,23 @@ mod tests {
         let clock = &node.engine().router.clock;
         let command = &headers(&queue)[0];
         assert!(command["sinceUs"].as_u64().unwrap() <= clock.now_us());
+    }
+
+    /// A handler that responds late must not make the other servers retain their broadcasts until then.
+    #[tokio::test]
+    async fn a_server_event_counts_as_a_join_until_its_handlers_have_returned() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let sender = Namespace::open(&node, "/", "a", 1, false, false, queue()).unwrap();
+        let receiver = Namespace::open(&node, "/", "b", 2, false, false, queue()).unwrap();
+        let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
+        for name in ["invite", r"\u0000internal"] {
+            let event = format!(r#"{{"ask":[0,0,"ServerEvent",["{name}"],{all}]}}"#);
+            sender.execute(event.as_bytes(), &Bytes::from_static(b"null")).unwrap();
+        }
+        assert_eq!(receiver.state.lock().joins.len(), 1);
+        receiver.execute(br#"{"handled":1}"#, &Bytes::new()).unwrap();
+        assert!(receiver.state.lock().joins.is_empty());
+        assert!(receiver.state.lock().open.contains_key(&1));
     }
 
     /// The name of the room could be the id of a socket on a Rust server.

@@ -285,9 +285,10 @@ impl Rpc {
         }
         self.catch_up(peers, &header);
         let number = self.router.rooms.routes.next_number();
-        let ns = NamespaceId::new(header.to.ns).ok().filter(|_| header.op == Op::Join);
-        let joined: Option<Vec<RoomKey>> =
-            ns.map(|ns| header.names.iter().map(|room| ns.room(room)).collect());
+        let ns = NamespaceId::new(header.to.ns).ok().filter(|_| header.may_join());
+        // The rooms that the handler of a server event joins are unknown here.
+        let names = if header.op == Op::Join { &header.names[..] } else { &[][..] };
+        let joined: Option<Vec<RoomKey>> = ns.map(|ns| names.iter().map(|room| ns.room(room)).collect());
         let at_us = header.at_us;
         let is_message = header.is_message();
         let frame = self.encode(header, payload);

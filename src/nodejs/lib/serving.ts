@@ -290,6 +290,10 @@ export abstract class ServingAdapter extends Adapter {
       }
     };
     callUser(() => this.nsp._onServerSideEmit([event, ...args, ack]));
+    if (isOpen) {
+      // Until then, other servers retain their broadcasts for the rooms that the handlers may join.
+      this.order({ handled: asked.reply });
+    }
     return true;
   }
 

@@ -327,6 +327,12 @@ impl RequestHeader<'_> {
         !self.names.iter().any(|name| name.starts_with(RESERVED) || is_replay(name))
     }
 
+    /// Whether this can make clients join rooms: a join command, or an application's server event, through its handler.
+    pub(crate) fn may_join(&self) -> bool {
+        let is_internal = || self.names.iter().any(|name| name.starts_with([RESERVED, REPLAY]));
+        self.op == Op::Join || (self.op == Op::ServerEvent && !is_internal())
+    }
+
     /// How long clients or handlers may take to respond. `None` for no limit.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         (self.timeout_ms > 0).then(|| Duration::from_millis(self.timeout_ms.into()))
