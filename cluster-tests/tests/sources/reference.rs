@@ -18,6 +18,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
     ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),
     ("Rooms, excepted rooms", "quic/wire/mod.rs", "MAX_ROOMS"),
+    ("Numbers and numeric strings", "nodejs/lib/room-types.ts", "MAX_HINTS"),
     ("The same memory in an emitter", "node/start.rs", "EMITTER_MEMORY_BYTES"),
     ("Of those messages, before emitters wait", "bridge/queue.rs", "CONGESTED_BYTES"),
     ("Requests for flushes and replay", "engine/rpc/mod.rs", "DEFAULT_MAX_REQUESTS"),
