@@ -92,6 +92,9 @@ nav:
       - Update: docs/update.md
   - Look up:
       - Contract: docs/contract.md
+      - Rare exceptions: docs/rare-exceptions.md
+      - Languages and parsers: docs/languages.md
+      - Migration guarantees: docs/migration-guarantees.md
       - Reference: docs/reference.md
       - API references: docs/api.md
       - Node.js API:
