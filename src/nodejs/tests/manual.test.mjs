@@ -102,12 +102,15 @@ test("the tutorial's servers and client have replay and presence", OPTIONS, asyn
   await carl.prints("> while away");
 });
 
-test("the npm README's presence example groups clients by user", OPTIONS, async (t) => {
+test("the presence guide's example groups clients by user", OPTIONS, async (t) => {
   const port = await stablePort();
-  const printed = (text) => replace(block("src/nodejs/README.md", text), "3000", port);
-  const project = new Project(t, { "server.mjs": printed("informPresence"), "client.mjs": printed("listPresence") });
+  const printed = (text) => replace(block("docs/presence.md", text), "3000", port);
+  const project = new Project(t, {
+    "server.mjs": printed("informPresence") + block("docs/presence.md", "watchPresence"),
+    "client.mjs": printed("listPresence"),
+  });
   const server = project.start("node server.mjs");
-  await server.prints("[]");
+  await server.prints("0 []");
   const client = project.start("node client.mjs");
   await client.prints("lobby Map(1) { 'ann' => 1 }");
   await server.prints("ann came");
