@@ -65,7 +65,7 @@ pub struct Report {
     pub requests_asked: u64,
     /// Requests from other servers that this server is serving.
     pub requests_answering: u64,
-    /// The number of server incarnations in each gossip digest. Gossip fails at about 600.
+    /// The number of server incarnations in each gossip digest. It has room for 600 to 900, and ignores further ones.
     pub gossip_nodes: u64,
     /// Counters since startup: `links_up`, `links_down`, `lost_sent` and `lost_received` (frames), and `NAME` for each unlabelled metric
     /// `roomcast_NAME_total`.

@@ -22,7 +22,8 @@ const LARGE: usize = 30;
 /// The threads of a large cluster. The number does not depend on the machine, because the history depends on it.
 const LARGE_THREADS: usize = 4;
 
-/// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in `docs/contract.md`.
+/// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in
+/// `docs/rare-exceptions.md`.
 const UNCERTAIN: Duration = Duration::from_millis(3);
 
 fn without_runtime<T>(play: impl Future<Output = T>) -> T {

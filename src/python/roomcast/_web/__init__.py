@@ -1,4 +1,4 @@
-"""The web servers, with one module each. They report facts, and decide nothing."""
+"""One module for each web server, which reports its facts and hooks into its start and end."""
 
 import contextlib
 import signal
