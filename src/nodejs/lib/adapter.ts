@@ -444,7 +444,7 @@ export class RoomcastAdapter extends ServingAdapter {
   async allRooms(): Promise<Set<string>> {
     const rooms = new Set<string>(this.rooms.keys());
     if (this.native) {
-      const error = await this.gather("Rooms", [TYPED], { rooms: new Set() }, (there: string[]) => there.forEach((room) => rooms.add(fromTyped(room))));
+      const error = await this.gather("Rooms", [], { rooms: new Set() }, (there: string[]) => there.forEach((room) => rooms.add(fromTyped(room))));
       if (error) {
         throw error;
       }
@@ -553,6 +553,9 @@ export class RoomcastAdapter extends ServingAdapter {
   ): void {
     // Questions for sockets are answered in full to the native API only.
     const to = this.selection(opts, payload, op === "Sockets" ? "Native" : undefined);
+    if (op === "Sockets" || op === "Rooms") {
+      to.except.unshift(TYPED);
+    }
     // A whole number, which the user's need not be.
     const waitMs = Math.min(Math.ceil(Math.max(timeoutMs, 0) || 0), LONGEST_MS);
     // Who waits for answers wants this process to run until then.

@@ -3,7 +3,7 @@
 
 import { NUMBERS, TEXTS, textOf, twin, typesOf } from "./rooms";
 
-/** The prefix of a type hint and of a typed room. As a name in a request for rooms, it asks for typed ones. */
+/** The prefix of a type hint and of a typed room. Alone, as the first excepted room of a request, it asks for rooms with their types. */
 export const TYPED = "\x02";
 /** The limit of hints for the single rooms of one list. Further names mean both rooms. */
 const MAX_HINTS = 256;

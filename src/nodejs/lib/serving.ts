@@ -208,7 +208,8 @@ export abstract class ServingAdapter extends Adapter {
       (this as any).apply(opts, (socket: any) => sockets.push(socket));
       return sockets;
     };
-    const rooms = (socket: any) => Array.from(socket.rooms, names.includes(TYPED) ? toTyped : textOf);
+    const wantsTypes = to.except[0] === TYPED;
+    const rooms = (socket: any) => Array.from(socket.rooms, wantsTypes && op === "Rooms" ? toTyped : textOf);
     switch (op) {
       case "Deliver":
         return this.serveDeliver(asked, this.received(to, body), opts, found());
@@ -247,7 +248,7 @@ export abstract class ServingAdapter extends Adapter {
           asked,
           found().map((socket) =>
             to.kind === "Native"
-              ? { id: socket.id, server, rooms: rooms(socket), data: data(socket) }
+              ? { id: socket.id, server, rooms: rooms(socket), data: data(socket, wantsTypes) }
               : { id: short(socket.id), server, rooms: [], data: "" },
           ),
         );
@@ -501,11 +502,11 @@ function plainJson(value: any): string | undefined {
   }
 }
 
-function dataWithHandshake(socket: any): string {
+function dataWithHandshake(socket: any, wantsTypes: boolean): string {
   // Middleware puts its `sessionStore` there, which may refer to itself.
   const { sessionStore: _, ...handshake } = socket.handshake;
   const rooms = [...socket.rooms];
-  const typed = rooms.some(needsType) ? `,"rooms":${JSON.stringify(rooms.map(valueOf))}` : "";
+  const typed = wantsTypes && rooms.some(needsType) ? `,"rooms":${JSON.stringify(rooms.map(valueOf))}` : "";
   return `${HANDSHAKE}{"data":${dataAlone(socket)},"handshake":${plainJson(handshake)}${typed}}`;
 }
 
