@@ -82,7 +82,7 @@ export class RoomcastAdapter extends ServingAdapter {
           this.digests.set(name, room);
         }
         if (!isOpen) {
-          this.native?.join(name, this.sinceUs);
+          this.native?.join(name, this.node.joinsSinceUs);
         }
       } else {
         this.digests.delete(name);
@@ -93,7 +93,7 @@ export class RoomcastAdapter extends ServingAdapter {
     } else if (event === "join-room" || event === "leave-room") {
       // A client that comes back to its rooms has no socket yet.
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
-        this.joins.add(id, room, this.sinceUs ?? this.native.now());
+        this.joins.add(id, room, this.node.joinsSinceUs ?? this.native.now());
       }
       this.telling.membershipChanged(room, id, event === "leave-room");
     }
@@ -101,7 +101,7 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   override addAll(id: string, rooms: Set<string>): void {
-    this.replay.join(id, rooms, this.sinceUs, () => this.add(id, rooms));
+    this.replay.join(id, rooms, this.node.joinsSinceUs, () => this.add(id, rooms));
   }
 
   private add(id: string, rooms: Set<string>): void {

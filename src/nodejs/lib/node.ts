@@ -114,6 +114,8 @@ export class Node extends EventEmitter {
   readonly options: OwnOptions;
   /** @internal Whether this server has met the others, or does not wait for them any more; of an emitter, whether it is linked to them. */
   isLinked: boolean;
+  /** @internal While a join command or a server event is served: the time from which its joins take effect, in every namespace. */
+  joinsSinceUs: number | undefined;
   /** @internal */
   readonly unlinkedLimit: { bytes: number; option: string };
   private lastOffset = 0;

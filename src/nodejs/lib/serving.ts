@@ -75,8 +75,6 @@ export abstract class ServingAdapter extends Adapter {
   abstract readonly replay: Replay;
   /** None when the namespace was rejected, and is not in the cluster. */
   native: NativeNamespace | undefined;
-  /** Since when joins count that another server has ordered. */
-  protected sinceUs: number | undefined;
   /** Rooms whose name in the cluster is a digest, by that name. */
   protected readonly digests = new Map<string, string>();
   /** Ends the wait for the acknowledgements of a request, by its number. */
@@ -112,7 +110,7 @@ export abstract class ServingAdapter extends Adapter {
   /** Takes what another server asks or orders. */
   serve(asked: IncomingRequest, body: Buffer): void {
     try {
-      this.sinceUs = asked.sinceUs ?? undefined;
+      this.node.joinsSinceUs = asked.sinceUs ?? undefined;
       if (!this.serveRequest(asked, body)) {
         this.finish(asked);
       }
@@ -120,7 +118,7 @@ export abstract class ServingAdapter extends Adapter {
       this.finish(asked, true);
       throw error;
     } finally {
-      this.sinceUs = undefined;
+      this.node.joinsSinceUs = undefined;
     }
   }
 
@@ -215,10 +213,10 @@ export abstract class ServingAdapter extends Adapter {
       case "Join": {
         const rooms = body.length > 0 ? JSON.parse(body.toString()) : names;
         // Two servers may order the same, and the later command may arrive first.
-        found().forEach(({ id }) => rooms.forEach((room: unknown) => this.joins.backdate(id, room, this.sinceUs ?? -Infinity)));
+        found().forEach(({ id }) => rooms.forEach((room: unknown) => this.joins.backdate(id, room, this.node.joinsSinceUs ?? -Infinity)));
         callUser(() => super.addSockets(opts, rooms));
         // Rooms that had members before, too: another server may have ordered the same later, and been faster.
-        [...this.known(names)].filter((room) => this.rooms.has(room)).forEach((room) => this.native?.join(nameOf(room), this.sinceUs));
+        [...this.known(names)].filter((room) => this.rooms.has(room)).forEach((room) => this.native?.join(nameOf(room), this.node.joinsSinceUs));
         break;
       }
       case "Leave": {

@@ -16,6 +16,9 @@ there.io.on("invite", (room, ack) => {
   socket.join(room);
   void nextTurn().then(ack);
 });
+there.io.of("/chat");
+const chat = await startClient(there, "/chat");
+there.io.on("invite to chat", (room) => chat.socket.join(room));
 after(async () => {
   await emitter.close();
   await Promise.all([here.io.close(), there.io.close()]);
@@ -35,3 +38,12 @@ for (const [name, sender, node, ...ack] of [
     await until("the broadcast arrives", () => received.length === 1);
   });
 }
+
+test("the handler can join a room of another namespace", async () => {
+  const received = listen(chat.client, "welcome");
+  here.io.serverSideEmit("invite to chat", "hall");
+  here.io.of("/chat").to("hall").emit("welcome");
+  here.node.outgoing.flush();
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, STALL_MS);
+  await until("the broadcast arrives", () => received.length === 1);
+});
