@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -26,6 +27,17 @@ pub struct Queue {
     state: Mutex<Waiting>,
     /// In bytes.
     pub limit: usize,
+    /// The number of [`PendingEvent`]s.
+    pending_events: AtomicUsize,
+}
+
+/// A server event whose handlers have yet to return. They may join rooms in any namespace.
+pub(super) struct PendingEvent(Arc<Queue>);
+
+impl Drop for PendingEvent {
+    fn drop(&mut self) {
+        self.0.pending_events.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 #[derive(Default)]
@@ -63,6 +75,7 @@ impl Queue {
         Arc::new(Self {
             state: Mutex::new(Waiting { wake: Some(Arc::new(wake)), ..Waiting::default() }),
             limit,
+            pending_events: AtomicUsize::new(0),
         })
     }
 
@@ -159,6 +172,20 @@ impl Queue {
     /// Backpressure: whether the queue is so full that deferrable messages should be sent later.
     pub(super) fn is_full(&self) -> bool {
         self.state.lock().bytes > self.limit / 2
+    }
+
+    /// Whether there is space for messages that the binding probably does not need.
+    pub(super) fn has_spare_space(&self) -> bool {
+        self.state.lock().bytes < self.limit / 4
+    }
+
+    pub(super) fn begin_event(self: &Arc<Self>) -> PendingEvent {
+        self.pending_events.fetch_add(1, Ordering::SeqCst);
+        PendingEvent(Arc::clone(self))
+    }
+
+    pub(super) fn has_pending_events(&self) -> bool {
+        self.pending_events.load(Ordering::SeqCst) > 0
     }
 
     /// Probes whether the binding's event loop is running.

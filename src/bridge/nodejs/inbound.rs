@@ -35,14 +35,21 @@ impl Adapter for Namespace {
         // The message may wait in the queue, and must not reach clients that connect meanwhile.
         let before_us = late_us.unwrap_or_else(|| self.now_us());
         let mut rooms = header.rooms.clone();
+        // Few server events join a room, so the broadcasts to empty rooms must not displace those that clients wait for.
+        let has_events = self.queue.has_pending_events();
+        let keeps_for_events = has_events && self.queue.has_spare_space();
         let has_joins = {
             let state = self.state.lock();
-            if state.joins.is_empty() {
+            let has_commands = state.joins.len() > state.events.len();
+            if !has_commands && !keeps_for_events {
                 // A message may name thousands of rooms, and the binding only needs those with clients here.
                 rooms.retain(|room| state.rooms.contains(*room));
             }
-            !state.joins.is_empty()
+            has_commands || has_events
         };
+        if has_events && rooms.len() < header.rooms.len() && header.flags & VOLATILE == 0 {
+            self.note_drop_before_join();
+        }
         let is_wanted = header.rooms.is_empty() || !rooms.is_empty();
         if is_wanted && !self.is_reserved(header.kind, payload) {
             let held = |gate: &Gate<'_>| gate.held(has_joins).map_or(json!(true), |ids| json!(ids));
@@ -97,6 +104,9 @@ impl Adapter for Namespace {
                 let begun_us = self.handle.engine.router.rooms.begin_joins(since_us);
                 state.joins.insert(number, begun_us);
                 since_us = Some(begun_us);
+                if header.op == Op::ServerEvent {
+                    state.events.insert(number, self.queue.begin_event());
+                }
             }
             state.open.insert(number, (header.op, to.kind, reply.clone()));
             number

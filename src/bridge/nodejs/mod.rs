@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 
 use self::leaves::PendingLeaves;
 use self::presence::cache::PresenceCache;
+use super::queue::PendingEvent;
 use super::responses::{Socket, collect};
 use super::{Queue, Result};
 use crate::adapters::native::EmitError;
@@ -70,6 +71,8 @@ struct State {
     /// The pending join commands and server events by number, each with the time from which its joins take effect. Until they finish, it
     /// is not known which rooms have clients.
     joins: HashMap<u32, u64>,
+    /// The server events among `joins`.
+    events: HashMap<u32, PendingEvent>,
 }
 
 /// A message from the binding.
@@ -327,6 +330,7 @@ impl Namespace {
     }
 
     fn end_joins(&self, state: &mut State, number: u32) {
+        state.events.remove(&number);
         if let Some(since_us) = state.joins.remove(&number) {
             self.handle.engine.router.rooms.end_joins(since_us);
         }
@@ -428,6 +432,30 @@ mod tests {
         receiver.execute(br#"{"handled":1}"#, &Bytes::new()).unwrap();
         assert!(receiver.state.lock().joins.is_empty());
         assert!(receiver.state.lock().open.contains_key(&1));
+    }
+
+    #[tokio::test]
+    async fn rooms_that_a_server_event_may_join_take_only_a_part_of_the_queue() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let small = Queue::new(40_000, || ());
+        let sender = Namespace::open(&node, "/", "a", 1, false, false, queue()).unwrap();
+        let receiver = Namespace::open(&node, "/", "b", 2, false, false, Arc::clone(&small)).unwrap();
+        let chat = Namespace::open(&node, "/chat", "b", 3, false, false, Arc::clone(&small)).unwrap();
+        let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
+        let event = format!(r#"{{"ask":[0,0,"ServerEvent",["invite"],{all}]}}"#);
+        sender.execute(event.as_bytes(), &Bytes::from_static(b"null")).unwrap();
+
+        let mut header = BroadcastHeader { kind: PayloadKind::SocketIoText, ..BroadcastHeader::default() };
+        header.rooms.push("empty");
+        let payload = Bytes::from(format!(r#"["said","{}"]"#, "x".repeat(1000)));
+        for adapter in [&chat, &receiver] {
+            for _ in 0..100 {
+                Adapter::deliver(&**adapter, &header, &payload, None, None);
+            }
+            assert!(!small.has_spare_space() && !small.is_full());
+        }
+        receiver.execute(br#"{"handled":1}"#, &Bytes::new()).unwrap();
+        assert!(!small.has_pending_events());
     }
 
     /// The name of the room could be the id of a socket on a Rust server.

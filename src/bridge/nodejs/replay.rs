@@ -46,7 +46,7 @@ pub struct ReplaySession {
 pub(super) struct Sessions {
     /// By [`short_id`].
     ids: HashMap<Box<str>, Vec<SessionId>>,
-    /// When the queue last dropped a broadcast while it held a join command.
+    /// When the queue last dropped a broadcast while it held a join command or a server event.
     dropped_us: Option<u64>,
 }
 
@@ -117,12 +117,17 @@ impl Namespace {
         ReplaySession { session, target, all: Arc::clone(&self.sessions), is_gated }
     }
 
+    /// A pending join may lack a broadcast. If its client has replay, it is told.
+    pub(super) fn note_drop_before_join(&self) {
+        self.sessions.lock().dropped_us = Some(self.now_us());
+    }
+
     /// The queue had no space for a broadcast.
     pub(super) fn on_overflow(&self, header: &BroadcastHeader<'_>, mut gate: Option<&mut Gate<'_>>) {
         // The first session sets it.
         let Some(local) = self.origin.get() else { return };
-        if !self.state.lock().joins.is_empty() {
-            self.sessions.lock().dropped_us = Some(self.now_us());
+        if self.queue.has_pending_events() || !self.state.lock().joins.is_empty() {
+            self.note_drop_before_join();
         }
         if let Some(gate) = &mut gate {
             gate.defer(*local);
