@@ -7,15 +7,19 @@ use serde::Deserialize;
 use super::workers::scripts::Script;
 use super::{Queue, Result};
 use crate::base::variables::Variables;
+use crate::gossip::neighbours::Neighbours;
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
-use crate::quic::tls::ClusterSecret;
+use crate::quic::tls::{ClusterName, ClusterSecret};
 
 /// The settings from the binding. A setting that is missing comes from its environment variable.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
     cluster: Option<String>,
+    /// The further clusters of this process, whose servers may start much later.
+    #[serde(default)]
+    other_clusters: Vec<String>,
     id: Option<String>,
     listen: Option<String>,
     advertise: Option<String>,
@@ -73,6 +77,10 @@ impl Options {
         let replaced = replaced.into_iter().filter_map(|(name, is_replaced)| is_replaced.then_some(name));
         let mut builder = NodeBuilder::from_variables(&self.variables, &replaced.collect::<Vec<_>>())?;
         builder = builder.seeds(self.seeds.unwrap_or_default());
+        // An invalid name fails the start of its own server.
+        for name in self.other_clusters.iter().filter_map(|name| ClusterName::new(name).ok()) {
+            Neighbours::register(name.as_str());
+        }
         if let Some(cluster) = self.cluster {
             builder = builder.cluster(cluster);
         }

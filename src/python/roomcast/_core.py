@@ -7,6 +7,7 @@ import socket
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 
 from . import _applications, _listeners, _process, _web
@@ -32,6 +33,10 @@ BIND_SECONDS = 60
 RETRY_SECONDS = 1
 # The longest time over which the engine spreads the batches of clients in a shutdown.
 CLIENTS_SECONDS = 15
+
+# The clusters of this process's managers. A manager may start only with its first request, and
+# until then, the others must not take the servers of its cluster for a mistake.
+_clusters: deque[str] = deque(maxlen=256)
 
 
 class Core:
@@ -78,6 +83,8 @@ class Core:
         self.internals = internals
         self.codec = codec
         if not self.options.write_only:
+            if self._cluster() not in _clusters:
+                _clusters.append(self._cluster())
             is_late = _web.is_late(self)
             self._application, is_new = _applications.register(
                 self, internals.server, self._source, is_late
@@ -354,6 +361,10 @@ class Core:
         is_named = self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER")
         return ["named"] if is_named else None
 
+    def _cluster(self) -> str:
+        name = self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER")
+        return str(name or "roomcast")
+
     def _launch(self) -> Server:
         assert self.internals
         self._listeners.known = self._web_listeners()
@@ -365,11 +376,13 @@ class Core:
             self._names = application.names[:1]
             if addresses:
                 application.warn_if_apart()
-        same_id = {"id": self._moved_id} if self._moved_id else {}
+        engine: dict[str, object] = {"id": self._moved_id} if self._moved_id else {}
+        if others := set(_clusters) - {self._cluster()}:
+            engine["otherClusters"] = sorted(others)
         self._moved_id = None
         self._drain_error = None
         self.job.forget_unheard()
-        node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **same_id)
+        node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **engine)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
         _web.hook()
         return Server(node, self.codec, self.internals, self.handlers, self.options.batch_writes)

@@ -1,5 +1,7 @@
 """An application is one cluster, and two never mix, whatever the project's layout."""
 
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -222,3 +224,31 @@ def test_named_tenants_share_a_range_of_ports():
     one, other = find_workers(server, 2)
     assert [ask(server, one, "open", name)["members"] for name in ("shop", "blog")] == [1, 1]
     until(lambda: [ask(server, other, "open", name)["members"] for name in ("blog", "shop")] == [2, 2])
+
+
+STARTS_ONE_OF_TWO = """
+import sys, roomcast, socketio
+servers = [socketio.Server(async_mode="threading", client_manager=roomcast.Manager(cluster=name)) for name in sys.argv[1:]]
+servers[0].manager.start()
+print("started", flush=True)
+sys.stdin.read()
+"""
+
+
+def test_a_cluster_whose_manager_has_not_started_yet_is_passed_over():
+    first = free_port(2)
+    ports = f"127.0.0.1:{first}-{first + 1}"
+    status = f"127.0.0.1:{free_port()}"
+    env = {"ROOMCAST_SECRET": "5f" * 32, "ROOMCAST_LISTEN": ports, "ROOMCAST_SEEDS": ports}
+    shop, blog = cluster_name("Shop"), cluster_name("blog")
+    python("-c", STARTS_ONE_OF_TWO, shop, blog, env=env).wait_for("started")
+    worker = python("-c", STARTS_ONE_OF_TWO, blog, shop, env={**env, "ROOMCAST_STATUS": status, "ROOMCAST_APP_PROBE": "none"})
+    worker.wait_for("started")
+
+    def is_ready():
+        assert "is in the cluster" not in worker.output
+        with contextlib.closing(http.client.HTTPConnection(status, timeout=DEADLINE_SECONDS)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+
+    until(is_ready)
