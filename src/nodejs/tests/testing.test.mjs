@@ -144,5 +144,5 @@ test("the documented test fails, then passes, and leaves no handle open", LIMIT,
   const [[isRedOk, printed], [isGreenOk, reason]] = await Promise.all([play("red.mjs", red), play("green.mjs", red.replace(side("+"), side("-")))]);
   assert.deepEqual([isRedOk, isGreenOk], [false, true], reason);
   assert.doesNotMatch(reason, /were lost/);
-  assert.match(printed, /no event "said" came to client 1[^]*s0 +started without the adapter of roomcast/);
+  assert.match(printed, /s2: no event "said" came to client 1[^]*s0 +started without the adapter of roomcast/);
 });

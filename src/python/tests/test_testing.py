@@ -142,8 +142,8 @@ def test_waits_time_out_with_a_trace(cluster, impatient):
     cluster.eventually(lambda: ann.count("part") and not bob.socket.connected)
     impatient()
     for wait, text in [
-        (lambda: ann.next("said"), r'no event "said" came to client \d+; other events: "part" \(waited 0.05 s\)'),
-        (lambda: bob.emit("say"), r"client \d+ is not connected"),
+        (lambda: ann.next("said"), r's0: no event "said" came to client \d+; other events: "part" \(waited 0.05 s\)'),
+        (lambda: bob.emit("say"), r"s0: client \d+ is not connected"),
         (lambda: cluster.eventually(lambda: False), r"did not become true: the condition at test_testing.py:\d+"),
         (lambda: cluster.eventually(lambda: False, "peace"), "did not become true: peace"),
     ]:

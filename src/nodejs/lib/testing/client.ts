@@ -26,6 +26,8 @@ export class TestClient {
     /** The socket of `socket.io-client`. */
     readonly socket: ClientSocket,
     private readonly name: string,
+    /** The name of the server that the client uses now. */
+    private readonly server: () => string,
     private readonly wait: Wait,
   ) {
     socket.onAny((...event) => {
@@ -44,7 +46,7 @@ export class TestClient {
   async emitWithAck(event: string, ...data: unknown[]): Promise<any> {
     let response: unknown[] | undefined;
     this.socket.emit(event, ...data, (...args: unknown[]) => (response = args));
-    await this.wait(() => response !== undefined, () => `${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
+    await this.wait(() => response !== undefined, () => `${this.server()}: ${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
     return response?.[0];
   }
 
@@ -52,9 +54,9 @@ export class TestClient {
   async next(event: string): Promise<any> {
     const find = (): number => this.events.findIndex(([name]) => name === event);
     const others = (): string => [...new Set(this.events.map(([name]) => JSON.stringify(name)))].join(", ") || "none";
-    await this.wait(() => this.isFull || find() >= 0, () => `no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`);
+    await this.wait(() => this.isFull || find() >= 0, () => `${this.server()}: no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`);
     if (this.isFull) {
-      throw new Error(`${this.name} has received more than ${MAX_EVENTS} events that the test has not taken`);
+      throw new Error(`${this.server()}: ${this.name} has received more than ${MAX_EVENTS} events that the test has not taken`);
     }
     const [[, ...data]] = this.events.splice(find(), 1);
     return data.length > 1 ? data : data[0];

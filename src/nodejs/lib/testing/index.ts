@@ -124,7 +124,7 @@ export class Cluster<T extends Served = Served> {
     const defaults = { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200 };
     const socket = loadClient()(this.url(server) + namespace, { ...defaults, ...socketOptions, forceNew: true, autoConnect: false });
     prepare?.(socket);
-    const client = new TestClient(socket, name, (condition, describe) => this.wait(condition, describe));
+    const client = new TestClient(socket, name, () => `s${server}`, (condition, describe) => this.wait(condition, describe));
     this.clients.push(client);
     let refusal = "";
     socket.on("connect", () => this.events.add(`s${server}`, `${name} has connected`));

@@ -91,7 +91,7 @@ class AsyncClient:
         await self._emit(event, data, lambda *args: responses.append(args))
         await self._waiter.until(
             lambda: responses,
-            lambda: f'{self._connection.name} got no acknowledgement of "{event}"',
+            lambda: f'{self._subject()} got no acknowledgement of "{event}"',
         )
         return _unpack(responses[0])
 
@@ -117,8 +117,8 @@ class AsyncClient:
         await self._waiter.until(
             lambda: connection.is_full or connection.count(event),
             lambda: (
-                f'no event "{event}" came to {connection.name}; other events: '
-                f"{connection.names() or 'none'}"
+                f'{connection.server.id}: no event "{event}" came to {connection.name}; '
+                f"other events: {connection.names() or 'none'}"
             ),
         )
         self._check_full()
@@ -147,14 +147,17 @@ class AsyncClient:
     async def _emit(self, event: str, data: Any, callback: Callable[..., None] | None) -> None:
         connection = self._connection
         await self._waiter.until(
-            connection.is_connected, lambda: f"{connection.name} is not connected"
+            connection.is_connected, lambda: f"{self._subject()} is not connected"
         )
         connection.socket.emit(event, data, namespace=connection.namespace, callback=callback)
+
+    def _subject(self) -> str:
+        return f"{self._connection.server.id}: {self._connection.name}"
 
     def _check_full(self) -> None:
         if self._connection.is_full:
             raise self._waiter.error(
-                f"{self._connection.name} has received more than {MAX_EVENTS} events that the "
+                f"{self._subject()} has received more than {MAX_EVENTS} events that the "
                 "test has not taken"
             )
 
