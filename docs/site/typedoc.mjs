@@ -1,7 +1,21 @@
 // TypeDoc writes Markdown, so that the site's navigation, search and link check cover the npm package. Paths start at this file.
 
+/**
+ * No sort order of TypeDoc puts one name first. The low priority runs this after the groups are sorted.
+ * @param {import("typedoc").Application} app
+ */
+function openWithCreateAdapter(app) {
+  const moveToFront = ({ project }) => {
+    const [{ children }] = project.getChildByName("index").groups;
+    const index = children.findIndex(({ name }) => name === "createAdapter");
+    if (index < 0) throw new Error("createAdapter is not in the first group of the reference");
+    children.unshift(...children.splice(index, 1));
+  };
+  app.converter.on("resolveEnd", moveToFront, -1000);
+}
+
 export default {
-  plugin: ["../../cluster-tests/js/node_modules/typedoc-plugin-markdown/dist/index.js"],
+  plugin: ["../../cluster-tests/js/node_modules/typedoc-plugin-markdown/dist/index.js", openWithCreateAdapter],
   tsconfig: "../../src/nodejs/tsconfig.json",
   // The `exports` of the package.
   entryPoints: ["index.ts", "client.ts", "testing/index.ts"].map((file) => `../../src/nodejs/lib/${file}`),
