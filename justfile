@@ -152,6 +152,11 @@ alongside POSTGRES MONGO:
 picture:
     node cluster-tests/js/picture.mjs '{"chromium":"/usr/bin/chromium"}'
 
+# Draws the README's chart from `docs/chart/busy-rooms.jsonl`, the output of `bench-busy-rooms --record`; needs Python 3.11.
+chart:
+    cluster-tests/scripts/prepare.sh venv chart-tools --no-deps --requirement docs/chart/requirements.txt
+    target/chart-tools/bin/python docs/chart/draw.py docs/chart/busy-rooms.jsonl docs/chart/busy-rooms.svg
+
 # Validates the Kubernetes manifests and tests the alert rules; needs kubectl, promtool and Python.
 kubernetes:
     cluster-tests/kubernetes/check.sh
