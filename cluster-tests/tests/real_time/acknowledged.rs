@@ -136,6 +136,9 @@ impl Tutorial {
         let mut code = block(PAGE, "js", "keepMissed").replace("127.0.0.1", &self.ip.to_string());
         if takes_posts {
             code += &self.edited(block(PAGE, "js", "flush(io)"));
+        } else {
+            // A release without `flush` has no `closeOnSignal` either.
+            code = code.replace("closeOnSignal, ", "").replace("closeOnSignal(io);", "");
         }
         fs::write(folder.join("server.mjs"), code).unwrap();
         let mut server = self.server(index, &folder, json!([self.node, "server.mjs"]));

@@ -60,7 +60,7 @@ async fn the_command_line_acts_on_clients_of_all_servers() {
     // The page sets its own secret, and uses the tutorial's first server as the seed.
     let page = block("docs/emit-from-elsewhere.md", "sh", "roomcast emit");
     let page = page
-        .replace("ROOMCAST_SECRET_FILE=target/secret", "")
+        .replace("ROOMCAST_SECRET_FILE=", "UNUSED_SECRET_FILE=")
         .replace("127.0.0.1:7001", &a.listen.to_string());
     let (is_success, printed) = sh(&page).await;
     assert!(is_success, "{printed}");
@@ -257,7 +257,7 @@ fn commands_name_examples_and_variables_that_exist() {
             seen += 1;
         }
     }
-    assert!(seen >= 6, "only {seen} commands are found");
+    assert!(seen >= 5, "only {seen} commands are found");
 }
 
 /// The README's first command; `None` if the test must be skipped. Its ports are fixed, so it runs in its own network namespace.
@@ -299,23 +299,29 @@ async fn the_first_command_starts_three_servers() {
 /// Starts the tutorial's servers and client with the tutorial's own commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works() {
-    let (Some(node), Some(_)) = (processes::node(), processes::tool("openssl")) else { return };
+    let Some(node) = processes::node() else { return };
     let page = "docs/tutorial.md";
     // A private loopback address, on which the page's ports are free.
     let ip = own_ip().to_string();
-    let secret = support::temp_dir().join(format!("roomcast-tutorial-{}", std::process::id()));
-    let (is_success, printed) =
-        sh(&block(page, "sh", "openssl").replace("target/secret", &secret.display().to_string())).await;
+    let folder = support::folder("tutorial").display().to_string();
+    let commands = |text: &str| {
+        block(page, "sh", text)
+            .replace("127.0.0.1", &ip)
+            .replace("~/hello-client", &format!("'{folder}'"))
+            .replace("~/hello-server", &format!("'{ROOT}'"))
+            .replace("\ncargo run", "\nexec cargo run")
+            .replace("cargo run --example hello", "\"$HELLO\"")
+    };
+    let setup = ["cat > serve.sh", "cat >> serve.sh", "src/client/client.mjs"].map(commands).concat();
+    let (is_success, printed) = sh(&setup).await;
     assert!(is_success, "{printed}");
     let start = |line: &str| {
-        let line = line.replace("cargo run --example hello", "exec \"$0\"").replace("127.0.0.1", &ip);
         let mut command = Command::new("sh");
-        command
-            .args(["-c", &line.replace("target/secret", &secret.display().to_string())])
-            .arg(processes::hello());
+        command.args(["-c", line]).env("HELLO", processes::hello());
         command.env("HTTP", format!("{ip}:3001")).env("NO_COLOR", "1");
-        Process::spawn(line, command)
+        Process::spawn(line.to_owned(), command)
     };
+    let serve = |id: &str| start(&format!("exec {}", commands(&format!("serve.sh {id} "))));
     let script = block(page, "sh", "client.mjs <<'END'");
     let script = script.split_once("<<'END'\n").unwrap().1.split_once("END\n").unwrap().0.to_owned();
     let client_of = |script: &str, port: u16| {
@@ -325,19 +331,15 @@ async fn the_tutorial_works() {
         Process::spawn("client.mjs", command)
     };
     let client = |port: u16| client_of(&script, port);
-    let servers: Vec<String> =
-        blocks(page, "sh").into_iter().filter(|block| block.contains("cargo run --example hello")).collect();
-    let [alone, a, b, c] = &servers[..] else { panic!("{servers:?}") };
 
-    let mut alone = start(alone);
+    let mut alone = start(&commands("\ncargo run"));
     let (mut ann, mut bob) = (client(3001), client(3001));
     exchange_messages(&mut ann, &mut bob, "alone").await;
     alone.signal("INT").await;
     assert!(alone.end().await.success(), "Ctrl-C begins a graceful shutdown");
     drop(bob);
 
-    let start_c = || start(c);
-    let (_a, b, mut c) = (start(a), start(b), start_c());
+    let (_a, b, mut c) = (serve("a"), serve("b"), serve("c"));
     let mut bob = client(3003);
     exchange_messages(&mut ann, &mut bob, "across servers").await;
     b.signal("TERM").await;
@@ -358,23 +360,18 @@ async fn the_tutorial_works() {
     assert!(received.ends_with(&lines.map(|line| format!("> {line}"))), "{received:?}");
 
     // With `keepUp`, a client gets the lines that were typed while its server was stopped.
-    let folder = secret.with_extension("client").display().to_string();
-    let copy = block(page, "sh", "cp src/client/").replace("~/hello-client/roomcast", &folder);
-    let (is_success, printed) = sh(&format!("cd '{ROOT}'\n{copy}")).await;
-    assert!(is_success, "{printed}");
-    let added = block(page, "diff", "keepUp").replace("./roomcast", &folder);
-    let script = script.clone() + &added[1..].replace("\n+", "\n");
+    let module = format!("{folder}/vendor/client.mjs");
+    let script = script.clone() + &block(page, "js", "keepUp").replace("roomcast/client", &module);
     let mut dora = client_of(&script, 3003);
     exchange_messages(&mut ann, &mut dora, "with replay").await;
-    // The tutorial's Node.js server does not handle Ctrl-C yet, and ends like this.
+    // The page stops it gracefully, which `test_tutorial.py` covers. Replay also survives a crash.
     c.signal("KILL").await;
     c.end().await;
     ann.write("while away").await;
     carl.line("> while away").await;
-    let _c = start_c();
+    let _c = serve("c");
     dora.line("> while away").await;
-    fs::remove_dir_all(folder).unwrap();
-    fs::remove_file(secret).unwrap();
+    fs::remove_dir_all(&folder).unwrap();
 }
 
 async fn exchange_messages(one: &mut Process, other: &mut Process, what: &str) {

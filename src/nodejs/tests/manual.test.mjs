@@ -1,4 +1,4 @@
-// Runs the Node.js code of the READMEs, the tutorial and the shutdown guide as it is printed, on free ports.
+// Runs the Node.js code of the READMEs and the shutdown guide as it is printed, on free ports.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { SECRET, listen, startClient, startConnecting, startServer, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
-import { PACKAGE, REPOSITORY, run } from "./project.mjs";
+import { PACKAGE, REPOSITORY } from "./project.mjs";
 
 const OPTIONS = { timeout: 300_000, skip: process.platform === "win32" && "a Unix system" };
 /** On a busy machine, the defaults would cut a drain short, and let messages expire. */
@@ -75,31 +75,6 @@ test("the README's first example connects two workers without settings, and shut
 
   assert.equal(await primary.end("SIGTERM", false), 0);
   assert.doesNotMatch(primary.output, /closeOnSignal/);
-});
-
-test("the tutorial's servers and client have replay and presence", OPTIONS, async (t) => {
-  const printed = (...texts) => block("docs/tutorial.md", ...texts);
-  const withPorts = await mapPorts(["3001", "3002", "3003", "7001", "7002", "7003", "9001"]);
-  const [, client] = /<<'END'\n(.*)END\n/s.exec(printed("cat > client.mjs"));
-  const project = new Project(t, {
-    "server.mjs": withPorts(printed("keepMissed")) + printed("informPresence") + block("docs/shutdown.md", "closeOnSignal(io)"),
-    "client.mjs": client + printed("keepUp(socket)", '"roomcast/client"') + printed("listPresence"),
-  });
-  run("sh", ["-c", replace(printed("randomBytes"), "node ", '"$0" '), process.execPath], project.folder);
-  const serve = (id) => project.start(withPorts(printed(`ROOMCAST_ID=${id}`, "server.mjs")));
-  const [a, b, c] = ["a", "b", "c"].map(serve);
-  await Promise.all([a, b, c].map((server) => server.prints("listening on")));
-  const [ann, bob, carl] = [3001, 3002, 3003].map((port) => project.start(withPorts(`node client.mjs http://127.0.0.1:${port}`)));
-  await Promise.all([ann, bob, carl].map((each) => each.prints("3 in the lobby")));
-  ann.type("hello");
-  await carl.prints("> hello");
-
-  assert.equal(await c.end("SIGTERM"), 0);
-  await until("the list has shrunk", () => ann.output.match(/\d+ in the lobby/g).at(-1) === "2 in the lobby");
-  ann.type("while away");
-  await bob.prints("> while away");
-  serve("c");
-  await carl.prints("> while away");
 });
 
 test("the npm README's presence example groups clients by user", OPTIONS, async (t) => {
@@ -210,13 +185,6 @@ function block(page, ...texts) {
 function replace(code, text, replacement) {
   assert.ok(code.includes(text), `${text} is not in:\n${code}`);
   return code.replace(text, () => replacement);
-}
-
-/** Returns a function that replaces each of these ports in a text with a different free one. */
-async function mapPorts(printed) {
-  const free = new Set();
-  while (free.size < printed.length) free.add(await stablePort());
-  return (text) => text.replace(new RegExp(printed.join("|"), "g"), (port) => [...free][printed.indexOf(port)]);
 }
 
 /** Retries until the server listens. */

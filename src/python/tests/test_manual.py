@@ -67,27 +67,6 @@ def test_the_first_example_connects_two_workers_without_settings(tmp_path):
     until(both_hear_each_other, lambda: [ann, bob])
 
 
-def test_the_tutorial_has_replay_and_presence(tmp_path):
-    source = "\n".join(blocks("docs/tutorial.md")).replace('"posts.jsonl"', repr(str(tmp_path / "posts.jsonl")))
-    (tmp_path / "secret").write_text("5f" * 32 + "\n")
-    addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
-    env = {"ROOMCAST_SECRET_FILE": tmp_path / "secret", "ROOMCAST_SEEDS": ",".join(addresses), "ROOMCAST_MISSED_TIME": "5m"}
-    first, second = [start(tmp_path, source, ROOMCAST_LISTEN=address, **env) for address in addresses]
-    ann, bob = [js_clients(server.url, replay=True, presence="people", transports=["websocket"])[0] for server in (first, second)]
-
-    def sees(client, count):
-        return [len(people) for _, people in client.received("list")[-1:]] == [count]
-
-    until(lambda: sees(ann, 2) and sees(bob, 2) and "lobby" in bob.received("rejoined"), lambda: [ann.events, bob.events])
-    assert "keepUp" in first.get("/socket.io/roomcast/client.mjs")
-    bob.leave()
-    until(lambda: sees(ann, 1), lambda: ann.events)
-    ann.call("say", "while away")
-    bob.reconnect(second.url)
-    until(lambda: bob.received("said") == ["while away"], lambda: bob.events)
-    assert ann.received("said") == []
-
-
 def test_the_readme_has_replay_and_presence(tmp_path):
     [source] = [block for block in blocks("src/python/README.md") if "keep_missed" in block]
     [job] = [block for block in blocks("src/python/README.md") if "write_only" in block]
