@@ -26,6 +26,8 @@ use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The name with which Node.js asks for sockets in its own format, and the prefix of their data in the response.
 const WITH_HANDSHAKE: &str = "\0";
+/// The excepted room with which Node.js asks for the types of their rooms.
+const WITH_TYPES: &str = "\x02";
 
 impl Adapter for Clients {
     fn kind(&self) -> Option<PayloadKind> {
@@ -226,7 +228,9 @@ fn record(client: &Client, request: &Request<'_, '_>) -> SocketRecord {
     }
     let mut record = client.record();
     if request.header.names.contains(&WITH_HANDSHAKE) {
-        let rooms = typed_rooms(client, &record.rooms).map(|rooms| format!(r#""rooms":{rooms},"#));
+        let wants_types = request.header.to.except.contains(&WITH_TYPES);
+        let rooms = if wants_types { typed_rooms(client, &record.rooms) } else { None };
+        let rooms = rooms.map(|rooms| format!(r#""rooms":{rooms},"#));
         let start = format!(r#"{WITH_HANDSHAKE}{{{}"handshake":{{}},"data":"#, rooms.unwrap_or_default());
         record.data = [start.as_bytes(), &record.data, b"}"].concat();
     }
