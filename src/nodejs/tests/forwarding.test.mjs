@@ -309,13 +309,13 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("a WebSocket stays open next to another engine.io server, for the lifetime of its socket", async () => {
     const shared = await startServer([home.node.address]);
-    const admin = new Server(shared.io.httpServer, { path: "/admin", destroyUpgradeTimeout: 5000 });
+    const admin = new Server(shared.io.httpServer, { path: "/admin", destroyUpgradeTimeout: 1 });
     const sockets = [];
     shared.io.httpServer.on("connection", (socket) => sockets.push(socket));
     const id = await start(home);
     const first = await upgrade(shared.url, id);
-    // After that timeout, engine.io closes upgrade sockets that nothing has been written to.
-    await sleep(5200);
+    // After that timeout, mostly before the owner has responded, engine.io closes upgrade sockets that nothing has been written to.
+    await sleep(10);
     const [{ id: name }] = await home.io.fetchSockets();
     const said = once(home.io.sockets.sockets.get(name), "said");
     first.send('42["said",1]');

@@ -137,6 +137,7 @@ export class Forwarder {
     // Without a listener, an error would end the process. `close` follows.
     socket.on("error", () => {});
     socket.once("end", leave).once("close", leave);
+    claim(socket);
     this.pending.set(requestId, ({ more, failed }) => {
       if (more) {
         isOpen = true;
@@ -196,6 +197,14 @@ export class Forwarder {
   }
 }
 
+/** Another engine.io server on the same HTTP server ends an upgrade to which nothing was written within a second. The owner may take longer. */
+function claim(socket: Connection): void {
+  const get = (): number => Reflect.get(Object.getPrototypeOf(socket), "bytesWritten", socket) || 1;
+  if (!Object.hasOwn(socket, "bytesWritten")) {
+    Object.defineProperty(socket, "bytesWritten", { get, configurable: true });
+  }
+}
+
 /** Hands a client connection to the engine. If the engine cannot take it over, returns a socket for its data. */
 function connectDescriptor(socket: Connection, native: NativeDetour, early: Buffer, leave: () => void): Socket | undefined {
   const handle = findHandle(socket);
@@ -211,8 +220,6 @@ function connectDescriptor(socket: Connection, native: NativeDetour, early: Buff
     handle.close();
     // Node.js calls `_final` when the application ends the socket.
     Object.assign(socket, { _handle: null, _final: leave });
-    // Another engine.io server on the same HTTP server ends sockets to which nothing was written.
-    Object.defineProperty(socket, "bytesWritten", { value: 1 });
   }
   return upstreamFd === null ? undefined : openSocket(upstreamFd);
 }
