@@ -1,5 +1,6 @@
 // What servers say to each other with `serverSideEmit`, as JSON. Values arrive as those of `emit` do: binary data as a Buffer, a Date as a text.
 
+import { isBoxedPrimitive } from "node:util/types";
 import { toBuffer } from "./packets";
 
 /** Throws when JSON cannot hold the value. */
@@ -27,7 +28,7 @@ function replace(value: any, convert: (object: any) => unknown): unknown {
 
 /** JSON knows how to write a Buffer, but no other binary data. */
 function writable(object: any): unknown {
-  if (typeof object.toJSON === "function") {
+  if (typeof object.toJSON === "function" || isBoxedPrimitive(object)) {
     return object;
   }
   return ArrayBuffer.isView(object) || object instanceof ArrayBuffer ? toBuffer(object) : undefined;

@@ -17,6 +17,7 @@ const EVENTS = ["said", "message", "", "a b,c", "ü", 5];
 const PLAIN = [
   ...[null, true, false, 0, -1, 1.5, 2 ** 53 - 1, NaN, Infinity],
   ...["", "text", '"]\\\n\0\u2028', "🎉", "y".repeat(3000), new Date(1e12), new URL("http://localhost/"), new Map([[1, 2]]), { "~": "" }],
+  ...[new Number(1), new String("boxed"), new Boolean(false)],
 ];
 const BINARY = [Buffer.alloc(0), Buffer.from([0, 255]), Buffer.alloc(2000, 1)];
 
