@@ -17,11 +17,11 @@ export function loadAddon(): unknown {
   } catch (error) {
     const platform = getPlatform();
     throw new Error(
-      `the addon of roomcast for ${platform} cannot be loaded (${String(error).split("\n")[0]}): install the package ` +
+      `the addon of roomcast for ${platform} cannot be loaded (${String(error).split("\n")[0]}). If you use a bundler, mark ` +
+        "roomcast as external (see docs/frameworks.md). Otherwise: install the package " +
         `roomcast-${platform} from where you got roomcast, or build roomcast on this platform. A GitHub release has the Linux addons ` +
         "inside roomcast, and the others as files to add with `npm install --save-optional URL`: see docs/install.md. npm leaves an " +
-        "addon's package out with --omit=optional and when node_modules comes from another platform. " +
-        "If you use a bundler, mark roomcast as external: see docs/frameworks.md",
+        "addon's package out with --omit=optional and when node_modules comes from another platform",
       { cause: error },
     );
   }
