@@ -4,10 +4,8 @@
 // before the process is killed. From then until `io.close()` returns, messages go through a temporary emitter.
 
 import type { Warnings } from "./warnings";
-import { clearTimeout, nextTurn, setTimeout } from "./timers";
+import { LONGEST_MS, clearTimeout, nextTurn, setTimeout } from "./timers";
 
-/** The longest delay that a timer accepts, in milliseconds. */
-const LONGEST_MS = 2 ** 31 - 1;
 /** The memory of a queued message without its payload, in bytes. */
 const MESSAGE_BYTES = 200;
 

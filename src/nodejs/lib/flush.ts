@@ -1,10 +1,8 @@
 // A server's flush. The engine decides when it is complete; this side hands over the emits of the current turn, and shares one call among
 // the flushes of that turn.
 
-import { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } from "./timers";
+import { LONGEST_MS, clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } from "./timers";
 
-/** The longest delay that a timer accepts, in milliseconds. */
-const LONGEST_MS = 2 ** 31 - 1;
 /** How often a server that has left looks for the engine's response, in milliseconds. */
 const POLL_MS = 5;
 

@@ -7,10 +7,8 @@ import { keepLastWarnings, reportAtExit, waitForLogger, warn } from "./log";
 import { checkParent } from "./parent";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
-import { nextTurn, performance, setTimeout, sleep } from "./timers";
+import { LONGEST_MS, nextTurn, performance, setTimeout, sleep } from "./timers";
 
-/** The longest delay that a timer accepts, in milliseconds. */
-export const LONGEST_MS = 2 ** 31 - 1;
 /** A signal within this time after the first is a copy of it, in milliseconds: npm passes on a Ctrl-C that the process also gets itself. */
 const ECHO_MS = 1000;
 /** How much longer than its deadline a primary waits, so that its workers reach their own deadline first, in milliseconds. */

@@ -3,8 +3,8 @@
 import { isMainThread } from "node:worker_threads";
 import { type Slices, closeInSlices } from "./clients";
 import type { Node } from "./node";
-import { LONGEST_MS, joinShutdown } from "./shutdown";
-import { clearTimeout, setTimeout } from "./timers";
+import { joinShutdown } from "./shutdown";
+import { LONGEST_MS, clearTimeout, setTimeout } from "./timers";
 
 /** The options of `closeOnSignal`. It passes those of `Slices` to `closeInSlices`. */
 export interface ShutdownOptions extends Slices {

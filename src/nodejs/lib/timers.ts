@@ -5,6 +5,9 @@ import timers from "node:timers";
 
 export { performance } from "node:perf_hooks";
 
+/** The longest delay of a timer. Node.js fires one with a longer delay at once. */
+export const LONGEST_MS = 2 ** 31 - 1;
+
 type Name = "setImmediate" | "setTimeout" | "clearTimeout" | "setInterval" | "clearInterval";
 
 export const setImmediate = real("setImmediate");

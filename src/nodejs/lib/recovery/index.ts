@@ -19,9 +19,8 @@ import { SessionMigration } from "./migration";
 import { type Replica, ReplicaStore, Replicator } from "./replication";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
+import { LONGEST_MS } from "../timers";
 
-/** The upper limit of the disconnection duration, in milliseconds: the longest delay that a timer accepts. */
-const LONGEST_MS = 2 ** 31 - 1;
 /** The number of expiry steps per retention period. */
 const EXPIRY_STEPS = 10;
 /** The type of the Socket.IO packet for an event. */
