@@ -2,10 +2,10 @@
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "./client";
-import { clientsOf, refuseClients } from "./connections";
+import { clientsOf, refuseClients } from "./shutdown/connections";
 import { endUpgrades } from "./forwarding/index";
 import { preventGhosts } from "./ghosts";
-import { hangUp } from "./hang-up";
+import { hangUp } from "./shutdown/hang-up";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";

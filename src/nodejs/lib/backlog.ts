@@ -3,7 +3,7 @@
 // engine.io applies no backpressure: it queues packets for a busy transport in `writeBuffer`, without a limit. A transport can only fall behind after
 // a flush or during an upgrade, so only such connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
-import { hangUp } from "./hang-up";
+import { hangUp } from "./shutdown/hang-up";
 import { allowFlushListener } from "./internals/batching";
 import type { Connection, Engine, PollResponse } from "./internals/types";
 import type { NativeNode } from "./native";

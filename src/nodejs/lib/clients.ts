@@ -2,9 +2,9 @@
 
 import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
-import { awaitLastPolls, clientsOf, refuseClients } from "./connections";
+import { awaitLastPolls, clientsOf, refuseClients } from "./shutdown/connections";
 import { forwardsOf, endUpgrades } from "./forwarding/index";
-import { hangUp } from "./hang-up";
+import { hangUp } from "./shutdown/hang-up";
 import { callUser } from "./node";
 import { performance, sleep } from "./timers";
 

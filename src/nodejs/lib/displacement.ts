@@ -1,8 +1,8 @@
 // A server is displaced, and cut off from the cluster, when a newer process takes its id. While that lasts, it disconnects its clients and refuses
 // new ones.
 
-import { clientsOf, refuseClients } from "./connections";
-import { hangUp } from "./hang-up";
+import { clientsOf, refuseClients } from "./shutdown/connections";
+import { hangUp } from "./shutdown/hang-up";
 
 export class Displacement {
   /** For each Socket.IO server that refuses clients, the function that makes it accept them again. */

@@ -1,7 +1,7 @@
 import type { Adapter } from "socket.io-adapter";
 import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside/index";
-import { closeInOrder } from "./closing";
+import { closeInOrder } from "./shutdown/closing";
 import type { FlushOptions } from "./flush";
 import { checkFeature, checkInternals } from "./internals/check";
 import { warn } from "./log";
@@ -18,7 +18,7 @@ export { Node };
 export type { Member } from "./node";
 export type { NodeOptions, RoomcastOptions } from "./options";
 export type { SeedFunction } from "./seeds";
-export { closeOnSignal, type ShutdownOptions } from "./signals";
+export { closeOnSignal, type ShutdownOptions } from "./shutdown/signals";
 export type { Present, PresenceChange, PresenceKey, PresentClient } from "./presence/index";
 export { type NamespaceOrServer, type PresenceCount, type PresenceList, type PresenceOptions, watchPresence, watchPresenceCount } from "./presence/index";
 

@@ -5,7 +5,7 @@ import { EventEmitter } from "node:events";
 import debugModule from "debug";
 import { AnyServer } from "./forwarding/index";
 import { Backlogs } from "./backlog";
-import { Departure } from "./departure";
+import { Departure } from "./shutdown/departure";
 import { Displacement } from "./displacement";
 import { readEnvironment, watchLateVariables } from "./environment";
 import { type FlushOptions, Flushes } from "./flush";

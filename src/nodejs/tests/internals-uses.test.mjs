@@ -9,7 +9,7 @@ import { MEMBERS } from "../dist/internals/members.js";
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url)).replaceAll("\\", "/");
 const LIBRARIES = /node_modules\/(socket\.io|engine\.io|socket\.io-adapter)\/(?!dist\/cluster-adapter)/;
 /** Members of other objects that have the name of a private one. */
-const HOMONYMS = ["connections.ts: destroy", "adapter.ts: maxDisconnectionDuration", "alongside/legacy-hooks.ts: parser"];
+const HOMONYMS = ["shutdown/connections.ts: destroy", "adapter.ts: maxDisconnectionDuration", "alongside/legacy-hooks.ts: parser"];
 
 function* walk(node) {
   yield node;

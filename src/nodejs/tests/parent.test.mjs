@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkParent } from "../dist/parent.js";
+import { checkParent } from "../dist/shutdown/parent.js";
 
 const SHELL = "/bin/sh\0-c\0node server.mjs\0";
 

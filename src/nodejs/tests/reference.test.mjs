@@ -21,7 +21,7 @@ const UNITS = { bytes: 1, KiB: 1 << 10, MiB: 1 << 20, ms: 1, s: 1000, min: 60_00
 const OPTIONS = [
   ["", "NodeOptions", "dist/node.js"],
   ["closeInSlices.", "Slices", "dist/clients.js"],
-  ["closeOnSignal.", "ShutdownOptions", "dist/signals.js"],
+  ["closeOnSignal.", "ShutdownOptions", "dist/shutdown/signals.js"],
 ];
 /** Only the generated API reference describes these, from their doc comments. */
 const API_OPTIONS = ["RejoinOptions", "FlushOptions", "PresenceOptions", "InformOptions", "ClusterOptions"];

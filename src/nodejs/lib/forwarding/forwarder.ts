@@ -4,7 +4,7 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import type { Duplex } from "node:stream";
-import { CONFIRM_MS } from "../hang-up";
+import { CONFIRM_MS } from "../shutdown/hang-up";
 import type { NodeSocket } from "../internals/types";
 import type { NativeDetour, NativeNode } from "../native";
 import type { Connection } from "./engine-io";

@@ -1,7 +1,7 @@
 // Hooks the request handlers of one engine.io server. A request for a session on another server is forwarded; all others reach engine.io.
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
-import { prepareHangUp } from "../hang-up";
+import { prepareHangUp } from "../shutdown/hang-up";
 import { allowFlushListener } from "../internals/batching";
 import type { AcceptedWebSocket, Engine, Connection as EngineSocket } from "../internals/types";
 import { wrap } from "../internals/wrap";

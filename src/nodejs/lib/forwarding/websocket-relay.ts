@@ -4,7 +4,7 @@
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { WebSocket } from "ws";
-import { endWebSocket } from "../hang-up";
+import { endWebSocket } from "../shutdown/hang-up";
 import type { AcceptedWebSocket } from "../internals/types";
 import { Warnings } from "../warnings";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";

@@ -1,7 +1,7 @@
 // uWebSockets.js drops messages while a socket's buffer is above `maxBackpressure`, and engine.io ignores that. A later message would move the
 // page's cursor past the dropped ones. So after the first drop nothing more is written, and the page reconnects and gets a replay.
 
-import { hangUp } from "../hang-up";
+import { hangUp } from "../shutdown/hang-up";
 import type { Connection } from "../internals/types";
 import { setImmediate } from "../timers";
 

@@ -4,7 +4,7 @@
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";
-import { hangUp } from "../hang-up";
+import { hangUp } from "../shutdown/hang-up";
 import type { Socket } from "../internals/types";
 import { wrapNextCall } from "../internals/wrap";
 import type { Payload, Received } from "../packets";

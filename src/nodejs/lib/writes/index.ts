@@ -7,7 +7,7 @@
 // `broadcasts.ts` chooses the path of each broadcast. `docs/design/client-writes.md` has the model.
 
 import type { EventEmitter } from "node:events";
-import { clientsOf } from "../connections";
+import { clientsOf } from "../shutdown/connections";
 import { allowFlushListener } from "../internals/batching";
 import type { Client, Connection, Stream } from "../internals/types";
 import { setImmediate, setTimeout } from "../timers";

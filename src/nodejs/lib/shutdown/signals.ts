@@ -1,10 +1,10 @@
 // `closeOnSignal`: checks its arguments, and turns them into steps of the process's shutdown.
 
 import { isMainThread } from "node:worker_threads";
-import { type Slices, closeInSlices } from "./clients";
-import type { Node } from "./node";
-import { joinShutdown } from "./shutdown";
-import { LONGEST_MS, clearTimeout, setTimeout } from "./timers";
+import { type Slices, closeInSlices } from "../clients";
+import type { Node } from "../node";
+import { joinShutdown } from "./process";
+import { LONGEST_MS, clearTimeout, setTimeout } from "../timers";
 
 /** The options of `closeOnSignal`. It passes those of `Slices` to `closeInSlices`. */
 export interface ShutdownOptions extends Slices {

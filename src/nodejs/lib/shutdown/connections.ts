@@ -2,10 +2,10 @@
 
 import cluster from "node:cluster";
 import { NO_PACKET } from "./hang-up";
-import type { Connection, Engine, Server } from "./internals/types";
-import { wrap } from "./internals/wrap";
+import type { Connection, Engine, Server } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import { attractClients, repelClients } from "./sticky";
-import { performance, sleep } from "./timers";
+import { performance, sleep } from "../timers";
 
 /** The values of `allowRequest` that refuse all clients, and the engines that apply them to accepted WebSockets. */
 const refusals = new WeakSet<object>();

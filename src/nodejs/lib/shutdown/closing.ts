@@ -4,14 +4,14 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
 import { awaitConfirmations, prepareHangUp } from "./hang-up";
-import type { HttpServer, Namespace, Server } from "./internals/types";
-import { wrap, wrapNextCall } from "./internals/wrap";
-import { onAttached } from "./listening";
-import type { Node } from "./node";
+import type { HttpServer, Namespace, Server } from "../internals/types";
+import { wrap, wrapNextCall } from "../internals/wrap";
+import { onAttached } from "../listening";
+import type { Node } from "../node";
 import { QuietConnections, REQUEST_MS } from "./quiet-connections";
 import { repelClients, takeOverClients } from "./sticky";
 import { StickyRequests } from "./sticky-requests";
-import { nextTurn, sleep } from "./timers";
+import { nextTurn, sleep } from "../timers";
 
 /** How often a closing HTTP server is checked for open connections, in milliseconds. */
 const POLL_MS = 10;

@@ -5,8 +5,8 @@
 
 import cluster from "node:cluster";
 import type { EventEmitter } from "node:events";
-import { warn } from "./log";
-import { performance, sleep } from "./timers";
+import { warn } from "../log";
+import { performance, sleep } from "../timers";
 
 /** The placeholders that cover the usual difference between workers. Each is a message to the primary. */
 const MARGIN = 100;

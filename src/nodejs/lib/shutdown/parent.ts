@@ -1,7 +1,7 @@
 // Notices a container whose stop signal cannot reach this process. The signal goes to process 1, and a shell with `-c` does not pass it on.
 
 import { readFileSync } from "node:fs";
-import { warn } from "./log";
+import { warn } from "../log";
 
 /** Warns if the parent is such a shell, and is process 1 or the child of npm as process 1. `read` returns a file of `/proc`. */
 export function checkParent(read = (file: string): string => readFileSync(`/proc/${file}`, "utf8"), parent = process.ppid): void {

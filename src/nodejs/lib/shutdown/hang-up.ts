@@ -2,10 +2,10 @@
 // ignores a WebSocket close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
 
 import { randomBytes } from "node:crypto";
-import type { Connection, Transport, WebSocket } from "./internals/types";
-import { wrap } from "./internals/wrap";
-import { inform } from "./log";
-import { clearTimeout, setTimeout } from "./timers";
+import type { Connection, Transport, WebSocket } from "../internals/types";
+import { wrap } from "../internals/wrap";
+import { inform } from "../log";
+import { clearTimeout, setTimeout } from "../timers";
 
 /** A message that is no Engine.IO packet. Clients treat it as a broken connection. */
 export const NO_PACKET = "the server is closing";

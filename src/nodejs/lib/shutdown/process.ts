@@ -3,11 +3,11 @@
 import cluster from "node:cluster";
 import { constants } from "node:os";
 import { inspect } from "node:util";
-import { keepLastWarnings, reportAtExit, waitForLogger, warn } from "./log";
+import { keepLastWarnings, reportAtExit, waitForLogger, warn } from "../log";
 import { checkParent } from "./parent";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
-import { LONGEST_MS, nextTurn, performance, setTimeout, sleep } from "./timers";
+import { LONGEST_MS, nextTurn, performance, setTimeout, sleep } from "../timers";
 
 /** A signal within this time after the first is a copy of it, in milliseconds: npm passes on a Ctrl-C that the process also gets itself. */
 const ECHO_MS = 1000;

@@ -3,10 +3,10 @@
 
 import type { Server, Socket } from "node:net";
 import { CONFIRM_MS } from "./hang-up";
-import type { Engine, NodeSocket } from "./internals/types";
-import { wrap } from "./internals/wrap";
-import { inform } from "./log";
-import { clearInterval, setImmediate, setInterval, setTimeout } from "./timers";
+import type { Engine, NodeSocket } from "../internals/types";
+import { wrap } from "../internals/wrap";
+import { inform } from "../log";
+import { clearInterval, setImmediate, setInterval, setTimeout } from "../timers";
 
 /** How long such a connection may be without progress, in milliseconds. */
 const QUIET_MS = 2000;

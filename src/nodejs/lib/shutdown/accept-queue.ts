@@ -2,8 +2,8 @@
 
 import cluster from "node:cluster";
 import { Socket } from "node:net";
-import type { HttpServer } from "./internals/types";
-import { getNative } from "./native";
+import type { HttpServer } from "../internals/types";
+import { getNative } from "../native";
 
 /** Calls `close`, and then serves the connections that were waiting. */
 export function closePort(server: HttpServer, close: () => void): void {

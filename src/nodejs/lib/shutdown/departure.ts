@@ -3,8 +3,8 @@
 // The node stays until the running HTTP requests have finished, but at most for the drain timeout, because it has to hand its replay log over
 // before the process is killed. From then until `io.close()` returns, messages go through a temporary emitter.
 
-import type { Warnings } from "./warnings";
-import { LONGEST_MS, clearTimeout, nextTurn, setTimeout } from "./timers";
+import type { Warnings } from "../warnings";
+import { LONGEST_MS, clearTimeout, nextTurn, setTimeout } from "../timers";
 
 /** The memory of a queued message without its payload, in bytes. */
 const MESSAGE_BYTES = 200;

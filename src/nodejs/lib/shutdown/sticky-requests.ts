@@ -2,9 +2,9 @@
 // it would report that it has closed while they are still in use.
 
 import type { Server, ServerResponse } from "node:http";
-import { warn } from "./log";
+import { warn } from "../log";
 import { isSticky } from "./sticky";
-import { performance, sleep } from "./timers";
+import { performance, sleep } from "../timers";
 
 /** How often the requests are checked, in milliseconds. */
 const POLL_MS = 10;

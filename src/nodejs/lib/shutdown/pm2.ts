@@ -1,7 +1,7 @@
 // The settings of PM2 that decide whether a graceful shutdown can finish. PM2 passes an application's settings as variables.
 
 import cluster from "node:cluster";
-import { warn } from "./log";
+import { warn } from "../log";
 
 /** Whether PM2 has started this very process. Its children inherit the variables. */
 export function isUnderPm2(): boolean {
