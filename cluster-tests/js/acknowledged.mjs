@@ -27,7 +27,14 @@ const { servers, kills, stopsAtLoss } = JSON.parse(process.argv[2]);
 const posting = servers.filter((server) => server.takesPosts);
 /** @type {Map<Server, import("node:child_process").ChildProcess>} */
 const running = new Map();
-const result = { kills: 0, acknowledged: 0, duplicates: 0, incomplete: 0, missingAndTold: 0, missingUntold: 0 };
+const result = {
+  kills: 0,
+  acknowledged: 0,
+  duplicates: 0,
+  incomplete: 0,
+  missingAndTold: 0,
+  missingUntold: 0,
+};
 
 process.on("exit", () => running.forEach((child) => child.kill("SIGKILL")));
 process.stdin.on("end", () => process.exit(1)).resume();
@@ -47,8 +54,19 @@ async function until(what, condition) {
 /** @param {Server} server */
 async function start(server) {
   const [program, ...args] = server.command;
-  running.set(server, spawn(program, args, { cwd: server.folder, env: { ...process.env, ...server.env }, stdio: ["ignore", 2, 2] }));
-  const isReady = () => fetch(`http://${server.env.ROOMCAST_STATUS}/readyz`).then(({ ok }) => ok, () => false);
+  running.set(
+    server,
+    spawn(program, args, {
+      cwd: server.folder,
+      env: { ...process.env, ...server.env },
+      stdio: ["ignore", 2, 2],
+    }),
+  );
+  const isReady = () =>
+    fetch(`http://${server.env.ROOMCAST_STATUS}/readyz`).then(
+      ({ ok }) => ok,
+      () => false,
+    );
   await until(`${server.url} is ready`, isReady);
 }
 
@@ -59,7 +77,13 @@ async function start(server) {
  * @param {object} options
  */
 function client(choices, options) {
-  const defaults = { transports: ["websocket"], forceNew: true, autoConnect: false, reconnectionDelay: 50, reconnectionDelayMax: 100 };
+  const defaults = {
+    transports: ["websocket"],
+    forceNew: true,
+    autoConnect: false,
+    reconnectionDelay: 50,
+    reconnectionDelayMax: 100,
+  };
   const socket = io(choices[0].url, { ...defaults, ...options });
   const manager = /** @type {{ uri: string }} */ (/** @type {unknown} */ (socket.io));
   socket.io.on("reconnect_attempt", () => (manager.uri = choices[randomInt(choices.length)].url));
@@ -108,7 +132,10 @@ class Reader {
  */
 async function postAndKill(victim) {
   const authors = posting.flatMap((server) =>
-    Array.from({ length: AUTHORS_PER_SERVER }, () => ({ server, ...client(posting, { retries: 100, ackTimeout: 10_000 }) })),
+    Array.from({ length: AUTHORS_PER_SERVER }, () => ({
+      server,
+      ...client(posting, { retries: 100, ackTimeout: 10_000 }),
+    })),
   );
   await Promise.all(authors.map(({ server, moveTo }) => moveTo(server)));
   const child = /** @type {import("node:child_process").ChildProcess} */ (running.get(victim));
@@ -135,7 +162,8 @@ async function postAndKill(victim) {
 for (const server of servers) await start(server);
 // The last one is away during each kill, so it gets all posts from the logs.
 const readers = Array.from({ length: servers.length + 1 }, () => new Reader());
-const rejoinAll = () => Promise.all(readers.map((reader, index) => reader.rejoin(servers[index % servers.length])));
+const rejoinAll = () =>
+  Promise.all(readers.map((reader, index) => reader.rejoin(servers[index % servers.length])));
 await rejoinAll();
 // Random orders of all victims, so that a short run has each language too.
 /** @type {Server[]} */

@@ -20,8 +20,18 @@ async function checkClusterViews() {
   await page.reload();
   const checks = [
     // The first check needs an event log without trouble.
-    aRestartShowsNothingRed, aLinkBetweenOtherServersIsShownAsBroken, aSplitHasTwoSides, accessible, aRolloutIsHealthy, markupIsShownAsText,
-    aStaleReportIsNotHealthy, aServerHasOneState, lossesCountOnceBesideVerdicts, onlyRecentTroubleIsRed, problemsFitAPhone, alternatingServersRepeatNoEvents,
+    aRestartShowsNothingRed,
+    aLinkBetweenOtherServersIsShownAsBroken,
+    aSplitHasTwoSides,
+    accessible,
+    aRolloutIsHealthy,
+    markupIsShownAsText,
+    aStaleReportIsNotHealthy,
+    aServerHasOneState,
+    lossesCountOnceBesideVerdicts,
+    onlyRecentTroubleIsRed,
+    problemsFitAPhone,
+    alternatingServersRepeatNoEvents,
     serversAreGroupedByDomain,
   ];
   for (const [index, check] of checks.entries()) {
@@ -35,7 +45,9 @@ async function checkClusterViews() {
 async function aLinkBetweenOtherServersIsShownAsBroken(page) {
   // Only one end reports the link.
   const links = [{ peer: "n2", state: "silent", error: null }];
-  await serve(page, [cluster(IDS, { n4: { links } }, [problem("link_down", ["n4", "n2"], "n4 has no link to n2")])]);
+  await serve(page, [
+    cluster(IDS, { n4: { links } }, [problem("link_down", ["n4", "n2"], "n4 has no link to n2")]),
+  ]);
   await banner(page, "bad", "Partial partition: 1 link down");
   await banner(page, "bad", "n4 has no link to n2");
   await drawn(page.locator(".link.down[data-from=n2][data-to=n4]"));
@@ -48,9 +60,14 @@ async function aLinkBetweenOtherServersIsShownAsBroken(page) {
 /** @param {Page} page */
 async function aSplitHasTwoSides(page) {
   const unreachable = { state: "unreachable", metrics: null };
-  await serve(page, [cluster(IDS, { n2: unreachable, n5: unreachable }, [problem("unreachable", ["n2", "n5"], "n2 and n5 are unreachable")])]);
+  await serve(page, [
+    cluster(IDS, { n2: unreachable, n5: unreachable }, [
+      problem("unreachable", ["n2", "n5"], "n2 and n5 are unreachable"),
+    ]),
+  ]);
   await banner(page, "bad", "2 of 5 servers unreachable");
-  for (const id of ["n1", "n3", "n4"]) await drawn(page.getByTestId("reachable").locator(`[data-node=${id}][data-state=ready]`));
+  for (const id of ["n1", "n3", "n4"])
+    await drawn(page.getByTestId("reachable").locator(`[data-node=${id}][data-state=ready]`));
   for (const id of ["n2", "n5"]) await drawn(page.getByTestId("unreachable").locator(`[data-node=${id}]`));
   await page.getByRole("heading", { name: "Reachable: 3 servers, 30 clients" }).waitFor();
   await page.getByRole("heading", { name: "Unreachable: 2 servers" }).waitFor();
@@ -70,9 +87,20 @@ async function aRolloutIsHealthy(page) {
 
 /** @param {Page} page */
 async function markupIsShownAsText(page) {
-  const changes = { n1: { links: [{ peer: MARKUP, state: "down", error: MARKUP }] }, [MARKUP]: { version: MARKUP, why_not_ready: MARKUP } };
-  const report = cluster(["n1", MARKUP], changes, [problem("link_down", ["n1", MARKUP], `n1 has no link to ${MARKUP}`)]);
-  await serve(page, [{ ...report, incidents: [incident("refused", MARKUP)], outcomes: outcomesWith({ replays: { [MARKUP]: 1 } }) }]);
+  const changes = {
+    n1: { links: [{ peer: MARKUP, state: "down", error: MARKUP }] },
+    [MARKUP]: { version: MARKUP, why_not_ready: MARKUP },
+  };
+  const report = cluster(["n1", MARKUP], changes, [
+    problem("link_down", ["n1", MARKUP], `n1 has no link to ${MARKUP}`),
+  ]);
+  await serve(page, [
+    {
+      ...report,
+      incidents: [incident("refused", MARKUP)],
+      outcomes: outcomesWith({ replays: { [MARKUP]: 1 } }),
+    },
+  ]);
   for (const part of ["#incidents", "#replays"]) await shows(page, part, MARKUP);
   await banner(page, "bad", `n1 has no link to ${MARKUP}`);
   await page.getByTestId("members").getByRole("rowheader", { name: MARKUP }).waitFor();
@@ -85,14 +113,30 @@ async function markupIsShownAsText(page) {
 async function serversAreGroupedByDomain(page) {
   const near = { failure_domain: MARKUP };
   const far = { failure_domain: "node2", state: "unreachable", metrics: null };
-  const domains = [{ name: MARKUP, servers: ["n1", "n3"] }, { name: "node2", servers: ["n2"] }];
-  await serve(page, [{ ...cluster(["n1", "n2", "n3"], { n1: near, n2: far, n3: near }, [problem("fenced", ["n1", "n3"], "n1 and n3 are fenced")]), domains }]);
+  const domains = [
+    { name: MARKUP, servers: ["n1", "n3"] },
+    { name: "node2", servers: ["n2"] },
+  ];
+  await serve(page, [
+    {
+      ...cluster(["n1", "n2", "n3"], { n1: near, n2: far, n3: near }, [
+        problem("fenced", ["n1", "n3"], "n1 and n3 are fenced"),
+      ]),
+      domains,
+    },
+  ]);
   await banner(page, "bad", "n1 and n3 are fenced");
   await shows(page, "#domains .bad", `${MARKUP}2 servers, 2 fenced, 20 clientsn1, n3`);
   await shows(page, "#domains .bad", "node21 server, 1 unreachable");
   await shows(page, "#members [data-row=n2]", "in node2");
   await accessible(page);
-  await serve(page, [{ ...cluster(["n1", "n3"], { n1: near, n3: near }), domains: domains.slice(0, 1), notes: [`all share ${MARKUP}`] }]);
+  await serve(page, [
+    {
+      ...cluster(["n1", "n3"], { n1: near, n3: near }),
+      domains: domains.slice(0, 1),
+      notes: [`all share ${MARKUP}`],
+    },
+  ]);
   await shows(page, "#notes", `all share ${MARKUP}`);
   await banner(page, "good", "Healthy");
   await serve(page, [cluster(IDS)]);
@@ -119,7 +163,9 @@ async function aStaleReportIsNotHealthy(page) {
   await page.clock.fastForward(2000);
   await banner(page, "good", "Healthy");
   // Each gap starts a new line.
-  await page.waitForFunction(() => (document.querySelector("#chart-clients path")?.getAttribute("d")?.match(/M/g)?.length ?? 0) > 1);
+  await page.waitForFunction(
+    () => (document.querySelector("#chart-clients path")?.getAttribute("d")?.match(/M/g)?.length ?? 0) > 1,
+  );
 }
 
 /** @param {Page} page */
@@ -127,7 +173,13 @@ async function aRestartShowsNothingRed(page) {
   await event(page, "link to n2 is up").waitFor();
   const n1 = { links: [{ peer: "n2", state: "down", error: null }] };
   for (const state of ["leaving", "ended", "starting", "ready"]) {
-    await serve(page, [{ ...cluster(IDS, { n1, n2: { state } }), ownLinks: { n2: { state: "down" } }, incidents: [incident("restarted", "n3")] }]);
+    await serve(page, [
+      {
+        ...cluster(IDS, { n1, n2: { state } }),
+        ownLinks: { n2: { state: "down" } },
+        incidents: [incident("restarted", "n3")],
+      },
+    ]);
     await drawn(page.locator(`[data-node=n2][data-state=${state}]`));
     await event(page, "link to n2 is down").waitFor();
     await shows(page, "#incidents", "n3 restarted");
@@ -139,7 +191,12 @@ async function aRestartShowsNothingRed(page) {
 async function aServerHasOneState(page) {
   // `/status` still says that all servers are live and linked.
   const changes = { n1: { state: "not_ready" }, n2: { state: "unreachable", metrics: null } };
-  await serve(page, [cluster(IDS, changes, [problem("unreachable", ["n2"], "n2 is unreachable"), problem("blocked", ["n3"], "n3 is blocked")])]);
+  await serve(page, [
+    cluster(IDS, changes, [
+      problem("unreachable", ["n2"], "n2 is unreachable"),
+      problem("blocked", ["n3"], "n3 is blocked"),
+    ]),
+  ]);
   await shows(page, "header", "not ready");
   await shows(page, "#members [data-row=n2] [data-label=State]", /unreachable$/);
   await shows(page, "#members [data-row=n2] [data-label=Clients]", "last known");
@@ -155,7 +212,9 @@ async function lossesCountOnceBesideVerdicts(page) {
   await serve(page, [{ ...report, outcomes: outcomesWith({ lost: 10 }) }]);
   await shows(page, "#tiles > div", /^Lost in gaps10\D/);
   await shows(page, "#replays:not(.good)", "No replay has finished");
-  await serve(page, [{ ...report, outcomes: outcomesWith({ lost: 10, replays: { complete: 4, pending: 2 } }) }]);
+  await serve(page, [
+    { ...report, outcomes: outcomesWith({ lost: 10, replays: { complete: 4, pending: 2 } }) },
+  ]);
   await shows(page, "#replays.good", "4 complete, none incomplete");
   // An older server reports no total.
   await serve(page, [report]);
@@ -164,12 +223,25 @@ async function lossesCountOnceBesideVerdicts(page) {
 
 /** @param {Page} page */
 async function onlyRecentTroubleIsRed(page) {
-  const times = { last_lost_unix_ms: serverTime, last_dropped_unix_ms: serverTime, last_incomplete_unix_ms: serverTime };
+  const times = {
+    last_lost_unix_ms: serverTime,
+    last_dropped_unix_ms: serverTime,
+    last_incomplete_unix_ms: serverTime,
+  };
   const outcomes = outcomesWith({ lost: 10, dropped: 1, replays: { complete: 4, expired: 1 }, ...times });
   const ended = { state: "ended", metrics: null };
   // n3 has restarted after its crash, and has then left in order.
-  const incidents = [incident("crashed", "n2"), incident("restarted", "n3", 100_000), incident("crashed", "n3", 120_000)];
-  const report = { ...cluster(IDS, { n1: { outcomes }, n2: ended, n3: ended }), incidents, outcomes, ownLinks: { n2: { lost_sent: 10 } } };
+  const incidents = [
+    incident("crashed", "n2"),
+    incident("restarted", "n3", 100_000),
+    incident("crashed", "n3", 120_000),
+  ];
+  const report = {
+    ...cluster(IDS, { n1: { outcomes }, n2: ended, n3: ended }),
+    incidents,
+    outcomes,
+    ownLinks: { n2: { lost_sent: 10 } },
+  };
   await serve(page, [{ ...report, healthy: false, problems: [problem("crashed", ["n2"], "n2 crashed")] }]);
   await banner(page, "bad", "1 server crashed");
   await shows(page, "#incidents .bad", "n2 crashed");
@@ -195,10 +267,14 @@ async function problemsFitAPhone(page) {
   const pods = IDS.map((id) => `chat-production-7d9f8c6b54-x2x${id}`);
   const message = `${pods[0]} cannot be reached from ${pods.slice(1).join(", ")}: the network is split, or a process is stalled, or a machine has failed`;
   const problems = pods.map((id) => problem("unreachable", [id], message));
-  await serve(page, [{ ...cluster([...IDS, ...pods], {}, problems), incidents: pods.map((id) => incident("crashed", id)) }]);
+  await serve(page, [
+    { ...cluster([...IDS, ...pods], {}, problems), incidents: pods.map((id) => incident("crashed", id)) },
+  ]);
   await page.waitForFunction(() => {
     const part = document.querySelector("#banner");
-    const fits = part.getBoundingClientRect().bottom + scrollY <= innerHeight && document.documentElement.scrollWidth <= innerWidth;
+    const fits =
+      part.getBoundingClientRect().bottom + scrollY <= innerHeight &&
+      document.documentElement.scrollWidth <= innerWidth;
     return fits && part.textContent.includes("2 more problems");
   });
 }
@@ -206,7 +282,10 @@ async function problemsFitAPhone(page) {
 /** @param {Page} page */
 async function alternatingServersRepeatNoEvents(page) {
   const ids = [...IDS, "n8"];
-  await serve(page, ["n1", "n2"].map((node) => ({ ...cluster(ids), node })));
+  await serve(
+    page,
+    ["n1", "n2"].map((node) => ({ ...cluster(ids), node })),
+  );
   await event(page, "n8 joined").first().waitFor();
   for (let answers = 0; answers < 3; answers += 1) await page.waitForResponse("**/status");
   // The page adopts the view of another server once the first one stops responding.
@@ -222,11 +301,17 @@ async function alternatingServersRepeatNoEvents(page) {
  * @param {Fixture[]} reports
  */
 async function serve(page, reports, { hangs = false } = {}) {
-  let clusterTurn = 0, statusTurn = 0;
+  let clusterTurn = 0,
+    statusTurn = 0;
   await page.route("**/cluster", async (route) => {
-    if (!hangs) await route.fulfill({ json: { ...reports[clusterTurn++ % reports.length], time_unix_ms: ++serverTime } });
+    if (!hangs)
+      await route.fulfill({
+        json: { ...reports[clusterTurn++ % reports.length], time_unix_ms: ++serverTime },
+      });
   });
-  await page.route("**/status", (route) => route.fulfill({ json: statusOf(reports[statusTurn++ % reports.length]) }));
+  await page.route("**/status", (route) =>
+    route.fulfill({ json: statusOf(reports[statusTurn++ % reports.length]) }),
+  );
 }
 
 /**
@@ -238,12 +323,30 @@ async function serve(page, reports, { hangs = false } = {}) {
  */
 function cluster(ids, changes = {}, problems = []) {
   const metrics = {
-    uptime_ms: 60_000, emits_per_second: 2.5, delivered_per_second: 10, backlog_frames: 0, backlog_bytes: 0, backlog_age_ms: 0,
-    lost: 0, dropped: 0, memory_bytes: 0, memory_limit_bytes: 64 << 20, resident_bytes: null,
+    uptime_ms: 60_000,
+    emits_per_second: 2.5,
+    delivered_per_second: 10,
+    backlog_frames: 0,
+    backlog_bytes: 0,
+    backlog_age_ms: 0,
+    lost: 0,
+    dropped: 0,
+    memory_bytes: 0,
+    memory_limit_bytes: 64 << 20,
+    resident_bytes: null,
   };
   const servers = ids.map((id, at) => ({
-    id, address: `127.0.0.1:${7001 + at}`, state: "ready", version: "0.10.0", why_not_ready: null, relayed_by: null,
-    clients: 10, rooms: 2, metrics, links: [], ...changes[id],
+    id,
+    address: `127.0.0.1:${7001 + at}`,
+    state: "ready",
+    version: "0.10.0",
+    why_not_ready: null,
+    relayed_by: null,
+    clients: 10,
+    rooms: 2,
+    metrics,
+    links: [],
+    ...changes[id],
   }));
   return { node: ids[0], healthy: !problems.length, problems, servers };
 }
@@ -253,22 +356,63 @@ function cluster(ids, changes = {}, problems = []) {
  * @param {Fixture} report
  */
 function statusOf({ node, servers, ownLinks }) {
-  const members = servers.map(({ id, address, clients, rooms }) => ({ id, address, clients, rooms, incarnation: 1, state: "live", since_ms_ago: 0 }));
-  const links = servers.filter(({ id }) => id !== node).map(({ id }) => ({
-    peer: id, incarnation: 1, state: "up", round_trip_us: 500, uptime_ms: 0, links: 1, queue_frames: 0, queue_bytes: 0,
-    lost_sent: 0, lost_received: 0, drops: { too_large: 0 }, ...ownLinks?.[id],
+  const members = servers.map(({ id, address, clients, rooms }) => ({
+    id,
+    address,
+    clients,
+    rooms,
+    incarnation: 1,
+    state: "live",
+    since_ms_ago: 0,
   }));
-  return { cluster: "fixture", node, version: "0.10.0", started_unix_ms: IDS.indexOf(node), seeds: [], members, links };
+  const links = servers
+    .filter(({ id }) => id !== node)
+    .map(({ id }) => ({
+      peer: id,
+      incarnation: 1,
+      state: "up",
+      round_trip_us: 500,
+      uptime_ms: 0,
+      links: 1,
+      queue_frames: 0,
+      queue_bytes: 0,
+      lost_sent: 0,
+      lost_received: 0,
+      drops: { too_large: 0 },
+      ...ownLinks?.[id],
+    }));
+  return {
+    cluster: "fixture",
+    node,
+    version: "0.10.0",
+    started_unix_ms: IDS.indexOf(node),
+    seeds: [],
+    members,
+    links,
+  };
 }
 
 /** @type {(kind: string, servers: string[], message: string) => Problem} */
 const problem = (kind, servers, message) => ({ kind, servers, message, since_unix_ms: serverTime });
 
 /** @type {(kind: string, server: string, ageMs?: number) => Incident} */
-const incident = (kind, server, ageMs = 0) => ({ kind, server, message: `${server} ${kind}`, time_unix_ms: serverTime - ageMs });
+const incident = (kind, server, ageMs = 0) => ({
+  kind,
+  server,
+  message: `${server} ${kind}`,
+  time_unix_ms: serverTime - ageMs,
+});
 
 /** @type {(changes: Partial<Outcomes>) => Outcomes} */
-const outcomesWith = (changes) => ({ lost: 0, dropped: 0, replays: {}, last_lost_unix_ms: null, last_dropped_unix_ms: null, last_incomplete_unix_ms: null, ...changes });
+const outcomesWith = (changes) => ({
+  lost: 0,
+  dropped: 0,
+  replays: {},
+  last_lost_unix_ms: null,
+  last_dropped_unix_ms: null,
+  last_incomplete_unix_ms: null,
+  ...changes,
+});
 
 /** @type {(page: Page, selector: string, text: string | RegExp) => Promise<void>} */
 const shows = (page, selector, text) => page.locator(selector).filter({ hasText: text }).waitFor();
@@ -278,13 +422,19 @@ const shows = (page, selector, text) => page.locator(selector).filter({ hasText:
  * @param {Page} page
  */
 async function redParts(page) {
-  const parts = await page.waitForFunction(() => document.querySelector("#banner[data-grade=good]")
-    && [...document.querySelectorAll(":is(.bad, .cut-off, .link.down):not(#legend *)")].map((part) => part.outerHTML));
+  const parts = await page.waitForFunction(
+    () =>
+      document.querySelector("#banner[data-grade=good]") &&
+      [...document.querySelectorAll(":is(.bad, .cut-off, .link.down):not(#legend *)")].map(
+        (part) => part.outerHTML,
+      ),
+  );
   return parts.jsonValue();
 }
 
 /** @type {(page: Page, grade: Grade, text: string) => Promise<void>} */
-const banner = (page, grade, text) => page.locator(`[data-testid=banner][data-grade=${grade}]`).filter({ hasText: text }).waitFor();
+const banner = (page, grade, text) =>
+  page.locator(`[data-testid=banner][data-grade=${grade}]`).filter({ hasText: text }).waitFor();
 
 /** @type {(page: Page, text: string) => import("playwright-core").Locator} */
 const event = (page, text) => page.getByTestId("events").getByRole("listitem").filter({ hasText: text });

@@ -27,7 +27,11 @@ async function join(page, room) {
 async function send(page, text) {
   await page.getByTestId("text-input").fill(text);
   await page.getByTestId("send").click();
-  await page.getByTestId("message").filter({ hasText: text }).getByText(/seen by|nobody else/).waitFor();
+  await page
+    .getByTestId("message")
+    .filter({ hasText: text })
+    .getByText(/seen by|nobody else/)
+    .waitFor();
 }
 
 async function replayLogBytes(port) {
@@ -36,7 +40,10 @@ async function replayLogBytes(port) {
 }
 
 const view = { viewport: { width: 1000, height: 640 } };
-const [ann, bob] = await Promise.all([open("http://127.0.0.1:3001/", view), open("http://127.0.0.1:3002/", view)]);
+const [ann, bob] = await Promise.all([
+  open("http://127.0.0.1:3001/", view),
+  open("http://127.0.0.1:3002/", view),
+]);
 await Promise.all([join(ann, "lobby"), join(bob, "lobby")]);
 await send(bob, "before");
 await received(ann, "before");

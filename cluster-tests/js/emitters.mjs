@@ -18,7 +18,8 @@ const CLIENTS = {
   redis4: () => connected(require("redis4").createClient({ url })),
   redis5: () => connected(require("redis5").createClient({ url })),
   redis6: () => connected(require("redis6").createClient({ url })),
-  "redis6 cluster": () => connected(require("redis6").createCluster({ rootNodes: [{ url }], defaults: { password } })),
+  "redis6 cluster": () =>
+    connected(require("redis6").createCluster({ rootNodes: [{ url }], defaults: { password } })),
   ioredis5: async () => quitting(new (require("ioredis5").Redis)(url)),
   ioredis6: async () => quitting(new (require("ioredis6").Redis)(url)),
   "ioredis6 cluster": () => {
@@ -55,9 +56,14 @@ for (const [name, connect] of Object.entries(CLIENTS)) {
 
 // What `@socket.io/redis-streams-emitter` sends.
 const [streams, end] = await CLIENTS.redis6();
-const data = { packet: { type: 2, data: ["said", "streams"], nsp: "/" }, opts: { rooms: ["lobby"], flags: {}, except: [] } };
+const data = {
+  packet: { type: 2, data: ["said", "streams"], nsp: "/" },
+  opts: { rooms: ["lobby"], flags: {}, except: [] },
+};
 const entry = { uid: "emitter", nsp: "/", type: "3", data: JSON.stringify(data) };
-await streams.xAdd("socket.io", "*", entry, { TRIM: { strategy: "MAXLEN", strategyModifier: "~", threshold: 10_000 } });
+await streams.xAdd("socket.io", "*", entry, {
+  TRIM: { strategy: "MAXLEN", strategyModifier: "~", threshold: 10_000 },
+});
 await end();
 console.log("streams");
 

@@ -20,7 +20,10 @@ const readme = readFileSync(new URL("../../README.md", import.meta.url), "utf8")
 const EXAMPLES = [
   {
     file: "server.mjs",
-    source: block("js").replace('io.on("connection"', '$&, (socket) => socket.on("pid", (ack) => ack(process.pid))).on("connection"'),
+    source: block("js").replace(
+      'io.on("connection"',
+      '$&, (socket) => socket.on("pid", (ack) => ack(process.pid))).on("connection"',
+    ),
     command: [process.execPath, ...command("node").slice(1)],
   },
   {
@@ -53,14 +56,21 @@ async function connect(url) {
 }
 
 async function play(url, clients) {
-  await until("the server listens", () => fetch(`${url}/socket.io/?EIO=4&transport=polling`).then(({ ok }) => ok, () => false));
+  await until("the server listens", () =>
+    fetch(`${url}/socket.io/?EIO=4&transport=polling`).then(
+      ({ ok }) => ok,
+      () => false,
+    ),
+  );
   const workers = () => new Set(clients.map(({ pid }) => pid)).size;
   while (clients.length < CLIENTS || workers() < 2) {
     assert.ok(clients.length < MAX_CLIENTS, "all clients have reached the same worker");
     clients.push(...(await Promise.all([connect(url), connect(url), connect(url), connect(url)])));
   }
   clients.forEach(({ socket }, number) => socket.emit("say", `from ${number}`));
-  await until("every client hears every client", () => clients.every(({ heard }) => heard.size === clients.length));
+  await until("every client hears every client", () =>
+    clients.every(({ heard }) => heard.size === clients.length),
+  );
   return `${clients.length} clients on ${workers()} workers hear each other`;
 }
 

@@ -29,7 +29,8 @@ const proxy = net.createServer((client) => {
   const server = net.connect(Number(port), host);
   const pair = () => [client, server].forEach((socket) => socket.destroy());
   pairs.add(pair);
-  for (const socket of [client, server]) socket.on("error", pair).on("close", () => pairs.delete(pair) && pair());
+  for (const socket of [client, server])
+    socket.on("error", pair).on("close", () => pairs.delete(pair) && pair());
   client.pipe(server).pipe(client);
 });
 
@@ -47,7 +48,14 @@ class Client {
 
   constructor(number, url, rooms, keepUp) {
     this.rooms = rooms;
-    const socket = io(url, { forceNew: true, autoConnect: false, reconnectionDelayMax: 1000, timeout: 10000, transports: ["websocket"], ...options });
+    const socket = io(url, {
+      forceNew: true,
+      autoConnect: false,
+      reconnectionDelayMax: 1000,
+      timeout: 10000,
+      transports: ["websocket"],
+      ...options,
+    });
     socket.auth = { rooms };
     this.socket = keepUp(socket);
     socket.on("said", (room, name, count, data, ...more) => {
@@ -110,14 +118,23 @@ const operations = {
       const number = clients.length;
       const names = isAlone ? [number] : [number % rooms, (number + 1) % rooms];
       const { keepUp } = require(`${packages[number % packages.length]}/dist/client.js`);
-      clients.push(new Client(number, url, [...new Set(names)].map((room) => `room${room}`), keepUp));
+      clients.push(
+        new Client(
+          number,
+          url,
+          [...new Set(names)].map((room) => `room${room}`),
+          keepUp,
+        ),
+      );
     }
   },
   joined() {
     return clients.filter(({ joined }) => joined).length;
   },
   decided() {
-    return clients.filter(({ joined, decided, rooms }) => joined && [null, ...rooms].every((room) => decided.has(room))).length;
+    return clients.filter(
+      ({ joined, decided, rooms }) => joined && [null, ...rooms].every((room) => decided.has(room)),
+    ).length;
   },
   heard() {
     return clients.filter(({ others }) => others.length > 0).length;
@@ -134,7 +151,12 @@ const operations = {
   // each, so the evidence does not depend on the feature under test.
   async witness({ peers, key, after }) {
     const listen = async (peer) => {
-      const socket = io(`http://${peer}`, { forceNew: true, auth: { rooms: [] }, transports: ["websocket"], ...options });
+      const socket = io(`http://${peer}`, {
+        forceNew: true,
+        auth: { rooms: [] },
+        transports: ["websocket"],
+        ...options,
+      });
       const number = await new Promise((done) => {
         socket.on("said", (room, name, count) => `${room} ${name}` === key && count > after && done(count));
       });
@@ -167,9 +189,16 @@ const operations = {
     const url = `http://127.0.0.1:${proxy.address().port}`;
     const [room, other] = clients[0].rooms;
     const listen = async (roomcast, { expectsReplay = false } = {}) => {
-      const socket = io(url, { forceNew: true, auth: { rooms: [room], roomcast }, transports: ["websocket"] });
+      const socket = io(url, {
+        forceNew: true,
+        auth: { rooms: [room], roomcast },
+        transports: ["websocket"],
+      });
       const old = [];
-      socket.on("said", (to, name, count) => count <= (known.get(`${to} ${name}`) ?? -1) && old.push([to, name, count]));
+      socket.on(
+        "said",
+        (to, name, count) => count <= (known.get(`${to} ${name}`) ?? -1) && old.push([to, name, count]),
+      );
       await new Promise((done) => socket.once("joined", done));
       // The caller has a deadline for the expected replay. The fixed time is for a replay that must not happen.
       if (expectsReplay) while (old.length === 0) await sleep(5);
@@ -182,22 +211,55 @@ const operations = {
     const forged = "A".repeat(32);
     const old = [
       await listen({ seen: {}, away, was: [], tickets: [] }),
-      await listen({ seen, away, was: [], tickets: [[room, forged], [null, forged]] }),
+      await listen({
+        seen,
+        away,
+        was: [],
+        tickets: [
+          [room, forged],
+          [null, forged],
+        ],
+      }),
     ];
     // Genuine tickets, first presented for the wrong rooms and then for the right ones, where they limit replay to the time of the join.
-    const own = io(url, { forceNew: true, auth: { rooms: [other, room], roomcast: { tickets: [] } }, transports: ["websocket"] });
+    const own = io(url, {
+      forceNew: true,
+      auth: { rooms: [other, room], roomcast: { tickets: [] } },
+      transports: ["websocket"],
+    });
     const tickets = new Map();
     own.on("rejoined", (to, its) => tickets.set(to, its));
     while (tickets.size < 3) await sleep(10);
     own.disconnect();
-    old.push(await listen({ seen: {}, away, was: [], tickets: [[room, tickets.get(other)], [null, tickets.get(room)]] }));
+    old.push(
+      await listen({
+        seen: {},
+        away,
+        was: [],
+        tickets: [
+          [room, tickets.get(other)],
+          [null, tickets.get(room)],
+        ],
+      }),
+    );
     old.push(await listen({ seen: {}, away, was: [], tickets: [...tickets] }));
     // Only the tickets grant access: with another client's tickets, the history is replayed.
-    old.push(await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }, { expectsReplay: true }));
+    old.push(
+      await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }, { expectsReplay: true }),
+    );
     return old.map((messages) => messages.length > 0);
   },
   ledger({ until }) {
-    const ledger = { expected: 0, missed: 0, twice: 0, disordered: 0, own: 0, broken: 0, returns, incomplete };
+    const ledger = {
+      expected: 0,
+      missed: 0,
+      twice: 0,
+      disordered: 0,
+      own: 0,
+      broken: 0,
+      returns,
+      incomplete,
+    };
     const returned = clients.filter(({ hasReturned }) => hasReturned).length;
     const expectedFrom = {};
     const missedFrom = {};
@@ -216,7 +278,9 @@ const operations = {
         }
         ledger.twice += list.length - set.size;
         // A message from just before the first join can arrive after newer ones.
-        const late = list.findIndex((count, place) => count > (from.get(key) ?? -1) && count < list[place - 1]);
+        const late = list.findIndex(
+          (count, place) => count > (from.get(key) ?? -1) && count < list[place - 1],
+        );
         if (late > 0) {
           ledger.disordered += 1;
           (missedFrom[key] ??= []).push(`${list.slice(Math.max(late - 3, 0), late + 3)} out of order`);
@@ -229,7 +293,13 @@ const operations = {
     waits.sort((a, b) => a - b);
     const part = (of) => Math.round(waits[Math.floor((waits.length - 1) * of)] ?? 0);
     const missed = Object.entries(missedFrom).map(([key, counts]) => `${key}: ${counts.slice(0, 5)}`);
-    return { ...ledger, returned, expectedFrom, waitMs: [part(0.5), part(0.95), part(1)], missedFrom: missed.slice(0, 5) };
+    return {
+      ...ledger,
+      returned,
+      expectedFrom,
+      waitMs: [part(0.5), part(0.95), part(1)],
+      missedFrom: missed.slice(0, 5),
+    };
   },
 };
 

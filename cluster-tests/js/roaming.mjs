@@ -121,7 +121,8 @@ const operations = {
 setInterval(() => {
   const open = [...rooms.values()].flatMap((members) => [...members]);
   // Each session sends a message at least every 5 s.
-  for (let said = 0; isTalking && said < open.length; said += 5000 / PAUSE_MS) open[next++ % open.length].say();
+  for (let said = 0; isTalking && said < open.length; said += 5000 / PAUSE_MS)
+    open[next++ % open.length].say();
 }, PAUSE_MS);
 
 for await (const line of createInterface({ input: process.stdin })) {

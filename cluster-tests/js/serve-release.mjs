@@ -8,7 +8,9 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 
 const [folder, tag] = process.argv.slice(2);
-const names = new Map(readdirSync(folder).map((name) => [`/owner/roomcast/releases/download/${tag}/${name}`, name]));
+const names = new Map(
+  readdirSync(folder).map((name) => [`/owner/roomcast/releases/download/${tag}/${name}`, name]),
+);
 /** @type {Map<string, string>} */
 const redirects = new Map();
 

@@ -7,7 +7,9 @@ import { beforeEach } from "node:test";
 const { LEFT_OUT, LEFT_OUT_MATCHES } = process.env;
 const file = basename(process.argv[1] ?? "");
 const lines = readFileSync(LEFT_OUT, "utf8").split("\n");
-const entries = new Map(lines.filter((line) => line.startsWith(`${file}\t`)).map((line) => [line.split("\t")[1], line]));
+const entries = new Map(
+  lines.filter((line) => line.startsWith(`${file}\t`)).map((line) => [line.split("\t")[1], line]),
+);
 
 // The programs that a test forks start as they do without this module.
 process.execArgv = process.execArgv.filter((argument) => !argument.endsWith("leave-out.mjs"));

@@ -23,7 +23,9 @@ const download = new RegExp(`(?<=${escape(url)}/releases/download/)v([^/\\s]+)/\
 
 const search = ["grep", "-lzIF", "-e", PLACEHOLDER, "-e", previous, "--", ".", ":!*/released/*"];
 for (const file of execFileSync("git", search, { encoding: "utf8" }).split("\0").filter(Boolean)) {
-  edit(file, (text) => text.replace(outdated, url).replace(download, (path, old) => path.replaceAll(old, version)));
+  edit(file, (text) =>
+    text.replace(outdated, url).replace(download, (path, old) => path.replaceAll(old, version)),
+  );
 }
 
 edit("Cargo.toml", (text) => addToTable(text, "repository", `"${url}"`));

@@ -15,7 +15,10 @@ function openWithCreateAdapter(app) {
 }
 
 export default {
-  plugin: ["../../cluster-tests/js/node_modules/typedoc-plugin-markdown/dist/index.js", openWithCreateAdapter],
+  plugin: [
+    "../../cluster-tests/js/node_modules/typedoc-plugin-markdown/dist/index.js",
+    openWithCreateAdapter,
+  ],
   tsconfig: "../../src/nodejs/tsconfig.json",
   // The `exports` of the package.
   entryPoints: ["index.ts", "client.ts", "testing/index.ts"].map((file) => `../../src/nodejs/lib/${file}`),

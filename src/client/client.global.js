@@ -107,7 +107,11 @@ function buildHandshake(rooms, was, maxBytes, nowMs) {
     let freeBytes = maxBytes - jsonBytes({ ...field, more: true });
     for (const group of groups) {
         const { point, tickets } = group;
-        const header = { rooms: tickets.length, position: point.position, seen: point.seen.toJSON() };
+        const header = {
+            rooms: tickets.length,
+            position: point.position,
+            seen: point.seen.toJSON(),
+        };
         if (point.isLegacy)
             header.away = awayMs(group);
         const headerBytes = jsonBytes(header) + 1;
@@ -264,7 +268,13 @@ class ReplayState {
                     events.push(this.leave(room));
             }
             else {
-                start ?? (start = { position: null, seen: new Cursor(), recency: ++this.recency, heardAtMs: this.connectedAtMs, isLegacy: false });
+                start ?? (start = {
+                    position: null,
+                    seen: new Cursor(),
+                    recency: ++this.recency,
+                    heardAtMs: this.connectedAtMs,
+                    isLegacy: false,
+                });
                 this.join(room, { ticket, frozen: start });
             }
         }
@@ -374,7 +384,10 @@ class ReplayState {
             event = marked.filter((_, index) => index !== markIndex);
         }
         const [name, room, ticket, isComplete] = event;
-        if (name !== "rejoined" || !isTextOrNull(room) || !isTextOrNull(ticket) || typeof isComplete !== "boolean")
+        if (name !== "rejoined" ||
+            !isTextOrNull(room) ||
+            !isTextOrNull(ticket) ||
+            typeof isComplete !== "boolean")
             return [event];
         if (ticket === null)
             return [this.leave(room)];
@@ -481,7 +494,9 @@ function identifyPacked(packet) {
         return undefined;
     const nsp = start[1] ?? PACKED_END.exec(String.fromCharCode(...bytes.subarray(-SEARCH_LENGTH)))?.[1];
     const offset = text.slice(start[0].length).slice(0, start[2].charCodeAt(0) & 0x1f);
-    return nsp && parseOffset(offset) ? { nsp, attachments: 0, data: [REPLAY_EVENT, offset, REFUSED] } : undefined;
+    return nsp && parseOffset(offset)
+        ? { nsp, attachments: 0, data: [REPLAY_EVENT, offset, REFUSED] }
+        : undefined;
 }
 const CONNECT = 0;
 const DISCONNECT = 1;
@@ -511,7 +526,12 @@ class SocketHooks {
                 this.state.heard(Date.now());
         };
         const { packet, onopen, onconnect, onevent } = socket;
-        this.original = { packet: packet.bind(socket), onopen: onopen.bind(socket), onconnect: onconnect.bind(socket), onevent: onevent.bind(socket) };
+        this.original = {
+            packet: packet.bind(socket),
+            onopen: onopen.bind(socket),
+            onconnect: onconnect.bind(socket),
+            onevent: onevent.bind(socket),
+        };
     }
     install() {
         const { socket, state } = this;
@@ -603,7 +623,11 @@ class SocketHooks {
             return;
         this.recoveryOffset = recoveryOffsetOf(event, packet.id) ?? this.recoveryOffset;
         const mayBeStale = this.disconnectedOn !== undefined && this.disconnectedOn === engine;
-        const events = this.state.receive(event, { nowMs: Date.now(), hasRecovery: this.hasRecovery, mayBeStale });
+        const events = this.state.receive(event, {
+            nowMs: Date.now(),
+            hasRecovery: this.hasRecovery,
+            mayBeStale,
+        });
         const errors = [];
         for (const data of events) {
             this.apparentOffset = recoveryOffsetOf(data, packet.id) ?? this.apparentOffset;

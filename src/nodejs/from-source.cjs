@@ -4,8 +4,20 @@ const { existsSync } = require("node:fs");
 const { join } = require("node:path");
 
 // `import` looks for these names before it runs anything.
-exports.Emitter = exports.Node = exports.closeInSlices = exports.countSockets = exports.createAdapter = exports.alongside = undefined;
-exports.closeOnSignal = exports.flush = exports.informPresence = exports.rejoin = exports.watchPresence = exports.watchPresenceCount = undefined;
+exports.Emitter =
+  exports.Node =
+  exports.closeInSlices =
+  exports.countSockets =
+  exports.createAdapter =
+  exports.alongside =
+    undefined;
+exports.closeOnSignal =
+  exports.flush =
+  exports.informPresence =
+  exports.rejoin =
+  exports.watchPresence =
+  exports.watchPresenceCount =
+    undefined;
 
 try {
   module.exports = require("./dist/index.js");

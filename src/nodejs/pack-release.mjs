@@ -17,7 +17,10 @@ for (const name of readdirSync(from)) {
     copyFileSync(join(from, name, "roomcast.node"), join(main, "addons", `${name}.node`));
     copyFileSync(join(from, name, "THIRD-PARTY-LICENSES"), join(main, "addons/THIRD-PARTY-LICENSES"));
   } else {
-    cpSync(join(from, name), join(to, name), { recursive: true, filter: (path) => path !== join(from, name, "node_modules") });
+    cpSync(join(from, name), join(to, name), {
+      recursive: true,
+      filter: (path) => path !== join(from, name, "node_modules"),
+    });
   }
 }
 

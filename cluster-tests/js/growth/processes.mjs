@@ -57,10 +57,21 @@ export async function start([program, ...args], pattern, env = {}) {
 /** Starts the server `returns`, which rejoins the rooms in a client's `auth` one by one. With this pause, it emits next to nothing. */
 export async function startServer(command, env) {
   const addresses = { ROOMCAST_HTTP: ANY_PORT, ROOMCAST_ADMIN: ANY_PORT, ROOMCAST_LISTEN: ANY_PORT };
-  const settings = { ...addresses, ROOMCAST_ID: "a", ROOMCAST_SECRET: SECRET, ROOMS: 1, PAUSE_US: 1e9, ...env };
+  const settings = {
+    ...addresses,
+    ROOMCAST_ID: "a",
+    ROOMCAST_SECRET: SECRET,
+    ROOMS: 1,
+    PAUSE_US: 1e9,
+    ...env,
+  };
   const { pid, match } = await start(command, /ready http=(\S+) admin=(\S+) listen=(\S+)\n/, settings);
   const read = (file) => readFileSync(`/proc/${pid}/${file}`, "utf8");
-  const cpuMs = () => read("stat").split(" ").slice(13, 15).reduce((sum, ticks) => sum + TICK_MS * ticks, 0);
+  const cpuMs = () =>
+    read("stat")
+      .split(" ")
+      .slice(13, 15)
+      .reduce((sum, ticks) => sum + TICK_MS * ticks, 0);
   return {
     url: `http://${match[1]}`,
     address: match[3],
@@ -76,7 +87,14 @@ export async function startServer(command, env) {
 }
 
 export function newClient({ url }, rooms) {
-  const options = { transports: ["websocket"], forceNew: true, autoConnect: false, reconnection: false, timeout: DEADLINE_MS, auth: { rooms } };
+  const options = {
+    transports: ["websocket"],
+    forceNew: true,
+    autoConnect: false,
+    reconnection: false,
+    timeout: DEADLINE_MS,
+    auth: { rooms },
+  };
   const client = keepUp(io(url, options));
   stopLater(() => client.disconnect());
   return client;
@@ -84,7 +102,9 @@ export function newClient({ url }, rooms) {
 
 /** Connects a client. Returns how long its calls of `rejoin` took, in milliseconds. */
 export async function connect(client) {
-  const [isComplete, microseconds] = await once(client.connect(), "joined", { signal: AbortSignal.timeout(DEADLINE_MS) });
+  const [isComplete, microseconds] = await once(client.connect(), "joined", {
+    signal: AbortSignal.timeout(DEADLINE_MS),
+  });
   if (!isComplete) throw new Error("a replay was incomplete");
   return microseconds / 1000;
 }

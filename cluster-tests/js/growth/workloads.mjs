@@ -3,7 +3,17 @@
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { SECRET, connect, freePort, newClient, require, start, startServer, stopLater, until } from "./processes.mjs";
+import {
+  SECRET,
+  connect,
+  freePort,
+  newClient,
+  require,
+  start,
+  startServer,
+  stopLater,
+  until,
+} from "./processes.mjs";
 
 const { createClient } = require("redis");
 const { Emitter } = require("./dist/index.js");
@@ -33,7 +43,12 @@ export async function job(command, system, users) {
   } else {
     const server = await startServer(command);
     [address, missing] = [server.address, users / 100];
-    await connect(newClient(server, range(missing, (index) => `user:${100 * index}`)).on("digest", () => missing--));
+    await connect(
+      newClient(
+        server,
+        range(missing, (index) => `user:${100 * index}`),
+      ).on("digest", () => missing--),
+    );
   }
   const program = fileURLToPath(new URL("job.mjs", import.meta.url));
   const { match } = await start([process.execPath, program, system, address, users], /^\{.*\}$/m);
@@ -64,14 +79,17 @@ export async function followers(command, online, roomOf) {
   const server = await startServer(command);
   const audience = (await startEmitter(server)).to(range(online * FOLLOWERS_PER_CLIENT, roomOf));
   let missing = 0;
-  const clients = range(online, (index) => newClient(server, [roomOf(index * FOLLOWERS_PER_CLIENT)]).on("post", () => missing--));
+  const clients = range(online, (index) =>
+    newClient(server, [roomOf(index * FOLLOWERS_PER_CLIENT)]).on("post", () => missing--),
+  );
   const post = () => {
     missing += online;
     audience.emit("post");
   };
   const connectAll = async () => {
     // In groups that fit into the server's accept queue.
-    for (let first = 0; first < online; first += 100) await Promise.all(clients.slice(first, first + 100).map(connect));
+    for (let first = 0; first < online; first += 100)
+      await Promise.all(clients.slice(first, first + 100).map(connect));
     await until("the replays", () => missing === 0);
   };
   await connectAll();
@@ -96,7 +114,14 @@ export async function longList(command, numbers) {
   await connect(client);
   const redis = await createClient({ url: `redis://:token@${address}` }).connect();
   stopLater(() => redis.destroy());
-  const message = JSON.stringify({ method: "emit", event: "grid", data: [Array(numbers).fill(1)], binary: false, namespace: "/", room: "maps" });
+  const message = JSON.stringify({
+    method: "emit",
+    event: "grid",
+    data: [Array(numbers).fill(1)],
+    binary: false,
+    namespace: "/",
+    room: "maps",
+  });
   let [longestMs, servers] = [0, undefined];
   const cpuMs = await server.cpuOf(1, async () => {
     redis.publish("socketio", message).then((count) => (servers = count));
@@ -109,5 +134,9 @@ export async function longList(command, numbers) {
     });
   });
   if (servers === 0) throw new Error("the server has refused the list");
-  return { "CPU time (ms)": cpuMs, "longest delay of other broadcasts (ms)": longestMs, "peak memory (MiB)": server.peakMiB() };
+  return {
+    "CPU time (ms)": cpuMs,
+    "longest delay of other broadcasts (ms)": longestMs,
+    "peak memory (MiB)": server.peakMiB(),
+  };
 }

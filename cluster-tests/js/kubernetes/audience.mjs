@@ -44,16 +44,26 @@ export class Audience {
 
   static async start(language, url) {
     const audience = new Audience();
-    audience.#clients = Array.from({ length: CLIENTS }, (_, number) => audience.#connect(number, PROTOCOLS[language], url));
+    audience.#clients = Array.from({ length: CLIENTS }, (_, number) =>
+      audience.#connect(number, PROTOCOLS[language], url),
+    );
     await audience.#allLive();
-    audience.#clients.forEach((client, number) => setTimeout(() => (client.timer = setInterval(client.say, PAUSE_MS)), (number * PAUSE_MS) / CLIENTS));
+    audience.#clients.forEach((client, number) =>
+      setTimeout(() => (client.timer = setInterval(client.say, PAUSE_MS)), (number * PAUSE_MS) / CLIENTS),
+    );
     return audience;
   }
 
   #connect(number, protocol, url) {
     const transports = TRANSPORTS[number % TRANSPORTS.length];
     const name = `client ${number} (${transports})`;
-    const options = { transports, forceNew: true, autoConnect: false, reconnectionDelayMax: 2000, timeout: 5000 };
+    const options = {
+      transports,
+      forceNew: true,
+      autoConnect: false,
+      reconnectionDelayMax: 2000,
+      timeout: 5000,
+    };
     const socket = keepUp(io(url, protocol.presence ? { ...options, auth: { name } } : options));
     const client = { name, socket, got: new Set(), isLive: false, connection: 0, ends: [] };
     /** The highest sequence number per sender connection: order is only guaranteed among messages from the same server. */
@@ -64,8 +74,14 @@ export class Audience {
       const sentAt = Date.now();
       const text = `${number}.${connection} ${count++} ${sentAt}`;
       if (!client.isLive) return;
-      if (this.flushes) protocol.post(socket, text, (isFlushed) => (isFlushed ? this.#accepted.push({ text, isFlushed }) : this.#failedFlushes++));
-      else protocol.say(socket, text, () => this.#accepted.push({ text, sentAt, at: Date.now(), client, connection }));
+      if (this.flushes)
+        protocol.post(socket, text, (isFlushed) =>
+          isFlushed ? this.#accepted.push({ text, isFlushed }) : this.#failedFlushes++,
+        );
+      else
+        protocol.say(socket, text, () =>
+          this.#accepted.push({ text, sentAt, at: Date.now(), client, connection }),
+        );
     };
     protocol.listen(socket, (text) => {
       const [sender, sequence, sentAt] = text.split(" ");
@@ -103,13 +119,19 @@ export class Audience {
 
   /** Each presence list must have every client, with one connection. */
   #wrongLists() {
-    const isRight = (people) => people.size === CLIENTS && this.#clients.every(({ name }) => people.get(name) === 1);
+    const isRight = (people) =>
+      people.size === CLIENTS && this.#clients.every(({ name }) => people.get(name) === 1);
     const wrong = this.#clients.filter(({ people }) => people && !isRight(people));
     return wrong.map(({ name, people }) => `${name} has the presence list ${JSON.stringify([...people])}`);
   }
 
   #allLive() {
-    return until("all clients are in the lobby", () => this.#clients.every(({ isLive }) => isLive), 100, 90_000);
+    return until(
+      "all clients are in the lobby",
+      () => this.#clients.every(({ isLive }) => isLive),
+      100,
+      90_000,
+    );
   }
 
   /**
@@ -121,17 +143,23 @@ export class Audience {
     // Lets a round of messages pass through the remaining servers.
     const before = this.#accepted.length;
     await until("the clients go on talking", () => this.#accepted.length >= before + CLIENTS);
-    const mayBeUnsent = ({ at, client, connection }) => at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;
+    const mayBeUnsent = ({ at, client, connection }) =>
+      at > killedAt - UNSENT_MS && at < killedAt + UNSENT_MS && connection in client.ends;
     const owed = this.#accepted.splice(0).filter((message) => !mayBeUnsent(message));
     const isAllowed = ({ reason }) => mayBeLost && reason === "lost";
     const losses = this.#reloads.filter((reload) => isAllowed(reload) && reload.room === "lobby");
     /** When each client was last told of a loss. */
     const told = new Map(losses.map(({ name, at }) => [name, Date.parse(at)]));
     const deliveries = this.#clients.flatMap(({ name, got }) =>
-      owed.filter(({ sentAt, isFlushed }) => isFlushed || sentAt > (told.get(name) ?? 0)).map(({ text }) => ({ name, got, text })),
+      owed
+        .filter(({ sentAt, isFlushed }) => isFlushed || sentAt > (told.get(name) ?? 0))
+        .map(({ text }) => ({ name, got, text })),
     );
     if (deliveries.length === 0) this.#faults.push("no client was owed a message");
-    const missed = () => deliveries.filter(({ got, text }) => !got.has(text)).map(({ name, text }) => `${name} missed "${text}"`);
+    const missed = () =>
+      deliveries
+        .filter(({ got, text }) => !got.has(text))
+        .map(({ name, text }) => `${name} missed "${text}"`);
     await until("all messages have arrived", () => missed().length === 0, 200, ARRIVAL_MS).catch(() => {});
     // A client that has only now returned gets its verdict after its messages.
     await this.#allLive();
@@ -141,7 +169,9 @@ export class Audience {
     const figures = `${deliveries.length} deliveries, ${lost}${failed}${this.#reconnects} reconnects, longest delay ${(this.#longestDelayMs / 1000).toFixed(1)} s`;
     [this.#reconnects, this.#longestDelayMs, this.#failedFlushes] = [0, 0, 0];
     const reloads = this.#reloads.splice(0).filter((reload) => !isAllowed(reload));
-    const verdicts = reloads.map(({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`);
+    const verdicts = reloads.map(
+      ({ name, room, reason, at }) => `${name} was told to reload ${room} at ${at}: ${reason}`,
+    );
     return { faults: [...this.#faults.splice(0), ...verdicts, ...missed(), ...this.#wrongLists()], figures };
   }
 

@@ -10,7 +10,8 @@ import { run, until } from "./site.mjs";
 const PAUSE_MS = 400;
 /** How long a server caches its report, in milliseconds. */
 const CACHE_MS = 1000;
-const POD_FIELDS = "{.metadata.uid},{.metadata.name},{.status.podIP},{.status.phase},{.status.containerStatuses[0].started},{.metadata.deletionTimestamp}";
+const POD_FIELDS =
+  "{.metadata.uid},{.metadata.name},{.status.podIP},{.status.phase},{.status.containerStatuses[0].started},{.metadata.deletionTimestamp}";
 
 /** Checks every pod in turn, from when it has an address until its process has ended. */
 export class HealthLoop {
@@ -25,7 +26,15 @@ export class HealthLoop {
 
   constructor(site) {
     this.#site = site;
-    const args = ["--namespace", site.namespace, "get", "pods", "--watch", "--output", `jsonpath=${POD_FIELDS}{"\\n"}`];
+    const args = [
+      "--namespace",
+      site.namespace,
+      "get",
+      "pods",
+      "--watch",
+      "--output",
+      `jsonpath=${POD_FIELDS}{"\\n"}`,
+    ];
     this.#watch = spawn("kubectl", args, { stdio: ["ignore", "pipe", "inherit"] });
     createInterface(this.#watch.stdout).on("line", (line) => this.#update(line.split(",")));
     this.#loop = this.#run();
@@ -38,14 +47,19 @@ export class HealthLoop {
     const hasWatched = this.#watch.kill();
     await sleep(CACHE_MS);
     const failures = [...this.#failures, ...(await checkAll(this.#site)).filter(({ error }) => error)];
-    for (const failure of failures) appendFileSync(`${this.#site.folder}/failed-checks.jsonl`, `${JSON.stringify(failure)}\n`);
-    const faults = failures.map(({ name, at, error, report }) => `the check of ${name} failed at ${at}: ${error} ${JSON.stringify(report?.problems ?? [])}`);
+    for (const failure of failures)
+      appendFileSync(`${this.#site.folder}/failed-checks.jsonl`, `${JSON.stringify(failure)}\n`);
+    const faults = failures.map(
+      ({ name, at, error, report }) =>
+        `the check of ${name} failed at ${at}: ${error} ${JSON.stringify(report?.problems ?? [])}`,
+    );
     if (!hasWatched || this.#answers === 0) faults.push("the health check did not run throughout the scene");
     return { faults, figures: `${this.#answers} checks` };
   }
 
   #update([uid, name, ip, phase, started, deletedAt]) {
-    if (!this.#pods.has(uid)) this.#pods.set(uid, { name, askedAt: 0, unanswered: [], ended: new AbortController() });
+    if (!this.#pods.has(uid))
+      this.#pods.set(uid, { name, askedAt: 0, unanswered: [], ended: new AbortController() });
     const pod = this.#pods.get(uid);
     pod.ip = ip;
     pod.hasStarted ||= started === "true";
@@ -84,20 +98,29 @@ export class HealthLoop {
 export async function checkAll(site) {
   const flags = ["--expect", String(site.replicas * site.workers)];
   const pods = await site.pods();
-  if (pods.length < site.replicas) throw new Error(`expected ${site.replicas} pods to check, but found ${pods.length}`);
+  if (pods.length < site.replicas)
+    throw new Error(`expected ${site.replicas} pods to check, but found ${pods.length}`);
   return Promise.all(pods.map(({ metadata, status }) => check(metadata.name, status.podIP, flags)));
 }
 
 /** Waits until the problems of an earlier scene have expired. */
 export function untilHealthy(site) {
-  return until("the cluster is healthy again", async () => (await checkAll(site)).every(({ error }) => !error), 2000);
+  return until(
+    "the cluster is healthy again",
+    async () => (await checkAll(site)).every(({ error }) => !error),
+    2000,
+  );
 }
 
 /** The result of `--check` on one pod. */
 export async function check(name, ip, flags = [], signal) {
   const at = new Date().toISOString();
   try {
-    const output = await run(process.execPath, [process.env.CLI, "status", `${ip}:9001`, "--json", "--check", ...flags], { signal });
+    const output = await run(
+      process.execPath,
+      [process.env.CLI, "status", `${ip}:9001`, "--json", "--check", ...flags],
+      { signal },
+    );
     return { name, at, report: JSON.parse(output) };
   } catch ({ code, message, stdout, stderr }) {
     const error = stderr?.trim() || message;

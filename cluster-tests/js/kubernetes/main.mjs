@@ -28,18 +28,29 @@ if (!Number.isInteger(powerOffs) || powerOffs < 1) {
 const offered = values.nodes ? NODE_SCENES : SCENES;
 const unknown = positionals.find((name) => !(name in offered));
 if (unknown) {
-  console.error(`there is no scene ${unknown} ${values.nodes ? "with" : "without"} --nodes; expected one of ${Object.keys(offered).join(", ")}`);
+  console.error(
+    `there is no scene ${unknown} ${values.nodes ? "with" : "without"} --nodes; expected one of ${Object.keys(offered).join(", ")}`,
+  );
   process.exit(2);
 }
-const isSelected = ([name, { isShort }]) => (positionals.length > 0 ? positionals.includes(name) : isShort || !values.short);
-const inRounds = ([name, scene]) => Array.from({ length: name === "power-off" ? powerOffs : 1 }, (_, round) => [name, { ...scene, round }]);
+const isSelected = ([name, { isShort }]) =>
+  positionals.length > 0 ? positionals.includes(name) : isShort || !values.short;
+const inRounds = ([name, scene]) =>
+  Array.from({ length: name === "power-off" ? powerOffs : 1 }, (_, round) => [name, { ...scene, round }]);
 const scenes = Object.entries(offered).filter(isSelected).flatMap(inRounds);
 const has = (scene) => scenes.some(([name]) => name === scene);
 const rollouts = Number(values.rollouts ?? (values.short ? 1 : 20));
-const options = { isShort: !has("shipped-rollout"), isReleased: has("from-release"), rollouts, hasRollouts: has("rollouts") && rollouts > 0 };
+const options = {
+  isShort: !has("shipped-rollout"),
+  isReleased: has("from-release"),
+  rollouts,
+  hasRollouts: has("rollouts") && rollouts > 0,
+};
 
 function report(site, name, faults, ...notes) {
-  console.log(`${faults.length > 0 ? "FAILED" : "ok    "} ${site.language.padEnd(6)} ${name.padEnd(22)} ${notes.filter(Boolean).join("; ")}`);
+  console.log(
+    `${faults.length > 0 ? "FAILED" : "ok    "} ${site.language.padEnd(6)} ${name.padEnd(22)} ${notes.filter(Boolean).join("; ")}`,
+  );
   faults.slice(0, SHOWN).forEach((fault) => console.log(`         ${fault}`));
   if (faults.length > SHOWN) console.log(`         and ${faults.length - SHOWN} more`);
   if (faults.length > 0) process.exitCode = 1;
@@ -54,7 +65,9 @@ for (const language of values.language) {
   // A warning can be logged after its scene has ended: a loss is reported when the link has been down for 15 s.
   const expected = [];
   let wasOrderly = true;
-  for (const [name, { play, isOrderly, flushes = false, round, warnings = [] }] of scenes.filter(([, { languages }]) => languages?.includes(language) ?? true)) {
+  for (const [name, { play, isOrderly, flushes = false, round, warnings = [] }] of scenes.filter(
+    ([, { languages }]) => languages?.includes(language) ?? true,
+  )) {
     if (isOrderly && !wasOrderly) await untilHealthy(site);
     wasOrderly = isOrderly;
     const loop = isOrderly ? new HealthLoop(site) : undefined;
@@ -63,13 +76,38 @@ for (const language of values.language) {
       const { faults, figures } = await audience.judge();
       report(site, `${name}, ${stage}`, faults, figures);
     };
-    const { note, killedAt, mayBeLost } = (await play(site, { ...options, round, audience, judgeSoFar })) ?? {};
-    const [{ faults, figures }, health] = await Promise.all([audience.judge(killedAt, mayBeLost), loop?.finish()]);
+    const { note, killedAt, mayBeLost } =
+      (await play(site, { ...options, round, audience, judgeSoFar })) ?? {};
+    const [{ faults, figures }, health] = await Promise.all([
+      audience.judge(killedAt, mayBeLost),
+      loop?.finish(),
+    ]);
     faults.push(...(health?.faults ?? []));
-    expected.push(...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
-    const isExpected = (line) => expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
-    const restarts = (await site.pods()).reduce((sum, { status }) => sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"), 0);
-    report(site, name, [...faults, ...site.takeWarnings().filter((line) => !isExpected(line)), ...(restarts > 0 ? ["a pod ran out of memory"] : [])], figures, health?.figures, note);
+    expected.push(
+      ...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({
+        pattern,
+        until: Date.now() + 20_000,
+      })),
+    );
+    const isExpected = (line) =>
+      expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
+    const restarts = (await site.pods()).reduce(
+      (sum, { status }) =>
+        sum + Number(status.containerStatuses[0].lastState.terminated?.reason === "OOMKilled"),
+      0,
+    );
+    report(
+      site,
+      name,
+      [
+        ...faults,
+        ...site.takeWarnings().filter((line) => !isExpected(line)),
+        ...(restarts > 0 ? ["a pod ran out of memory"] : []),
+      ],
+      figures,
+      health?.figures,
+      note,
+    );
   }
   audience.stop();
   await site.kubectl("delete", site.workload, "--wait=false");

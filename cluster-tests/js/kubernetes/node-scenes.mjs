@@ -21,7 +21,12 @@ const PODS_PER_NODE = 2;
 const FLUSHING = ["nodejs", "python"];
 /** How long new pods wait if they reach only each other, in milliseconds. */
 const ISLAND_MS = 30_000;
-const PARTITION = [...CRASH, /messages from another server were lost/, /it is fenced, because/, /is no longer fenced/];
+const PARTITION = [
+  ...CRASH,
+  /messages from another server were lost/,
+  /it is fenced, because/,
+  /is no longer fenced/,
+];
 const ISLAND = [/not ready: other servers may run, but none answers/, /firewall/];
 
 export const NODE_SCENES = {
@@ -91,8 +96,16 @@ async function losePower(site, { round, judgeSoFar }) {
   if (isReplaced) {
     await site.kubectl("uncordon", node);
   } else {
-    const listed = await site.kubectl("get", "endpointslices", "--selector=roomcast=peers", "--output=jsonpath={..targetRef.name}");
-    assert.ok(names(pods).every((name) => listed.includes(name)), "Prometheus keeps the dead pods as targets, for RoomcastServerDown");
+    const listed = await site.kubectl(
+      "get",
+      "endpointslices",
+      "--selector=roomcast=peers",
+      "--output=jsonpath={..targetRef.name}",
+    );
+    assert.ok(
+      names(pods).every((name) => listed.includes(name)),
+      "Prometheus keeps the dead pods as targets, for RoomcastServerDown",
+    );
   }
   await powerOn(node);
   await spread(site);
@@ -109,10 +122,20 @@ async function loseNetwork(site, { audience, judgeSoFar }) {
   const node = (await busiest(site)).spec.nodeName;
   const [pods, others] = [await podsOn(site, node), await podsBeside(site, node)];
   const [{ metadata, status }] = pods;
-  const stranded = keepUp(io(`http://${status.podIP}:3000`, { transports: ["websocket"], forceNew: true, auth: { name: "stranded" } }));
+  const stranded = keepUp(
+    io(`http://${status.podIP}:3000`, {
+      transports: ["websocket"],
+      forceNew: true,
+      auth: { name: "stranded" },
+    }),
+  );
   /** @type {string[]} */
   const verdicts = [];
-  stranded.on("rejoined", (room, _ticket, isComplete, reason) => room === "lobby" && verdicts.push(isComplete ? "complete" : reason));
+  stranded.on(
+    "rejoined",
+    (room, _ticket, isComplete, reason) =>
+      room === "lobby" && verdicts.push(isComplete ? "complete" : reason),
+  );
   await until("the stranded client has joined", () => verdicts.length > 0);
   assert.deepEqual(verdicts.splice(0), ["complete"]);
 
@@ -123,13 +146,23 @@ async function loseNetwork(site, { audience, judgeSoFar }) {
   await judgeSoFar("apart");
   await untilAll(site, "fenced", 0, others);
   const { error, report } = await check(metadata.name, status.podIP);
-  assert.ok(error && report?.problems.some(({ kind }) => kind === "fenced"), `the fence is not a problem: ${JSON.stringify(report ?? error)}`);
-  assert.ok((await site.metric('replays_total{verdict="lost"}', pods))[0] > 0, "the verdict of a connected client is counted");
+  assert.ok(
+    error && report?.problems.some(({ kind }) => kind === "fenced"),
+    `the fence is not a problem: ${JSON.stringify(report ?? error)}`,
+  );
+  assert.ok(
+    (await site.metric('replays_total{verdict="lost"}', pods))[0] > 0,
+    "the verdict of a connected client is counted",
+  );
   verdicts.length = 0;
   stranded.io.engine.close();
   await until("the stranded client has returned", () => verdicts.length > 0);
   assert.equal(verdicts[0], "lost", "a fenced server vouches for nothing");
-  assert.equal(await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("fenced")), false, "a fenced server does not flush");
+  assert.equal(
+    await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("fenced")),
+    false,
+    "a fenced server does not flush",
+  );
 
   await reconnect(node);
   await spread(site);
@@ -137,7 +170,11 @@ async function loseNetwork(site, { audience, judgeSoFar }) {
   await sleep(SILENCE_MS);
   // The first flush reports the messages that were dropped during the partition.
   await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("unfenced"));
-  assert.equal(await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("returned")), true, "the server flushes again");
+  assert.equal(
+    await stranded.timeout(60_000).emitWithAck("post", audience.expectFrom("returned")),
+    true,
+    "the server flushes again",
+  );
   stranded.disconnect();
   // The audience gets the message from behind the partition, or is told.
   return { mayBeLost: true };
@@ -154,7 +191,8 @@ async function startBehindFirewall(site) {
   await site.settled();
   // The new pods become a cluster of their own, for whose clients nothing is promised. So the audience stays with the old ones.
   /** @param {string | null} side */
-  const serve = (side) => site.kubectl("patch", "service/chat", "--patch", JSON.stringify({ spec: { selector: { side } } }));
+  const serve = (side) =>
+    site.kubectl("patch", "service/chat", "--patch", JSON.stringify({ spec: { selector: { side } } }));
   await site.kubectl("label", "pods", "--all", "side=old");
   await serve("old");
   await blockUdp(node);
@@ -165,13 +203,21 @@ async function startBehindFirewall(site) {
   const namesFirewall = async () => {
     const pods = (await podsOn(site, node)).filter(({ status }) => status.podIP);
     const isReady = pods.some(({ status }) => status.containerStatuses[0].ready);
-    assert.ok(!isReady || Date.now() - began >= ISLAND_MS, "a pod behind the firewall is ready without waiting");
+    assert.ok(
+      !isReady || Date.now() - began >= ISLAND_MS,
+      "a pod behind the firewall is ready without waiting",
+    );
     const results = await Promise.all(pods.map(({ metadata, status }) => check(metadata.name, status.podIP)));
-    assert.ok(!isReady || results.every(({ error }) => error), "a pod behind the firewall passes the health check");
+    assert.ok(
+      !isReady || results.every(({ error }) => error),
+      "a pod behind the firewall passes the health check",
+    );
     const naming = results.filter(({ report }) => /firewall/.test(JSON.stringify(report?.problems ?? [])));
     return Date.now() - began >= ISLAND_MS && isReady && naming.length === PODS_PER_NODE;
   };
-  const time = await seconds(() => until("both new pods report a problem that names the firewall", namesFirewall, 2000));
+  const time = await seconds(() =>
+    until("both new pods report a problem that names the firewall", namesFirewall, 2000),
+  );
   await site.kubectl("uncordon", ...NODES.slice(1));
   await reconnect(node);
   await spread(site);
@@ -199,7 +245,8 @@ async function spread(site) {
 
 /** @param {Site} site */
 async function untilSpread(site) {
-  for (const node of NODES) assert.equal((await podsOn(site, node)).length, site.replicas / NODES.length, `the pods on ${node}`);
+  for (const node of NODES)
+    assert.equal((await podsOn(site, node)).length, site.replicas / NODES.length, `the pods on ${node}`);
   await until("all pods are linked", () => site.areLinked(site.replicas).catch(() => false), 1000);
   await untilAll(site, "failure_domains", NODES.length);
 }
@@ -212,7 +259,11 @@ async function untilSpread(site) {
  * @param {Pod[]} [pods]
  */
 function untilAll(site, gauge, expected, pods) {
-  return until(`roomcast_${gauge} is ${expected}`, async () => (await site.samples(gauge, pods)).flat().every(({ value }) => value === expected), 1000);
+  return until(
+    `roomcast_${gauge} is ${expected}`,
+    async () => (await site.samples(gauge, pods)).flat().every(({ value }) => value === expected),
+    1000,
+  );
 }
 
 /** @type {(site: Site, node: string) => Promise<Pod[]>} */

@@ -55,7 +55,11 @@ export function untilUnreachable(node) {
 /** @param {string} node */
 async function untilReady(node) {
   await run("kubectl", ["wait", `node/${node}`, "--for=condition=Ready", "--timeout=180s"]);
-  await until(`${node} accepts pods`, async () => !(await run("kubectl", ["get", `node/${node}`, "--output=jsonpath={.spec.taints}"])), 1000);
+  await until(
+    `${node} accepts pods`,
+    async () => !(await run("kubectl", ["get", `node/${node}`, "--output=jsonpath={.spec.taints}"])),
+    1000,
+  );
 }
 
 /**

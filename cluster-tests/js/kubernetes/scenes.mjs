@@ -52,17 +52,36 @@ export async function busiest(site) {
 
 /** The process of the worker that has a pod's UDP port. */
 async function workerProcessId(status, port) {
-  const sockets = await run("nsenter", ["--target", await processId(status), "--net", "ss", "-Huanp", `sport = :${port}`]);
+  const sockets = await run("nsenter", [
+    "--target",
+    await processId(status),
+    "--net",
+    "ss",
+    "-Huanp",
+    `sport = :${port}`,
+  ]);
   return Number(/pid=(\d+)/.exec(sockets)[1]);
 }
 
 /** Every pod's report must name the servers that `isKilled` selects by their ids, `count` in all. */
 async function expectCrash(site, killedAt, count, isKilled) {
   for (const { error, report } of await checkAll(site)) {
-    const named = new Set(report?.incidents.filter(({ kind, server }) => kind === "crashed" && isKilled(server)).map(({ server }) => server));
-    assert.equal(named.size, count, `the report does not name the killed servers: ${JSON.stringify(report ?? error)}`);
-    const fails = error && report.problems.some(({ kind, servers }) => kind === "crashed" && servers.some(isKilled));
-    assert.ok(fails || Date.now() - killedAt >= CRASH_PROBLEM_MS, `the crash is not a problem: ${JSON.stringify(report)}`);
+    const named = new Set(
+      report?.incidents
+        .filter(({ kind, server }) => kind === "crashed" && isKilled(server))
+        .map(({ server }) => server),
+    );
+    assert.equal(
+      named.size,
+      count,
+      `the report does not name the killed servers: ${JSON.stringify(report ?? error)}`,
+    );
+    const fails =
+      error && report.problems.some(({ kind, servers }) => kind === "crashed" && servers.some(isKilled));
+    assert.ok(
+      fails || Date.now() - killedAt >= CRASH_PROBLEM_MS,
+      `the crash is not a problem: ${JSON.stringify(report)}`,
+    );
   }
 }
 
@@ -71,7 +90,11 @@ async function deleteByForce(site) {
   await sleep(POSITION_MS);
   const [{ metadata, status }, before] = [await busiest(site), await site.containers()];
   await site.kubectl("delete", "pod", metadata.name, "--force");
-  await until("a new container runs", async () => (await site.containers()).some((id) => !before.includes(id)), 300);
+  await until(
+    "a new container runs",
+    async () => (await site.containers()).some((id) => !before.includes(id)),
+    300,
+  );
   await site.settled();
   const killedAt = site.killedAt(containerId(status));
   if (!killedAt) return {};
@@ -92,18 +115,33 @@ async function listenLate(site, { hasRollouts }, { env = [], ...server } = {}) {
   await site.apply({ pause: SHORT_PAUSE, server: { ...server, env: [OTHER_PORT[site.language], ...env] } });
   let added;
   const areLinked = async () => {
-    added = (await site.pods()).filter(({ metadata, status }) => !names(old).includes(metadata.name) && status.containerStatuses?.[0].state.running);
+    added = (await site.pods()).filter(
+      ({ metadata, status }) =>
+        !names(old).includes(metadata.name) && status.containerStatuses?.[0].state.running,
+    );
     return added.length === 3 && site.areLinked(6, added).catch(() => false);
   };
   await until("three new pods are linked to the old ones", areLinked, 700);
   await sleep(HOLD_MS);
-  const serving = (await site.pods()).filter(({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses[0].ready);
+  const serving = (await site.pods()).filter(
+    ({ metadata, status }) => !metadata.deletionTimestamp && status.containerStatuses[0].ready,
+  );
   assert.deepEqual(names(serving), names(old), "no new pod is ready, and no old one ends");
   assert.deepEqual(await site.metric("clients", old), clients, "the old pods keep their clients");
   for (const { status } of added) {
     const iptables = ["--target", await processId(status), "--net", "iptables", "--wait", "--table", "nat"];
-    const rule = ["--protocol", "tcp", "--dport", "3000", "--jump", "DNAT", "--to-destination", `${status.podIP}:3001`];
-    for (const chain of ["PREROUTING", "OUTPUT"]) await run("nsenter", [...iptables, "--append", chain, ...rule]);
+    const rule = [
+      "--protocol",
+      "tcp",
+      "--dport",
+      "3000",
+      "--jump",
+      "DNAT",
+      "--to-destination",
+      `${status.podIP}:3001`,
+    ];
+    for (const chain of ["PREROUTING", "OUTPUT"])
+      await run("nsenter", [...iptables, "--append", chain, ...rule]);
   }
   await site.settled();
   assert.deepEqual(names(await site.pods()), names(added));
@@ -142,7 +180,10 @@ export const SCENES = {
     isOrderly: true,
     play(site, options) {
       const startupProbe = { tcpSocket: null, httpGet: { path: "/startupz", port: 9001 } };
-      return listenLate(site, options, { startupProbe, env: [{ name: "ROOMCAST_APP_PROBE", value: "3000" }] });
+      return listenLate(site, options, {
+        startupProbe,
+        env: [{ name: "ROOMCAST_APP_PROBE", value: "3000" }],
+      });
     },
   },
   rollouts: {
@@ -168,9 +209,18 @@ export const SCENES = {
     isOrderly: true,
     async play(site) {
       const secret = () => site.kubectl("get", "secret", "roomcast", "--output", "jsonpath={.data}");
-      const commands = readFileSync("docs/kubernetes.md", "utf8").split("```").find((block) => block.includes("update() {"));
+      const commands = readFileSync("docs/kubernetes.md", "utf8")
+        .split("```")
+        .find((block) => block.includes("update() {"));
       const before = await secret();
-      await run("bash", ["-c", `kubectl() { command kubectl --namespace ${site.namespace} "$@"; }\n${commands.replace(/^sh/, "")}`], { cwd: site.folder });
+      await run(
+        "bash",
+        [
+          "-c",
+          `kubectl() { command kubectl --namespace ${site.namespace} "$@"; }\n${commands.replace(/^sh/, "")}`,
+        ],
+        { cwd: site.folder },
+      );
       const after = await secret();
       assert.ok(after !== before && !after.includes("also-accept"));
       await site.settled();
@@ -181,11 +231,28 @@ export const SCENES = {
   },
   "dns-down": {
     // New pods wait for the DNS, and log a warning about it.
-    warnings: [/not ready: other servers may run, but none answers.*(the DNS gives no answer|no answer within)/],
+    warnings: [
+      /not ready: other servers may run, but none answers.*(the DNS gives no answer|no answer within)/,
+    ],
     async play(site) {
-      const scaleDns = (replicas) => run("kubectl", ["--namespace", "kube-system", "scale", "deployment/coredns", `--replicas=${replicas}`]);
+      const scaleDns = (replicas) =>
+        run("kubectl", [
+          "--namespace",
+          "kube-system",
+          "scale",
+          "deployment/coredns",
+          `--replicas=${replicas}`,
+        ]);
       await scaleDns(0);
-      await run("kubectl", ["--namespace", "kube-system", "wait", "--for=delete", "pods", "--selector=k8s-app=kube-dns", "--timeout=60s"]);
+      await run("kubectl", [
+        "--namespace",
+        "kube-system",
+        "wait",
+        "--for=delete",
+        "pods",
+        "--selector=k8s-app=kube-dns",
+        "--timeout=60s",
+      ]);
       await site.kubectl("rollout", "restart", site.workload);
       await sleep(20_000);
       const ready = (await site.pods()).filter(({ status }) => status.containerStatuses?.[0].ready);
@@ -199,12 +266,17 @@ export const SCENES = {
     warnings: [/disconnected the client with the longest backlog/],
     async play(site) {
       const url = await site.url();
-      const [paused, sender] = [0, 1].map(() => io(url, { transports: ["websocket"], forceNew: true, reconnection: false }));
+      const [paused, sender] = [0, 1].map(() =>
+        io(url, { transports: ["websocket"], forceNew: true, reconnection: false }),
+      );
       await paused.emitWithAck("join", "files");
       paused.io.engine.transport.ws.pause();
       // More than the memory limit of a pod.
       for (let count = 0; count < 400; count++) {
-        await Promise.all([sender.emitWithAck("message", { room: "files", data: Buffer.alloc(900_000) }), sleep(40)]);
+        await Promise.all([
+          sender.emitWithAck("message", { room: "files", data: Buffer.alloc(900_000) }),
+          sleep(40),
+        ]);
       }
       const [evicted, peak] = [await site.metric("slow_clients_total"), await site.peakMemory()];
       paused.io.engine.transport.ws.terminate();
@@ -256,7 +328,11 @@ export const SCENES = {
       const pid = await workerProcessId(pod.status, port);
       const killedAt = Date.now();
       process.kill(pid, "SIGKILL");
-      await until("a new worker has the port", async () => (await workerProcessId(pod.status, port).catch(() => pid)) !== pid, 500);
+      await until(
+        "a new worker has the port",
+        async () => (await workerProcessId(pod.status, port).catch(() => pid)) !== pid,
+        500,
+      );
       await site.settled();
       const ids = (samples) => samples.map(({ worker }) => worker);
       assert.deepEqual(ids(await workers()), ids(before), "the new worker has the id of the old one");
@@ -275,7 +351,12 @@ export const SCENES = {
       const pid = await processId(status);
       const killedAt = Date.now();
       process.kill(pid, "SIGKILL");
-      await site.kubectl("wait", `pod/${metadata.name}`, "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=120s");
+      await site.kubectl(
+        "wait",
+        `pod/${metadata.name}`,
+        "--for=jsonpath={.status.containerStatuses[0].restartCount}=1",
+        "--timeout=120s",
+      );
       await site.settled();
       await expectCrash(site, killedAt, site.workers, (server) => server.split(".")[0] === metadata.name);
       return { killedAt };

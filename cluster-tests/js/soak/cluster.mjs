@@ -81,7 +81,10 @@ export class Cluster {
    */
   async memory() {
     const [first, second] = this.#longLived;
-    const memory = { "server 1: anonymous RSS (MiB)": anonymousMiB(first), "server 2: anonymous RSS (MiB)": anonymousMiB(second) };
+    const memory = {
+      "server 1: anonymous RSS (MiB)": anonymousMiB(first),
+      "server 2: anonymous RSS (MiB)": anonymousMiB(second),
+    };
     try {
       const response = await fetch(`${second.url}/memory`, { signal: AbortSignal.timeout(DEADLINE_MS) });
       for (const [name, value] of Object.entries(await response.json())) memory[`server 2: ${name}`] = value;
@@ -94,12 +97,20 @@ export class Cluster {
   /** @param {string} listen @returns {Promise<Server>} */
   async #startServer(listen) {
     const [program, ...args] = this.#command;
-    const env = { ...process.env, ROOMCAST_SECRET: this.secret, ROOMCAST_SEEDS: this.seeds.join(","), ROOMCAST_LISTEN: listen };
+    const env = {
+      ...process.env,
+      ROOMCAST_SECRET: this.secret,
+      ROOMCAST_SEEDS: this.seeds.join(","),
+      ROOMCAST_LISTEN: listen,
+    };
     const child = spawn(program, args, { env, stdio: ["pipe", "pipe", "inherit"] });
     const exited = once(child, "exit");
     const printed = once(createInterface(child.stdout), "line", { signal: AbortSignal.timeout(DEADLINE_MS) });
     try {
-      const [address] = await Promise.race([printed, exited.then(() => Promise.reject(new Error("a server ended during its start")))]);
+      const [address] = await Promise.race([
+        printed,
+        exited.then(() => Promise.reject(new Error("a server ended during its start"))),
+      ]);
       return { child, url: `http://${address}`, exited };
     } catch (error) {
       child.kill("SIGKILL");

@@ -58,7 +58,9 @@ for (const minute of [...new Set([...wholeMinutes, ...columns.keys()])].sort((a,
   if (minute === minutes) await churn.stop();
 }
 
-console.log(`\n| ${options.language} | ${[...columns.values()].join(" | ")} |\n|---|${"---:|".repeat(columns.size)}`);
+console.log(
+  `\n| ${options.language} | ${[...columns.values()].join(" | ")} |\n|---|${"---:|".repeat(columns.size)}`,
+);
 for (const name of new Set(samples.flatMap(Object.keys))) {
   console.log(`| ${name} | ${samples.map((sample) => format(sample[name])).join(" | ")} |`);
 }

@@ -23,7 +23,13 @@ export class User {
     this.#counts = counts;
     // Some users begin with long-polling, and upgrade through any server, so that requests are forwarded too.
     const transports = number % 5 === 0 ? ["polling", "websocket"] : ["websocket"];
-    const options = { auth: { room: this.room }, transports, forceNew: true, autoConnect: false, reconnection: false };
+    const options = {
+      auth: { room: this.room },
+      transports,
+      forceNew: true,
+      autoConnect: false,
+      reconnection: false,
+    };
     this.#socket = keepUp(io(cluster.urls[0], options));
     this.#socket.on("connect", () => {
       this.#connectedAt = performance.now();
@@ -34,7 +40,9 @@ export class User {
       this.#reconnect();
     });
     this.#socket.on("disconnect", () => this.#reconnect());
-    this.#socket.on("said", (text) => counts.add(parseFloat(text) < this.#connectedAt ? "messages replayed" : "messages received live"));
+    this.#socket.on("said", (text) =>
+      counts.add(parseFloat(text) < this.#connectedAt ? "messages replayed" : "messages received live"),
+    );
     this.#socket.on("rejoined", (room, _ticket, isComplete, reason) => {
       if (room !== null) counts.add(`verdicts ${isComplete ? "complete" : reason}`);
     });

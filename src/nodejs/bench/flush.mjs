@@ -34,14 +34,19 @@ async function serve(seeds) {
     if (socket.handshake.auth.reads) await rejoin(socket, "lobby");
   });
   await once(http.listen(0, "127.0.0.1"), "listening");
-  process.on("disconnect", () => process.exit()).send({ address: node.address, url: `http://127.0.0.1:${http.address().port}` });
+  process
+    .on("disconnect", () => process.exit())
+    .send({ address: node.address, url: `http://127.0.0.1:${http.address().port}` });
 }
 
 /** @param {number} rounds */
 async function compare(rounds) {
   const servers = [];
   while (servers.length < 3) {
-    const [server] = await once(fork(import.meta.filename, ["server", ...servers.map(({ address }) => address)]), "message");
+    const [server] = await once(
+      fork(import.meta.filename, ["server", ...servers.map(({ address }) => address)]),
+      "message",
+    );
     servers.push(server);
   }
   await Promise.all(servers.map(({ url }) => open(url, true)));
@@ -55,8 +60,17 @@ async function compare(rounds) {
       if (round > 0) rows.push({ latency: median(latencies), throughput: posts.length / SECONDS });
     }
   }
-  const row = (field) => Object.fromEntries(Object.entries(results).map(([name, rows]) => [name, Number(median(rows.map((it) => it[field])).toPrecision(3))]));
-  console.table({ "one author: median time until the acknowledgement (ms)": row("latency"), [`${AUTHORS} authors: posts/s`]: row("throughput") });
+  const row = (field) =>
+    Object.fromEntries(
+      Object.entries(results).map(([name, rows]) => [
+        name,
+        Number(median(rows.map((it) => it[field])).toPrecision(3)),
+      ]),
+    );
+  console.table({
+    "one author: median time until the acknowledgement (ms)": row("latency"),
+    [`${AUTHORS} authors: posts/s`]: row("throughput"),
+  });
   process.exit();
 }
 

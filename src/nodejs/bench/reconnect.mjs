@@ -39,7 +39,13 @@ async function measure(count, keepMissed) {
   const rooms = Math.ceil(count / ROOM_SIZE);
   const totals = { connects: 0, verdicts: 0, incomplete: 0, replayed: 0 };
   const pages = Array.from({ length: count }, (_, index) => {
-    const options = { transports: ["websocket"], forceNew: true, reconnection: false, timeout: 120_000, auth: { rooms: [`room ${index % rooms}`] } };
+    const options = {
+      transports: ["websocket"],
+      forceNew: true,
+      reconnection: false,
+      timeout: 120_000,
+      auth: { rooms: [`room ${index % rooms}`] },
+    };
     const decided = new Set();
     return keepUp(connect(target.url, options))
       .on("connect", () => (totals.connects += 1))
@@ -98,14 +104,27 @@ async function startRustServer(keepMissed) {
   const any = "127.0.0.1:0";
   const addresses = { ROOMCAST_HTTP: any, ROOMCAST_ADMIN: any, ROOMCAST_LISTEN: any };
   // With this pause, it emits nothing by itself.
-  const env = { ...addresses, ROOMCAST_SECRET: SECRET, KEEP: String(Number(keepMissed)), ROOMS: "1", PAUSE_US: String(1e9) };
+  const env = {
+    ...addresses,
+    ROOMCAST_SECRET: SECRET,
+    KEEP: String(Number(keepMissed)),
+    ROOMS: "1",
+    PAUSE_US: String(1e9),
+  };
   const child = spawn(process.env.RUST, { env, stdio: ["ignore", "pipe", "ignore"] });
-  const [, http, admin, address] = /http=(\S+) admin=(\S+) listen=(\S+)/.exec((await once(child.stdout, "data"))[0]);
+  const [, http, admin, address] = /http=(\S+) admin=(\S+) listen=(\S+)/.exec(
+    (await once(child.stdout, "data"))[0],
+  );
   // User and system time, in ticks of 10 ms.
-  const cpuMs = () => readFileSync(`/proc/${child.pid}/stat`, "utf8").split(" ").slice(13, 15).reduce((sum, ticks) => sum + 10 * ticks, 0);
+  const cpuMs = () =>
+    readFileSync(`/proc/${child.pid}/stat`, "utf8")
+      .split(" ")
+      .slice(13, 15)
+      .reduce((sum, ticks) => sum + 10 * ticks, 0);
   let cpuBefore;
   const commands = {
-    clients: async () => Number(/^roomcast_clients\S* (\d+)/m.exec(await (await fetch(`http://${admin}/metrics`)).text())[1]),
+    clients: async () =>
+      Number(/^roomcast_clients\S* (\d+)/m.exec(await (await fetch(`http://${admin}/metrics`)).text())[1]),
     begin: () => (cpuBefore = cpuMs()),
     end: () => ({ cpuMs: cpuMs() - cpuBefore, stallMs: NaN }),
   };
@@ -116,7 +135,9 @@ async function serve(keepMissed, seeds) {
   const node = new Node({ listen: "127.0.0.1:0", seeds, secret: SECRET, keepMissed });
   const http = createServer();
   const io = new Server(http, { adapter: createAdapter(node) });
-  io.on("connection", (socket) => (keepMissed ? rejoin(socket, socket.handshake.auth.rooms) : socket.join(socket.handshake.auth.rooms)));
+  io.on("connection", (socket) =>
+    keepMissed ? rejoin(socket, socket.handshake.auth.rooms) : socket.join(socket.handshake.auth.rooms),
+  );
   await once(http.listen({ port: 0, host: "127.0.0.1", backlog: 16_384 }), "listening");
   await until(() => node.members().length > seeds.length && !node.whyNotReady());
 
@@ -125,7 +146,8 @@ async function serve(keepMissed, seeds) {
   const commands = {
     clients: () => io.of("/").sockets.size,
     emit: (rooms) => {
-      for (let index = 0; index < rooms * MISSED; index++) io.to(`room ${index % rooms}`).emit("missed", index);
+      for (let index = 0; index < rooms * MISSED; index++)
+        io.to(`room ${index % rooms}`).emit("missed", index);
       let next = 0;
       setInterval(() => io.to(`room ${next++ % rooms}`).emit("live", next), PAUSE_MS);
     },

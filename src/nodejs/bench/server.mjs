@@ -18,7 +18,8 @@ async function connectToRedis() {
 const ADAPTERS = {
   async roomcast(options = {}) {
     const { Node, createAdapter } = await import("../dist/index.js");
-    const place = number === "0" ? { listen: address, seeds: [] } : { listen: "127.0.0.1:0", seeds: [address] };
+    const place =
+      number === "0" ? { listen: address, seeds: [] } : { listen: "127.0.0.1:0", seeds: [address] };
     return createAdapter(new Node({ ...place, ...options, secret: "5f".repeat(32) }));
   },
   "roomcast-missed": () => ADAPTERS.roomcast({ keepMissed: true }),

@@ -10,7 +10,11 @@ const MIB = 1 << 20;
 const http = createServer((_request, response) => {
   globalThis.gc();
   const { heapUsed, heapTotal, external } = process.memoryUsage();
-  const figures = { "live JS heap (MiB)": heapUsed / MIB, "reserved JS heap (MiB)": heapTotal / MIB, "buffers (MiB)": external / MIB };
+  const figures = {
+    "live JS heap (MiB)": heapUsed / MIB,
+    "reserved JS heap (MiB)": heapTotal / MIB,
+    "buffers (MiB)": external / MIB,
+  };
   response.end(JSON.stringify(figures));
 });
 const io = new Server(http, { adapter: createAdapter({ keepMissed: true }) });

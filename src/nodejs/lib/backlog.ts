@@ -108,7 +108,9 @@ export class Backlogs {
       const response = connection.transport.name === "polling" ? connection.transport.res : undefined;
       this.track(connection, packets, response, Boolean(engine.opts?.perMessageDeflate));
       // Many polls in one turn of the event loop would copy far more than the limit before the timer runs.
-      this.copiedBytes += response ? unread(packets).reduce((bytes, packet) => bytes + sizeOf(packet).encodedBytes, 0) : 0;
+      this.copiedBytes += response
+        ? unread(packets).reduce((bytes, packet) => bytes + sizeOf(packet).encodedBytes, 0)
+        : 0;
       if (this.copiedBytes > this.limit / 8) {
         this.copiedBytes = 0;
         process.nextTick(() => this.enforce());
@@ -139,7 +141,12 @@ export class Backlogs {
     }
   }
 
-  private track(connection: Connection, packets: Packet[], response: PollResponse | undefined, compresses: boolean): void {
+  private track(
+    connection: Connection,
+    packets: Packet[],
+    response: PollResponse | undefined,
+    compresses: boolean,
+  ): void {
     this.flushed.set(connection, { packets, response, compresses, isSeen: false });
     this.schedule(MIN_INTERVAL_MS);
   }
@@ -178,7 +185,10 @@ export class Backlogs {
       if (total - sparedBytes <= this.limit) {
         break;
       }
-      const bytes = backlog.shared.reduce((freed, part) => freed + (--part.holders === 0 ? part.bytes : 0), backlog.ownBytes);
+      const bytes = backlog.shared.reduce(
+        (freed, part) => freed + (--part.holders === 0 ? part.bytes : 0),
+        backlog.ownBytes,
+      );
       if (backlog.isStalled) {
         total -= bytes;
         evicted.push(backlog.bytes);
@@ -219,7 +229,11 @@ function limitLingering(response: PollResponse | undefined): void {
 }
 
 /** A transport holds its last flush until all of it is written. */
-function measure(connection: Connection, { packets, response, compresses }: Flush, shared: Map<object, Shared>): Size {
+function measure(
+  connection: Connection,
+  { packets, response, compresses }: Flush,
+  shared: Map<object, Shared>,
+): Size {
   const backlog: Size = { bytes: 0, ownBytes: 0, shared: [] };
   const add = (packet: Packet, isCopy: boolean): void => {
     if (packet instanceof Batch) {
@@ -228,7 +242,9 @@ function measure(connection: Connection, { packets, response, compresses }: Flus
     const { data, options } = packet;
     const { heldBytes, encodedBytes } = sizeOf(packet);
     // A pre-encoded frame is a second copy of the text.
-    const bytes = isCopy ? Math.max(heldBytes, encodedBytes) : heldBytes + (options?.wsPreEncodedFrame ? encodedBytes : 0);
+    const bytes = isCopy
+      ? Math.max(heldBytes, encodedBytes)
+      : heldBytes + (options?.wsPreEncodedFrame ? encodedBytes : 0);
     hold(bytes, isCopy ? undefined : typeof data === "object" ? data : options);
   };
   /** Clients with the same `key` share these bytes. */
@@ -244,7 +260,8 @@ function measure(connection: Connection, { packets, response, compresses }: Flus
   };
   if (connection.transport.name !== "polling") {
     // A WebSocket encodes text for each client, unless it is pre-encoded.
-    const isEncoded = ({ data, options }: Packet): boolean => typeof data !== "object" && !options?.wsPreEncodedFrame;
+    const isEncoded = ({ data, options }: Packet): boolean =>
+      typeof data !== "object" && !options?.wsPreEncodedFrame;
     const hasCopies = compresses && !isCompressing(connection);
     unread(packets).forEach((packet) => add(packet, hasCopies || isEncoded(packet)));
   } else if (isOpen(response)) {
@@ -281,7 +298,11 @@ function sizeOf({ data, options }: Packet): DataSize {
     return known;
   }
   const began = performance.now();
-  const size = { length, heldBytes: WIDE_CHARACTER.test(data) ? 2 * length : length, encodedBytes: Buffer.byteLength(data) };
+  const size = {
+    length,
+    heldBytes: WIDE_CHARACTER.test(data) ? 2 * length : length,
+    encodedBytes: Buffer.byteLength(data),
+  };
   if (options) {
     scanMs += performance.now() - began;
     textSizes.set(options, size);

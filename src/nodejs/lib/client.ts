@@ -76,7 +76,12 @@ export type IncompleteReason = "expired" | "evicted" | "lost" | "unkept" | "inva
  * @param isComplete whether the client has received every kept message of the room
  * @param reason why it has not; absent with 0.2.0 servers
  */
-export type RejoinedListener = (room: string | null, ticket: string | null, isComplete: boolean, reason?: IncompleteReason) => void;
+export type RejoinedListener = (
+  room: string | null,
+  ticket: string | null,
+  isComplete: boolean,
+  reason?: IncompleteReason,
+) => void;
 
 /** Adds the event `rejoined` to a socket with typed events. */
 export interface RejoinedEvents {
@@ -107,7 +112,9 @@ export interface RejoinedEvents {
  *
  * @returns the same socket
  */
-export function keepUp<Socket extends ClientSocket & { once: unknown; off: unknown; io: unknown }>(socket: Socket): Socket & RejoinedEvents;
+export function keepUp<Socket extends ClientSocket & { once: unknown; off: unknown; io: unknown }>(
+  socket: Socket,
+): Socket & RejoinedEvents;
 export function keepUp<Socket extends ClientSocket>(socket: Socket): Socket;
 export function keepUp(socket: ClientSocket): ClientSocket {
   hookSocket(socket as unknown as SocketInternals);

@@ -20,7 +20,9 @@ export function watchLateVariables(): void {
   setImmediate(() => {
     const late = unset.filter((name) => process.env[name]);
     if (late.length > 0) {
-      warn(`roomcast has started without ${late.join(", ")}, so it joins no other machine: load the variables before you call createAdapter`);
+      warn(
+        `roomcast has started without ${late.join(", ")}, so it joins no other machine: load the variables before you call createAdapter`,
+      );
     }
   }).unref();
 }

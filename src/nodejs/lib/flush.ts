@@ -47,11 +47,17 @@ export class Flushes {
 
   flush(options: FlushOptions | undefined): Promise<void> {
     if (options !== undefined && typeof options !== "object") {
-      return Promise.reject(new TypeError(`expected options, like { timeout: 5000 }, not ${String(options)}`));
+      return Promise.reject(
+        new TypeError(`expected options, like { timeout: 5000 }, not ${String(options)}`),
+      );
     }
     const timeoutMs = options?.timeout ?? this.node.options.requestsTimeout;
     if (typeof timeoutMs !== "number" || !(timeoutMs >= 0)) {
-      return Promise.reject(new TypeError(`invalid timeout: expected milliseconds that are not negative, not ${String(timeoutMs)}`));
+      return Promise.reject(
+        new TypeError(
+          `invalid timeout: expected milliseconds that are not negative, not ${String(timeoutMs)}`,
+        ),
+      );
     }
     let flushed = this.due.get(timeoutMs);
     if (!flushed) {
@@ -73,7 +79,8 @@ export class Flushes {
   /** Waits for the emitter through which a server sends after it has left. */
   private awaitLate(flushed: Promise<void>, timeoutMs: number): Promise<void> {
     return new Promise((resolve, reject) => {
-      const fail = (text: string): void => reject(flushError(`this server has left the cluster, and ${text}`, [this.node.id]));
+      const fail = (text: string): void =>
+        reject(flushError(`this server has left the cluster, and ${text}`, [this.node.id]));
       const timer = setTimeout(() => fail("its last messages were not confirmed in time"), timeoutMs);
       void flushed.then(resolve, (error: Error) => fail(error.message)).finally(() => clearTimeout(timer));
     });

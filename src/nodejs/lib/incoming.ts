@@ -23,7 +23,13 @@ export interface Receiver {
   readonly packets: Pick<Packets, "kind">;
   readonly replay: Pick<Replay, "session">;
   /** Delivers a broadcast from another server. */
-  deliver(head: BroadcastHead, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void;
+  deliver(
+    head: BroadcastHead,
+    body: Buffer,
+    beforeUs: number,
+    replayOffset?: string,
+    held?: string[] | true,
+  ): void;
   /** Handles a request, a command or a presence signal. */
   serve(head: any, body: Buffer): void;
   /** Messages from other servers were lost. */
@@ -93,7 +99,15 @@ export class Incoming {
           session.write([{ body: payload, attachments }]);
         }
       } else {
-        node.receivers.get(receiver)?.deliver({ kind, flags, rooms, except, socket, attachments }, payload, beforeUs, replay?.[0], replay?.[1]);
+        node.receivers
+          .get(receiver)
+          ?.deliver(
+            { kind, flags, rooms, except, socket, attachments },
+            payload,
+            beforeUs,
+            replay?.[0],
+            replay?.[1],
+          );
       }
       return;
     }
@@ -110,7 +124,10 @@ export class Incoming {
         delete head.type;
         return node.happened(head);
       case "displaced":
-        return node.displacement.set(head.displaced, Array.from(node.receivers.values(), ({ nsp }) => nsp.server));
+        return node.displacement.set(
+          head.displaced,
+          Array.from(node.receivers.values(), ({ nsp }) => nsp.server),
+        );
       case "detour":
         return node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
       case "connection":

@@ -50,7 +50,11 @@ export class RecentJoins {
   }
 
   /** Visits at least those of `ids` that have a join after `us`, perhaps repeatedly. A large room has far fewer such joins than members. */
-  forEachCandidate(ids: ReadonlySet<string> | ReadonlyMap<string, unknown> | undefined, us: number, visit: (id: string) => void): void {
+  forEachCandidate(
+    ids: ReadonlySet<string> | ReadonlyMap<string, unknown> | undefined,
+    us: number,
+    visit: (id: string) => void,
+  ): void {
     const { newest } = this;
     if (!ids?.size || newest.length === 0) {
       return;

@@ -15,7 +15,10 @@ export function reportListening(io: Server, native: Native): void {
 }
 
 /** Calls `listener` for the HTTP server that a Socket.IO server is attached to, and for each later one. */
-export function onAttached(io: Server, listener: (httpServer: HttpServer, engine: Engine | undefined) => void): void {
+export function onAttached(
+  io: Server,
+  listener: (httpServer: HttpServer, engine: Engine | undefined) => void,
+): void {
   const watch = ({ httpServer }: Server, engine: Engine | undefined): void => {
     if (typeof httpServer?.listening === "boolean") {
       listener(httpServer, engine);
@@ -57,5 +60,8 @@ function watchServer(httpServer: HttpServer, native: Native): void {
 
 /** A worker of `@socket.io/sticky` never listens: it gets its connections as messages from the primary. */
 function isStickyWorker(): boolean {
-  return cluster.isWorker && process.listeners("message").some((listener) => String(listener).includes("sticky:connection"));
+  return (
+    cluster.isWorker &&
+    process.listeners("message").some((listener) => String(listener).includes("sticky:connection"))
+  );
 }

@@ -53,7 +53,11 @@ export function readLog(log = engineLog): void {
   // The first round may only finish what an interrupted call has left.
   for (let round = 0; log && (round < 2 || log.native.piecesLeft() > 0); round++) {
     log.reader.refill((memory) => log.native.take(memory));
-    while (log.reader.next(({ level }: { level: string }, line) => write(level.toLowerCase() as Level, line.toString()))) {
+    while (
+      log.reader.next(({ level }: { level: string }, line) =>
+        write(level.toLowerCase() as Level, line.toString()),
+      )
+    ) {
       // Each call writes a line.
     }
   }
@@ -114,7 +118,8 @@ function update(): void {
 
 function write(level: Level, line: string): void {
   const isShown = level === "error" || level === "warn" || users.some(({ isVerbose }) => isVerbose);
-  const stamped = (): string => `${new Date().toISOString()} ${level.toUpperCase().padStart(5)} roomcast: ${line}`;
+  const stamped = (): string =>
+    `${new Date().toISOString()} ${level.toUpperCase().padStart(5)} roomcast: ${line}`;
   toLogger(current, level, `roomcast: ${line}`, () => isShown && toStderr(stamped()));
 }
 

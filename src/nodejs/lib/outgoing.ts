@@ -50,7 +50,10 @@ export class Outgoing {
     const { node } = this;
     const [head, payload] = record;
     if (node.hasLeft && ("emit" in head || "publish" in head || "ask" in head)) {
-      node.warnings.warn("closed", `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so its messages may be lost`);
+      node.warnings.warn(
+        "closed",
+        `${node.isEmitter ? "the emitter is closed" : "this server has left the cluster"}, so its messages may be lost`,
+      );
     }
     const bytes = payload.length + RECORD_BYTES;
     const beginsPiece = this.pieceBytes >= PIECE_BYTES;
@@ -63,7 +66,9 @@ export class Outgoing {
     if (!node.isLinked) {
       if (this.bytes + bytes > node.unlinkedLimit.bytes) {
         this.lose(1);
-        return node.dropped(new Error(`no server is linked yet, and the memory of ${node.unlinkedLimit.option} is used up`));
+        return node.dropped(
+          new Error(`no server is linked yet, and the memory of ${node.unlinkedLimit.option} is used up`),
+        );
       }
       this.bytes += bytes;
     }

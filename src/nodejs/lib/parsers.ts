@@ -60,12 +60,16 @@ export class ParserPackets extends Packets {
 
   constructor(parser: any, encoder: Encoder, nsp: string) {
     super(parser, encoder, nsp, "SocketIoText");
-    const builtIn = (["SocketIoText", "SocketIoBytes"] as const).map((kind) => new Packets(parser, encoder, nsp, kind));
+    const builtIn = (["SocketIoText", "SocketIoBytes"] as const).map(
+      (kind) => new Packets(parser, encoder, nsp, kind),
+    );
     const empty = attempt(() => encoder.encode({ type: EVENT, data: [], nsp: "/" }));
     this.framed = empty && builtIn.find((packets) => packets.cut(empty, EVENT));
     this.kind = this.framed?.kind ?? "SocketIoText";
     const isText = this.kind === "SocketIoText";
-    this.plain = isText ? new Packets(defaultParser, new defaultParser.Encoder() as any, nsp, this.kind) : this.framed!;
+    this.plain = isText
+      ? new Packets(defaultParser, new defaultParser.Encoder() as any, nsp, this.kind)
+      : this.framed!;
     this.canSplice = !!this.framed && (!isText || isDefaultEncoder(encoder));
     // Any other decoder may fail on a default packet, and an asynchronous one does so where the error cannot be caught.
     this.readsAddedValues = this.canSplice || (!!this.framed && this.keepsAddedValues());
@@ -76,9 +80,16 @@ export class ParserPackets extends Packets {
     const payload = this.framed?.cut(this.encoder.encode({ type, data: data.slice(), nsp: "/" }), type);
     // An event that only looks like an envelope is enclosed, too.
     if (payload && envelopeAt(data) < 0) {
-      return this.canSplice ? payload : new Parsed(data, payload, this.framed!.packet(type, payload, this.nsp));
+      return this.canSplice
+        ? payload
+        : new Parsed(data, payload, this.framed!.packet(type, payload, this.nsp));
     }
-    const parts = this.encoder.encode({ type, data: data.slice(), nsp: this.nsp, ...(type === ACK && { id: 0 }) });
+    const parts = this.encoder.encode({
+      type,
+      data: data.slice(),
+      nsp: this.nsp,
+      ...(type === ACK && { id: 0 }),
+    });
     return new Parsed(data, () => this.enclose(parts, data), parts);
   }
 
@@ -89,7 +100,10 @@ export class ParserPackets extends Packets {
 
   /** Prepares a payload from the engine. Throws if this server's parser cannot read it. */
   override open(payload: Payload): Payload {
-    if (payload instanceof Parsed || (this.canSplice ? !this.mayBeEnvelope(payload) : this.unconverted.has(payload))) {
+    if (
+      payload instanceof Parsed ||
+      (this.canSplice ? !this.mayBeEnvelope(payload) : this.unconverted.has(payload))
+    ) {
       return payload;
     }
     // A parser with the default framing may write more than JSON.
@@ -104,13 +118,24 @@ export class ParserPackets extends Packets {
       if (!data) {
         throw new Error("the other server uses another Socket.IO parser, and all servers must use the same");
       }
-      return new Parsed([...list.slice(0, at), ...data, ...list.slice(at + 2)], payload, list.length === 2 ? parts : undefined);
+      return new Parsed(
+        [...list.slice(0, at), ...data, ...list.slice(at + 2)],
+        payload,
+        list.length === 2 ? parts : undefined,
+      );
     }
-    return this.canSplice ? payload : this.framed ? this.openFramed(payload, list) : new Parsed(list, payload);
+    return this.canSplice
+      ? payload
+      : this.framed
+        ? this.openFramed(payload, list)
+        : new Parsed(list, payload);
   }
 
   override decode(payload: Payload): unknown[] {
-    return this.unlessSpliceable(payload) ?? (this.canSplice ? this.framed!.decode(payload) : this.read(this.partsOf(payload)));
+    return (
+      this.unlessSpliceable(payload) ??
+      (this.canSplice ? this.framed!.decode(payload) : this.read(this.partsOf(payload)))
+    );
   }
 
   decodeAck(payload: Payload): unknown[] {
@@ -122,7 +147,10 @@ export class ParserPackets extends Packets {
     if (!(opened instanceof Parsed)) {
       return this.framed!.packet(type, opened, nsp, id);
     }
-    return (id === undefined && opened.parts) || this.encoder.encode({ type, data: opened.data.slice(), nsp, ...(id !== undefined && { id }) });
+    return (
+      (id === undefined && opened.parts) ||
+      this.encoder.encode({ type, data: opened.data.slice(), nsp, ...(id !== undefined && { id }) })
+    );
   }
 
   override endsInText(payload: Payload): boolean {
@@ -132,7 +160,9 @@ export class ParserPackets extends Packets {
 
   override extend(payload: Payload, before: unknown[], after: unknown[]): Payload {
     const data = this.unlessSpliceable(payload);
-    return data ? this.parsed([...before, ...data, ...after]) : this.spliced(this.framed!.extend(payload, before, after));
+    return data
+      ? this.parsed([...before, ...data, ...after])
+      : this.spliced(this.framed!.extend(payload, before, after));
   }
 
   override append(payload: Payload, argument: string | null | undefined): Payload {
@@ -171,7 +201,9 @@ export class ParserPackets extends Packets {
       return payload;
     }
     // Nothing marks the events of a source without this parser. Its decoder rejects them, or loses their values.
-    const losesValues = () => data!.includes(undefined) && this.encoder.encode({ type: EVENT, data: data!.slice(), nsp: this.nsp })[0] !== parts[0];
+    const losesValues = () =>
+      data!.includes(undefined) &&
+      this.encoder.encode({ type: EVENT, data: data!.slice(), nsp: this.nsp })[0] !== parts[0];
     if (!data || losesValues()) {
       return new Parsed(list, payload);
     }
@@ -181,17 +213,26 @@ export class ParserPackets extends Packets {
   /** A copy of a payload as a packet, without the arguments that the engine has `added` in front. */
   private partsOf({ body, attachments }: Payload, added: unknown[] = []): Encoded {
     const start = added.length > 0 ? JSON.stringify(added).length : 1;
-    return this.plain.packet(EVENT, { body: Buffer.concat([Buffer.from("["), body.subarray(start)]), attachments }, this.nsp);
+    return this.plain.packet(
+      EVENT,
+      { body: Buffer.concat([Buffer.from("["), body.subarray(start)]), attachments },
+      this.nsp,
+    );
   }
 
   private keepsAddedValues(): boolean {
     const json = JSON.stringify(ADDED);
-    const isWritten = attempt(() => this.encoder.encode({ type: EVENT, data: JSON.parse(json), nsp: "/" })[0] === EVENT + json);
+    const isWritten = attempt(
+      () => this.encoder.encode({ type: EVENT, data: JSON.parse(json), nsp: "/" })[0] === EVENT + json,
+    );
     return isWritten || attempt(() => JSON.stringify(this.read([EVENT + json]))) === json;
   }
 
   private mayBeEnvelope(payload: Payload): boolean {
-    return (this.kind === "SocketIoBytes" || payload.attachments.length === 1) && payload.body.subarray(0, HEAD_BYTES).includes(ENVELOPE);
+    return (
+      (this.kind === "SocketIoBytes" || payload.attachments.length === 1) &&
+      payload.body.subarray(0, HEAD_BYTES).includes(ENVELOPE)
+    );
   }
 
   private enclose(parts: Encoded, data: unknown[]): Payload {
@@ -211,7 +252,11 @@ export class ParserPackets extends Packets {
 /** Applications and Socket.IO may have separate copies of the class. */
 function isDefaultEncoder(encoder: object): boolean {
   const prototype = Object.getPrototypeOf(encoder);
-  return Object.hasOwn(prototype, "encodeAsString") && Object.getPrototypeOf(prototype) === Object.prototype && !Object.hasOwn(encoder, "encode");
+  return (
+    Object.hasOwn(prototype, "encodeAsString") &&
+    Object.getPrototypeOf(prototype) === Object.prototype &&
+    !Object.hasOwn(encoder, "encode")
+  );
 }
 
 /** The index at which an argument list has an envelope, or -1. */
@@ -232,7 +277,7 @@ function pack(parts: Encoded): Buffer {
 
 function unpack(packed: Buffer): Encoded {
   const parts: (string | Buffer)[] = [];
-  for (let at = 0; at < packed.length; ) {
+  for (let at = 0; at < packed.length;) {
     const end = at + PART_HEAD_BYTES + packed.readUInt32LE(at + 1);
     const bytes = packed.subarray(at + PART_HEAD_BYTES, end);
     parts.push(packed[at] ? bytes.toString() : bytes);

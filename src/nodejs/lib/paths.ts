@@ -29,7 +29,10 @@ export function watchPath(io: SocketIoServer, node: ClusterNode): void {
     }
     isNoted = true;
     // Only the engine has a path that was given to `attach`.
-    const path = ((engine as { opts?: { path?: string } } | undefined)?.opts?.path ?? io.path()).replace(/\/$/, "");
+    const path = ((engine as { opts?: { path?: string } } | undefined)?.opts?.path ?? io.path()).replace(
+      /\/$/,
+      "",
+    );
     compare(path, node.members());
     paths.set(node, paths.get(node) ?? path);
   });
@@ -49,7 +52,11 @@ export function forgetPath(node: ClusterNode): void {
 
 function compare(path: string, members: Identity[]): void {
   for (const [node, other] of paths) {
-    if (!hasWarned && other !== path && members.some(({ id, address }) => id === node.id && address === node.address)) {
+    if (
+      !hasWarned &&
+      other !== path &&
+      members.some(({ id, address }) => id === node.id && address === node.address)
+    ) {
       hasWarned = true;
       warn(
         `the Socket.IO servers on the paths ${JSON.stringify(other)} and ${JSON.stringify(path)} are in one cluster, so each gets the other's ` +

@@ -4,7 +4,10 @@ import type { Server } from "node:net";
 import { onAttached } from "./listening";
 import type { NativeNode } from "./native";
 
-export function reportPorts(io: Parameters<typeof onAttached>[0], native: Pick<NativeNode, "reportPort">): void {
+export function reportPorts(
+  io: Parameters<typeof onAttached>[0],
+  native: Pick<NativeNode, "reportPort">,
+): void {
   onAttached(io, (httpServer: Server) => {
     const report = (): void => {
       const address = httpServer.address();

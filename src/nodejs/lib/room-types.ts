@@ -12,11 +12,19 @@ const MAX_HINTS = 256;
 export type RoomList = "r" | "e" | "l";
 
 /** The hints for a message without type flags. They travel as excepted rooms, and each gives the type of a whole list or of one name in it. */
-export function hintsFor(rooms: Iterable<unknown>, except: Iterable<unknown> | undefined, left: Iterable<unknown>): string[] {
+export function hintsFor(
+  rooms: Iterable<unknown>,
+  except: Iterable<unknown> | undefined,
+  left: Iterable<unknown>,
+): string[] {
   if (!hasNumber(rooms) && !hasNumber(except) && !hasNumber(left)) {
     return [];
   }
-  return [...hintsOfList("r", new Set(rooms)), ...hintsOfList("e", new Set(except)), ...hintsOfList("l", new Set(left))];
+  return [
+    ...hintsOfList("r", new Set(rooms)),
+    ...hintsOfList("e", new Set(except)),
+    ...hintsOfList("l", new Set(left)),
+  ];
 }
 
 /** Reads the hints among the excepted rooms of a message, if it has any. The result returns the type flag for a name in `list`. */
@@ -31,7 +39,9 @@ export function readHints(except: string[], list: RoomList): ((name: string) => 
 
 /** A room as JSON carries it. */
 export function valueOf(room: unknown): string | number {
-  return typeof room === "string" || (typeof room === "number" && Number.isFinite(room)) ? room : textOf(room);
+  return typeof room === "string" || (typeof room === "number" && Number.isFinite(room))
+    ? room
+    : textOf(room);
 }
 
 /** Whether the room's text is not enough to name it. */

@@ -7,7 +7,10 @@ export type SeedFunction = () => readonly string[] | Promise<readonly string[]>;
 const MAX_ERROR_LENGTH = 200;
 
 /** Never rejects: `set` gets the seeds, or the reason why there are none. */
-export async function lookUpSeeds(seeds: SeedFunction, set: (seeds: string[], error?: string) => void): Promise<void> {
+export async function lookUpSeeds(
+  seeds: SeedFunction,
+  set: (seeds: string[], error?: string) => void,
+): Promise<void> {
   try {
     // The first call comes after the constructor, so that the function can use the server.
     const found: unknown = await Promise.resolve().then(() => seeds());
@@ -22,6 +25,7 @@ export async function lookUpSeeds(seeds: SeedFunction, set: (seeds: string[], er
 
 /** An `AggregateError` of a failed connection has no message, and `fetch` has the reason as the cause. */
 function describe(error: any): string {
-  const text = (of: any): string | undefined => [of?.message, of?.code, of].find((it) => typeof it === "string" && it !== "");
+  const text = (of: any): string | undefined =>
+    [of?.message, of?.code, of].find((it) => typeof it === "string" && it !== "");
   return [text(error) ?? "unknown error", text(error?.cause)].filter(Boolean).join(": ");
 }

@@ -11,7 +11,11 @@ export function warnOfOverrides(target: { name: string; prototype: object } | un
   }
   checked.add(target);
   const methods = new Set<string>();
-  for (let { prototype } = target; prototype && Object.getPrototypeOf(prototype); prototype = Object.getPrototypeOf(prototype)) {
+  for (
+    let { prototype } = target;
+    prototype && Object.getPrototypeOf(prototype);
+    prototype = Object.getPrototypeOf(prototype)
+  ) {
     Object.getOwnPropertyNames(prototype).forEach((name) => methods.add(name));
   }
   methods.delete("constructor");

@@ -27,7 +27,9 @@ export function nextTurn(): Promise<void> {
 
 /** Keeps the first genuine function that it sees. Some runners also replace those of the module, perhaps before this file is loaded. */
 function real<N extends Name>(name: N): (typeof timers)[N] {
-  const ifGenuine = () => (timers[name].name === name && !("clock" in timers[name]) ? timers[name] : undefined);
+  const ifGenuine = () =>
+    timers[name].name === name && !("clock" in timers[name]) ? timers[name] : undefined;
   let kept = ifGenuine();
-  return ((...args: unknown[]) => Reflect.apply((kept ??= ifGenuine()) ?? timers[name], undefined, args)) as (typeof timers)[N];
+  return ((...args: unknown[]) =>
+    Reflect.apply((kept ??= ifGenuine()) ?? timers[name], undefined, args)) as (typeof timers)[N];
 }

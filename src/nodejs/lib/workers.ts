@@ -26,7 +26,9 @@ let hasWarned = false;
 export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
   // The engine ignores quotes and spaces. With the default name, unrelated applications would join.
   if (!/\w/.test(clusterName ?? "")) {
-    throw new TypeError('findWorkers: "name" needs the name of your application: set the option cluster, or ROOMCAST_CLUSTER');
+    throw new TypeError(
+      'findWorkers: "name" needs the name of your application: set the option cluster, or ROOMCAST_CLUSTER',
+    );
   }
   return "named";
 }
@@ -39,11 +41,16 @@ export function describeScript(): { key: string; group: string } | undefined {
   if (!script || !isAbsolute(script) || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
     return undefined;
   }
-  return { key: JSON.stringify([process.ppid, script]), group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]) };
+  return {
+    key: JSON.stringify([process.ppid, script]),
+    group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]),
+  };
 }
 
 /** The first free slot for a server of this cluster. `undefined` if the process is no worker. */
-export function findWorkerSlot(clusterName = process.env.ROOMCAST_CLUSTER || "roomcast"): WorkerSlot | undefined {
+export function findWorkerSlot(
+  clusterName = process.env.ROOMCAST_CLUSTER || "roomcast",
+): WorkerSlot | undefined {
   if (!isWorker()) {
     return undefined;
   }
@@ -74,7 +81,8 @@ export function warnOfOtherInstances(): void {
 
 function hasUnjoinedInstances(): boolean {
   const { exec_mode: mode, instance_var: variable } = process.env;
-  const hasOthers = Boolean(mode) && (hasSeveralInstances() || Number(process.env[variable || "NODE_APP_INSTANCE"]) > 0);
+  const hasOthers =
+    Boolean(mode) && (hasSeveralInstances() || Number(process.env[variable || "NODE_APP_INSTANCE"]) > 0);
   return hasOthers && !isForkInstance() && !isClusterInstance();
 }
 
@@ -84,7 +92,12 @@ function isWorker(): boolean {
 
 /** Whether PM2 itself has started this process as one of several in fork mode. The variables are no evidence, because child processes inherit them. */
 function isForkInstance(): boolean {
-  return !cluster.isWorker && process.env.exec_mode === "fork_mode" && hasSeveralInstances() && PM2_FORK.test(process.argv[1] ?? "");
+  return (
+    !cluster.isWorker &&
+    process.env.exec_mode === "fork_mode" &&
+    hasSeveralInstances() &&
+    PM2_FORK.test(process.argv[1] ?? "")
+  );
 }
 
 function hasSeveralInstances(): boolean {

@@ -36,13 +36,20 @@ export async function startUnlinked(name, old, roomcast = {}, options = {}) {
   const node = new Node({ listen: "127.0.0.1:0", secret: SECRET, requestsTimeout: NEVER_MS, ...roomcast });
   closing.push(() => node.drain());
   node.lookAt = () => {};
-  const link = (...others) => Node.prototype.lookAt.call(node, "test", others.map((other) => other.node.address));
+  const link = (...others) =>
+    Node.prototype.lookAt.call(
+      node,
+      "test",
+      others.map((other) => other.node.address),
+    );
   return Object.assign(await startServer(name, alongside(createAdapter(node), old), options), { node, link });
 }
 
 /** Waits until roomcast links these servers. */
 export function untilLinked(servers) {
-  return until("the servers are linked", () => servers.every(({ adapter }) => adapter.native.servers() === servers.length));
+  return until("the servers are linked", () =>
+    servers.every(({ adapter }) => adapter.native.servers() === servers.length),
+  );
 }
 
 /** Waits until `receiver` has cut over, and accepts the messages of `sender` from roomcast only. */
@@ -60,7 +67,10 @@ export async function untilSubscribed(old, servers) {
   servers.forEach(({ client }) => client.once("subscribed", () => subscribed.add(client)));
   await until("all have subscribed", async () => {
     old.io.to("all").emit("subscribed");
-    return subscribed.size === servers.length && (await old.adapter.serverCount()) === new Set([old, ...servers]).size;
+    return (
+      subscribed.size === servers.length &&
+      (await old.adapter.serverCount()) === new Set([old, ...servers]).size
+    );
   });
 }
 

@@ -4,7 +4,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 import { createAdapter } from "../dist/index.js";
-import { TEST_OPTIONS, startServer, startUnlinked, untilCutOver, untilLinked, untilSubscribed } from "./alongside-servers.mjs";
+import {
+  TEST_OPTIONS,
+  startServer,
+  startUnlinked,
+  untilCutOver,
+  untilLinked,
+  untilSubscribed,
+} from "./alongside-servers.mjs";
 import { SECRET, until } from "./cluster.mjs";
 import { KINDS } from "./old-adapters.mjs";
 
@@ -15,8 +22,15 @@ const timedOut = (got) => `timeout reached: only ${got} responses received out o
 async function failsWith(request, expected) {
   let actual;
   await until("the request fails as expected", async () => {
-    const { message, missing, sockets, responses, count } = await request().then(() => ({}), (error) => error);
-    actual = { message, missing, answers: count ?? (sockets?.map(({ data }) => data.on) ?? responses)?.slice().sort() };
+    const { message, missing, sockets, responses, count } = await request().then(
+      () => ({}),
+      (error) => error,
+    );
+    actual = {
+      message,
+      missing,
+      answers: count ?? (sockets?.map(({ data }) => data.on) ?? responses)?.slice().sort(),
+    };
     return isDeepStrictEqual(actual, expected);
   }).catch(() => assert.deepEqual(actual, expected));
 }
@@ -26,10 +40,19 @@ function stall(adapter) {
   adapter.onrequest = adapter.onMessage = () => {};
 }
 
-for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, sharded", "@socket.io/redis-streams-adapter", "@socket.io/cluster-adapter"]) {
+for (const kind of [
+  "@socket.io/redis-adapter",
+  "@socket.io/redis-adapter, sharded",
+  "@socket.io/redis-streams-adapter",
+  "@socket.io/cluster-adapter",
+]) {
   test(`${kind}: timeouts count the servers of both clusters`, TEST_OPTIONS, async () => {
-    const old = await Promise.all(["old-1", "old-2"].map(async (name) => startServer(name, await KINDS[kind]())));
-    const joined = await Promise.all(["asker", "new-1", "new-2"].map(async (name) => startUnlinked(name, await KINDS[kind]())));
+    const old = await Promise.all(
+      ["old-1", "old-2"].map(async (name) => startServer(name, await KINDS[kind]())),
+    );
+    const joined = await Promise.all(
+      ["asker", "new-1", "new-2"].map(async (name) => startUnlinked(name, await KINDS[kind]())),
+    );
     const [{ io, adapter }, , silent] = joined;
     await untilSubscribed(old[0], [...old, ...joined]);
     joined.forEach(({ link }) => link(joined[0]));
@@ -47,10 +70,26 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
       server.client.on("silent on both", (ack) => server === silent || server === old[1] || ack(server.name));
     }
     await Promise.all([
-      failsWith(() => io.serverSideEmitWithAck("silent on new"), { message: timedOut(3), missing, answers: ["new-1", "old-1", "old-2"] }),
-      failsWith(() => io.serverSideEmitWithAck("silent on old"), { message: timedOut(3), missing: [], answers: ["new-1", "new-2", "old-1"] }),
-      failsWith(() => io.serverSideEmitWithAck("silent on both"), { message: timedOut(2), missing, answers: ["new-1", "old-1"] }),
-      failsWith(() => io.timeout(TIMEOUT_MS).emitWithAck("silent on both"), { message: "operation has timed out", missing: undefined, answers: ["asker", "new-1", "old-1"] }),
+      failsWith(() => io.serverSideEmitWithAck("silent on new"), {
+        message: timedOut(3),
+        missing,
+        answers: ["new-1", "old-1", "old-2"],
+      }),
+      failsWith(() => io.serverSideEmitWithAck("silent on old"), {
+        message: timedOut(3),
+        missing: [],
+        answers: ["new-1", "new-2", "old-1"],
+      }),
+      failsWith(() => io.serverSideEmitWithAck("silent on both"), {
+        message: timedOut(2),
+        missing,
+        answers: ["new-1", "old-1"],
+      }),
+      failsWith(() => io.timeout(TIMEOUT_MS).emitWithAck("silent on both"), {
+        message: "operation has timed out",
+        missing: undefined,
+        answers: ["asker", "new-1", "old-1"],
+      }),
     ]);
 
     // One new server is silent on roomcast, and one old server in the old cluster.
@@ -62,7 +101,10 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
     stall(silent.adapter.legacy.responder);
     await Promise.all([
       failsWith(fetch, expected),
-      failsWith(() => adapter.countSockets({ rooms: new Set(), except: new Set(), flags: {} }), { ...expected, answers: 3 }),
+      failsWith(() => adapter.countSockets({ rooms: new Set(), except: new Set(), flags: {} }), {
+        ...expected,
+        answers: 3,
+      }),
       failsWith(() => adapter.allRooms(), { ...expected, answers: undefined }),
       failsWith(() => io.serverSideEmitWithAck("name"), { ...expected, answers: ["new-1", "old-1"] }),
     ]);
@@ -72,10 +114,15 @@ for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, shard
 test("a server without `alongside` and an old server are both counted", TEST_OPTIONS, async () => {
   const createOld = KINDS["@socket.io/redis-adapter"];
   const old = await Promise.all(["old-1", "old-2"].map(async (name) => startServer(name, await createOld())));
-  const joined = await Promise.all(["asker", "new"].map(async (name) => startUnlinked(name, await createOld())));
+  const joined = await Promise.all(
+    ["asker", "new"].map(async (name) => startUnlinked(name, await createOld())),
+  );
   const [{ io, adapter, node }] = joined;
   await untilSubscribed(old[0], [...old, ...joined]);
-  const plain = await startServer("plain", createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [node.address] }));
+  const plain = await startServer(
+    "plain",
+    createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [node.address] }),
+  );
   joined[1].link(joined[0]);
   await untilLinked([...joined, plain]);
   adapter.requestsTimeout = TIMEOUT_MS;

@@ -51,7 +51,11 @@ async function start(name, adapter, options) {
 /** Waits until the lists have the expected lengths, then compares and empties them. An extra event fails this call or the next one. */
 async function become(what, lists, expected) {
   await until(what, () => lists.every((list, index) => list.length >= expected[index].length));
-  assert.deepEqual(lists.map((list) => list.splice(0).sort()), expected.map((list) => [...list].sort()), what);
+  assert.deepEqual(
+    lists.map((list) => list.splice(0).sort()),
+    expected.map((list) => [...list].sort()),
+    what,
+  );
 }
 
 for (const [kind, createOld] of Object.entries(KINDS)) {
@@ -60,14 +64,31 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
     test(title, { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
       const old = [await start("old-1", await createOld()), await start("old-2", await createOld())];
       // The new servers have no seeds: they discover each other through the old cluster.
-      const joined = async (name) => start(name, alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), await createOld()), options);
+      const joined = async (name) =>
+        start(
+          name,
+          alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), await createOld()),
+          options,
+        );
       const first = await joined("new-1");
       const servers = [...old, first, await joined("new-2")];
       const names = servers.map(({ name }) => name);
-      const counts = () => Promise.all(servers.flatMap(({ io }) => [io.of("/"), io.of("/game-1")]).map(({ adapter }) => adapter.serverCount()));
+      const counts = () =>
+        Promise.all(
+          servers
+            .flatMap(({ io }) => [io.of("/"), io.of("/game-1")])
+            .map(({ adapter }) => adapter.serverCount()),
+        );
       await until("all know each other", async () => (await counts()).every((count) => count === 4));
-      await until("the new servers are linked", () => servers.slice(2).every(({ io }) => io.of("/").adapter.native.servers() === 2));
-      const clientsGet = (what, expected) => become(what, servers.map(({ got }) => got), names.map(expected));
+      await until("the new servers are linked", () =>
+        servers.slice(2).every(({ io }) => io.of("/").adapter.native.servers() === 2),
+      );
+      const clientsGet = (what, expected) =>
+        become(
+          what,
+          servers.map(({ got }) => got),
+          names.map(expected),
+        );
 
       for (const { io, name } of servers) {
         io.emit("everybody", Buffer.from("x"));
@@ -84,14 +105,23 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
         const sockets = await io.in("all").fetchSockets();
         assert.deepEqual(sockets.map(({ data }) => data.on).sort(), [...names].sort());
         sockets.forEach((socket) => socket.emit("one"));
-        const answers = await Promise.all(sockets.map((socket) => socket.timeout(10_000).emitWithAck("asked alone")));
+        const answers = await Promise.all(
+          sockets.map((socket) => socket.timeout(10_000).emitWithAck("asked alone")),
+        );
         assert.deepEqual(answers.sort(), [...names].sort());
         await clientsGet(`what ${name} emits to each socket`, () => ["asked", "asked alone", "one"]);
 
         io.serverSideEmit("question", "without an answer");
-        assert.deepEqual((await io.serverSideEmitWithAck("question", "with one")).sort(), names.filter((other) => other !== name).sort());
+        assert.deepEqual(
+          (await io.serverSideEmitWithAck("question", "with one")).sort(),
+          names.filter((other) => other !== name).sort(),
+        );
         const heard = ["without an answer", "with one"];
-        await become(`what ${name} asks`, servers.map(({ heard }) => heard), names.map((other) => (other === name ? [] : heard)));
+        await become(
+          `what ${name} asks`,
+          servers.map(({ heard }) => heard),
+          names.map((other) => (other === name ? [] : heard)),
+        );
 
         const isIn = (count) => async () => (await io.in("more").fetchSockets()).length === count;
         io.in("all").socketsJoin("more");
@@ -118,80 +148,130 @@ for (const [kind, createOld] of Object.entries(KINDS)) {
           first.client.io.uri = url;
           await Promise.all([once(first.client, "connect"), first.client.connect()]);
           assert.equal(first.client.recovered, true);
-          await clientsGet("what was missed", (name) => ["game end", ...(name === "new-1" ? ["old-1", "new-1"] : [])]);
+          await clientsGet("what was missed", (name) => [
+            "game end",
+            ...(name === "new-1" ? ["old-1", "new-1"] : []),
+          ]);
         }
       }
-      for (const [from, to] of [[old[0], servers[3]], [first, old[1]]]) {
+      for (const [from, to] of [
+        [old[0], servers[3]],
+        [first, old[1]],
+      ]) {
         from.io.in(to.name).disconnectSockets(true);
         await until(`${from.name} disconnects a client of ${to.name}`, () => !to.client.connected);
       }
       await clientsGet("nothing more", () => []);
-      assert.deepEqual(servers.map(({ client }) => client.connected), [true, false, true, false]);
+      assert.deepEqual(
+        servers.map(({ client }) => client.connected),
+        [true, false, true, false],
+      );
     });
   }
 }
 
 for (const kind of ["@socket.io/redis-adapter", "@socket.io/redis-adapter, sharded"]) {
-  test(`${kind}: replay is incomplete if the gap contains a message from an old server`, { skip: !redis && "redis-server", timeout: 250_000 }, async (t) => {
-    const old = await start("old", await KINDS[kind]());
-    const adapter = alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true }), await KINDS[kind]());
-    const both = await start("both", adapter, { cleanupEmptyChildNamespaces: true });
-    [both.io, both.io.of(/^\/tenant-/)].forEach((namespace) => namespace.on("connection", rejoinRooms));
-    /** Emits on the old server, and waits until a marker sent after the message has reached the new server. */
-    const emitOld = async (path, room) => {
-      old.io.of(path).to(room).emit("said", "old");
-      await until("the new server has heard it", () => (old.io.emit("end"), both.got.includes("end")));
-      both.got.length = 0;
-    };
+  test(
+    `${kind}: replay is incomplete if the gap contains a message from an old server`,
+    { skip: !redis && "redis-server", timeout: 250_000 },
+    async (t) => {
+      const old = await start("old", await KINDS[kind]());
+      const adapter = alongside(
+        createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true }),
+        await KINDS[kind](),
+      );
+      const both = await start("both", adapter, { cleanupEmptyChildNamespaces: true });
+      [both.io, both.io.of(/^\/tenant-/)].forEach((namespace) => namespace.on("connection", rejoinRooms));
+      /** Emits on the old server, and waits until a marker sent after the message has reached the new server. */
+      const emitOld = async (path, room) => {
+        old.io.of(path).to(room).emit("said", "old");
+        await until("the new server has heard it", () => (old.io.emit("end"), both.got.includes("end")));
+        both.got.length = 0;
+      };
 
-    const page = await Page.open(t, both, ["lobby", "quiet"]);
-    // Until the client has a position, its gap includes the subscription.
-    await until("the rooms are live", () => page.live.has("quiet") && page.live.has("lobby"));
-    await page.drop(both);
-    await emitOld("/", "lobby");
-    both.io.to("quiet").emit("said", "new");
-    assert.deepEqual(await page.connect(both, ["lobby", "quiet"]), ["unkept", true]);
-    assert.deepEqual(page.texts, ["new"]);
+      const page = await Page.open(t, both, ["lobby", "quiet"]);
+      // Until the client has a position, its gap includes the subscription.
+      await until("the rooms are live", () => page.live.has("quiet") && page.live.has("lobby"));
+      await page.drop(both);
+      await emitOld("/", "lobby");
+      both.io.to("quiet").emit("said", "new");
+      assert.deepEqual(await page.connect(both, ["lobby", "quiet"]), ["unkept", true]);
+      assert.deepEqual(page.texts, ["new"]);
 
-    const tenant = await Page.open(t, both, ["lobby"], { path: "/tenant-1" });
-    await tenant.drop(both);
-    await emitOld("/tenant-1", "lobby");
-    assert.deepEqual(await tenant.connect(both, ["lobby"]), ["unkept"]);
-    assert.equal(tenant.verdicts.get(null), "unkept");
-  });
+      const tenant = await Page.open(t, both, ["lobby"], { path: "/tenant-1" });
+      await tenant.drop(both);
+      await emitOld("/tenant-1", "lobby");
+      assert.deepEqual(await tenant.connect(both, ["lobby"]), ["unkept"]);
+      assert.equal(tenant.verdicts.get(null), "unkept");
+    },
+  );
 }
 
-test("old servers get a broadcast before the writes to local clients", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
-  const old = await start("old", classic(await node(), await node()));
-  const both = await start("both", alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), classic(await node(), await node())));
-  await until("they know each other", async () => (await both.io.of("/").adapter.serverCount()) === 2);
-  const [socket] = both.io.of("/").sockets.values();
-  socket.onAnyOutgoing((event) => event.startsWith("after") || both.io.emit(`after ${event}`));
-  both.io.emit("plain");
-  await until("the old server's client has both", () => old.got.length === 2);
-  assert.deepEqual(old.got.splice(0), ["plain", "after plain"]);
-  assert.deepEqual((await both.io.timeout(60_000).emitWithAck("asking")).sort(), ["both", "old"]);
-  await until("the old server's client has both", () => old.got.length === 2);
-  assert.deepEqual(old.got, ["asking", "after asking"]);
-});
+test(
+  "old servers get a broadcast before the writes to local clients",
+  { skip: !redis && "redis-server", timeout: 250_000 },
+  async () => {
+    const old = await start("old", classic(await node(), await node()));
+    const both = await start(
+      "both",
+      alongside(
+        createAdapter({ listen: "127.0.0.1:0", secret: SECRET }),
+        classic(await node(), await node()),
+      ),
+    );
+    await until("they know each other", async () => (await both.io.of("/").adapter.serverCount()) === 2);
+    const [socket] = both.io.of("/").sockets.values();
+    socket.onAnyOutgoing((event) => event.startsWith("after") || both.io.emit(`after ${event}`));
+    both.io.emit("plain");
+    await until("the old server's client has both", () => old.got.length === 2);
+    assert.deepEqual(old.got.splice(0), ["plain", "after plain"]);
+    assert.deepEqual((await both.io.timeout(60_000).emitWithAck("asking")).sort(), ["both", "old"]);
+    await until("the old server's client has both", () => old.got.length === 2);
+    assert.deepEqual(old.got, ["asking", "after asking"]);
+  },
+);
 
-test("new servers report that they have not discovered each other", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
-  const warnings = [];
-  process.on("warning", ({ message }) => warnings.push(message));
-  for (const secret of [SECRET, "6e".repeat(32)]) {
-    await start(secret, alongside(createAdapter({ listen: "127.0.0.1:0", secret }), classic(await node(), await node())));
-  }
-  await until("there is a warning", () => warnings.some((text) => text.includes("runs on 2 servers, but roomcast links this one to 0 others")));
-});
+test(
+  "new servers report that they have not discovered each other",
+  { skip: !redis && "redis-server", timeout: 250_000 },
+  async () => {
+    const warnings = [];
+    process.on("warning", ({ message }) => warnings.push(message));
+    for (const secret of [SECRET, "6e".repeat(32)]) {
+      await start(
+        secret,
+        alongside(createAdapter({ listen: "127.0.0.1:0", secret }), classic(await node(), await node())),
+      );
+    }
+    await until("there is a warning", () =>
+      warnings.some((text) => text.includes("runs on 2 servers, but roomcast links this one to 0 others")),
+    );
+  },
+);
 
-test("a new server without `alongside` is detected while old servers remain", { skip: !redis && "redis-server", timeout: 250_000 }, async () => {
-  const warnings = [];
-  process.on("warning", ({ message }) => warnings.push(message));
-  await start("old", classic(await node(), await node()));
-  const both = await start("both", alongside(createAdapter({ listen: "127.0.0.1:0", secret: SECRET }), classic(await node(), await node())));
-  await start("new", createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [both.io.of("/").adapter.node.address] }));
-  await until("there is a warning", () => warnings.some((text) => text.startsWith("servers on roomcast without `alongside`: 1.")));
-});
+test(
+  "a new server without `alongside` is detected while old servers remain",
+  { skip: !redis && "redis-server", timeout: 250_000 },
+  async () => {
+    const warnings = [];
+    process.on("warning", ({ message }) => warnings.push(message));
+    await start("old", classic(await node(), await node()));
+    const both = await start(
+      "both",
+      alongside(
+        createAdapter({ listen: "127.0.0.1:0", secret: SECRET }),
+        classic(await node(), await node()),
+      ),
+    );
+    await start(
+      "new",
+      createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [both.io.of("/").adapter.node.address] }),
+    );
+    await until("there is a warning", () =>
+      warnings.some((text) => text.startsWith("servers on roomcast without `alongside`: 1.")),
+    );
+  },
+);
 
 test("invalid arguments to `alongside` throw an error that identifies the argument", () => {
   const shared = new Node({ listen: "127.0.0.1:0", secret: SECRET });

@@ -9,7 +9,10 @@ import { createAdapter } from "../dist/index.js";
 import { SECRET } from "./cluster.mjs";
 
 const { kind, tls, roomcast, ...options } = JSON.parse(process.argv[2]);
-const http = kind === "https" ? createSecureServer({ ...tls, allowHTTP1: true }) : createServer({ insecureHTTPParser: true }, kind === "express" ? express() : undefined);
+const http =
+  kind === "https"
+    ? createSecureServer({ ...tls, allowHTTP1: true })
+    : createServer({ insecureHTTPParser: true }, kind === "express" ? express() : undefined);
 const io = new Server(http, { maxHttpBufferSize: 1e8, ...options });
 // The adapter is set after the HTTP server is attached, as in NestJS.
 io.adapter(createAdapter({ listen: "127.0.0.1:0", secret: SECRET, ...roomcast }));

@@ -25,7 +25,10 @@ export class Machine {
 
   start(env = {}, script = SCRIPT) {
     // On a busy machine, the default would cut a drain short.
-    const application = new Application({ TMPDIR: this.folder, ROOMCAST_DRAIN_TIMEOUT: "60s", ...env }, script);
+    const application = new Application(
+      { TMPDIR: this.folder, ROOMCAST_DRAIN_TIMEOUT: "60s", ...env },
+      script,
+    );
     this.#applications.push(application);
     return application;
   }
@@ -36,7 +39,11 @@ class Application {
   #exited = new Set();
 
   constructor(env, script) {
-    this.primary = spawn(process.execPath, [script], { env: { ...process.env, ...env }, stdio: ["pipe", 2, 2, "ipc"], detached: true });
+    this.primary = spawn(process.execPath, [script], {
+      env: { ...process.env, ...env },
+      stdio: ["pipe", 2, 2, "ipc"],
+      detached: true,
+    });
     this.primary.on("message", ({ call, result, error, exited }) => {
       if (exited) {
         this.#exited.add(exited);
@@ -74,7 +81,9 @@ class Application {
   }
 
   #call(message) {
-    return new Promise((resolve, reject) => this.primary.send({ ...message, call: this.#calls.push({ resolve, reject }) - 1 }));
+    return new Promise((resolve, reject) =>
+      this.primary.send({ ...message, call: this.#calls.push({ resolve, reject }) - 1 }),
+    );
   }
 }
 
@@ -82,6 +91,8 @@ class Application {
 export async function untilCluster(workers, index = 0) {
   const expected = workers.map(({ ids }) => ids[index]).sort();
   for (const worker of workers) {
-    await until(`${worker.id} lists ${expected}`, async () => isDeepStrictEqual((await worker.ask("members"))[index].sort(), expected));
+    await until(`${worker.id} lists ${expected}`, async () =>
+      isDeepStrictEqual((await worker.ask("members"))[index].sort(), expected),
+    );
   }
 }

@@ -13,7 +13,13 @@ export async function balance(urls, takesWebSockets = true) {
   let next = 0;
   const forward = ({ method, url, rawHeaders }) => {
     const to = new URL(url, urls[next++ % urls.length]);
-    const options = { method, headers: rawHeaders, localAddress: ADDRESS, agent: false, rejectUnauthorized: false };
+    const options = {
+      method,
+      headers: rawHeaders,
+      localAddress: ADDRESS,
+      agent: false,
+      rejectUnauthorized: false,
+    };
     return (to.protocol === "https:" ? requestTls : request)(to, options);
   };
   const server = createServer((req, res) => {

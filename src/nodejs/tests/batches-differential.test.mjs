@@ -11,7 +11,9 @@ import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, readTogether, streamO
 import { startClient, startServer, until } from "./cluster.mjs";
 
 const { BATCH_SEED, ROOMCAST_SLOW } = process.env;
-const SEEDS = BATCH_SEED ? [Number(BATCH_SEED)] : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
+const SEEDS = BATCH_SEED
+  ? [Number(BATCH_SEED)]
+  : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
 const STEPS = 250;
 const CLIENTS = 8;
 /** So many of them start with long-polling. */
@@ -36,7 +38,11 @@ async function play(t, seed, batchWrites) {
   const pick = (values) => values[below(values.length)];
   const parser = seed % 3 === 0 ? { parser: msgpack } : {};
   const recovery = seed % 4 >= 2 ? { connectionStateRecovery: {} } : {};
-  const server = await startServer([], { ...parser, ...recovery, roomcast: { batchWrites, keepMissed: seed % 2 === 0 } });
+  const server = await startServer([], {
+    ...parser,
+    ...recovery,
+    roomcast: { batchWrites, keepMissed: seed % 2 === 0 },
+  });
   const { io } = server;
   const peers = [];
   t.after(() => {
@@ -45,7 +51,9 @@ async function play(t, seed, batchWrites) {
   });
   while (peers.length < CLIENTS) {
     const transports = peers.length < POLLING ? ["polling", "websocket"] : ["websocket"];
-    peers.push(await connect(server, { ...parser, transports, upgrade: false, auth: pick([{}, REPLAY_AUTH]) }));
+    peers.push(
+      await connect(server, { ...parser, transports, upgrade: false, auth: pick([{}, REPLAY_AUTH]) }),
+    );
   }
   const paths = countPaths(server);
   const polling = peers.slice(0, POLLING);
@@ -58,12 +66,34 @@ async function play(t, seed, batchWrites) {
     return ["said", number++, pick(["x", "é", "😀"]).padEnd(length + below(60), "y"), ...binary];
   };
   const selection = (socket = anySocket(), { nsp } = socket, room = pick(ROOMS)) =>
-    pick([nsp, nsp.to(room), nsp.to(room), socket.to(room), socket.broadcast, nsp.to([room, "b", socket.id]), nsp.to(room).except("c"), nsp.local.to(room)]);
+    pick([
+      nsp,
+      nsp.to(room),
+      nsp.to(room),
+      socket.to(room),
+      socket.broadcast,
+      nsp.to([room, "b", socket.id]),
+      nsp.to(room).except("c"),
+      nsp.local.to(room),
+    ]);
   const burst = (target) => Array.from({ length: 45 }, () => target.emit(...event(850)));
   const remoteBurst = () => {
     const usual = { nsp: io.sockets, rooms: pick([["a"], ["a"], []]) };
-    const deviation = () => pick([{ nsp: anySocket().nsp }, { rooms: ["b"] }, { rooms: ["a", "c"] }, { except: [anySocket().id] }, { event: event() }]);
-    readTogether(Array.from({ length: pick([5, 60]) }, () => ({ ...usual, event: event(850), ...(below(12) === 0 && deviation()) })));
+    const deviation = () =>
+      pick([
+        { nsp: anySocket().nsp },
+        { rooms: ["b"] },
+        { rooms: ["a", "c"] },
+        { except: [anySocket().id] },
+        { event: event() },
+      ]);
+    readTogether(
+      Array.from({ length: pick([5, 60]) }, () => ({
+        ...usual,
+        event: event(850),
+        ...(below(12) === 0 && deviation()),
+      })),
+    );
   };
   const common = [
     ...Array(6).fill(() => selection().emit(...event())),
@@ -83,7 +113,10 @@ async function play(t, seed, batchWrites) {
     ...Array(4).fill(() => nextTurn()),
     () => below(3) === 0 && burst(selection()),
     remoteBurst,
-    () => selection().local.timeout(1).emit(...event(), () => {}),
+    () =>
+      selection()
+        .local.timeout(1)
+        .emit(...event(), () => {}),
     () => polling.pop()?.client.io.engine._probe("websocket"),
     () => {
       stalled.push(streamOf(anySocket(pick(webSockets))));
@@ -93,7 +126,14 @@ async function play(t, seed, batchWrites) {
     () => below(3) === 0 && anySocket(pick(webSockets)).disconnect(below(2) === 0),
     (peer = pick(peers)) => {
       const [socket, other, args] = [anySocket(peer), anySocket(), event()];
-      const reactions = [pick([() => other.leave("a"), () => other.join("a"), () => other.emit(...args), () => io.to("a").emit(...args)])];
+      const reactions = [
+        pick([
+          () => other.leave("a"),
+          () => other.join("a"),
+          () => other.emit(...args),
+          () => io.to("a").emit(...args),
+        ]),
+      ];
       socket.onAnyOutgoing((_, said) => {
         peer.log.outgoing.push(typeof said === "number" ? said : null);
         reactions.pop()?.();
@@ -120,15 +160,25 @@ async function play(t, seed, batchWrites) {
   stalled.forEach((stream) => stream.uncork());
   const sockets = peers.flatMap((peer) => peer.sockets).filter(({ connected }) => connected);
   sockets.forEach((socket) => socket.offAnyOutgoing().emit("end"));
-  await until("all packets have arrived", () => peers.every(({ ended, client }) => ended.size === 2 || client.io.engine.readyState === "closed"));
+  await until("all packets have arrived", () =>
+    peers.every(({ ended, client }) => ended.size === 2 || client.io.engine.readyState === "closed"),
+  );
   return { logs: peers.map(({ log }) => log), paths };
 }
 
 /** A client with a socket in each of two namespaces. */
 async function connect(server, options) {
   const { client, socket } = await startClient(server, "/", options);
-  const [[second]] = await Promise.all([once(server.io.of("/second"), "connection"), once(client.io.socket("/second", options), "connect")]);
-  const peer = { client, sockets: [socket, second], ended: new Set(), log: { packets: [], outgoing: [], created: 0 } };
+  const [[second]] = await Promise.all([
+    once(server.io.of("/second"), "connection"),
+    once(client.io.socket("/second", options), "connect"),
+  ]);
+  const peer = {
+    client,
+    sockets: [socket, second],
+    ended: new Set(),
+    log: { packets: [], outgoing: [], created: 0 },
+  };
   peer.sockets.forEach((socket) => socket.join(["a", "b"]));
   client.io.on("packet", ({ type, nsp, id, data }) => {
     if (type === DISCONNECT || data[0] === "end") {
@@ -145,6 +195,7 @@ async function connect(server, options) {
 
 /** Offsets contain the random name of their server, and a time. */
 function comparable(value) {
-  if (typeof value === "string") return /^(said|end|~rc|(x|é|😀)y*)$/u.test(value) ? `${value.slice(0, 4)} ${value.length}` : "offset";
+  if (typeof value === "string")
+    return /^(said|end|~rc|(x|é|😀)y*)$/u.test(value) ? `${value.slice(0, 4)} ${value.length}` : "offset";
   return typeof value === "object" && value !== null ? Buffer.from(value).toString("base64") : value;
 }

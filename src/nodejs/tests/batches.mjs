@@ -34,7 +34,11 @@ export function deliverRemote(nsp, rooms, event, flags = 0) {
 export function readTogether(messages) {
   const deliver = ({ nsp: { adapter }, rooms, except = [], event, flags = 0 }) => {
     const { body, attachments } = adapter.packets.encode(event);
-    adapter.deliver({ kind: adapter.packets.kind, flags, rooms, except, socket: null, attachments }, body, Infinity);
+    adapter.deliver(
+      { kind: adapter.packets.kind, flags, rooms, except, socket: null, attachments },
+      body,
+      Infinity,
+    );
   };
   messages[0].nsp.adapter.node.incoming.dispatchDeferred(() => messages.forEach(deliver));
 }

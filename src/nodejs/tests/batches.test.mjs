@@ -14,7 +14,15 @@ import { VOLATILE } from "../dist/serving.js";
 import { Activity } from "../dist/writes/activity.js";
 import { BATCH_BYTES } from "../dist/writes/batch.js";
 import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, streamOf } from "./batches.mjs";
-import { listen, metrics, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+import {
+  listen,
+  metrics,
+  startClient,
+  startCluster,
+  startConnecting,
+  startServer,
+  until,
+} from "./cluster.mjs";
 
 const MEMBERS = 4;
 const servers = [];
@@ -44,11 +52,19 @@ async function startRoom(server, clientOptions) {
 
 async function receives(got, expected) {
   await until("the client has the last message", () => got.at(-1)?.[0] === expected.at(-1));
-  assert.deepEqual(got.map(([first]) => first), expected);
+  assert.deepEqual(
+    got.map(([first]) => first),
+    expected,
+  );
 }
 
 async function metric(status, name) {
-  return Number((await metrics(status)).split("\n").find((line) => line.startsWith(`roomcast_${name} `))?.split(" ")[1]);
+  return Number(
+    (await metrics(status))
+      .split("\n")
+      .find((line) => line.startsWith(`roomcast_${name} `))
+      ?.split(" ")[1],
+  );
 }
 
 /** A pause of the process then neither makes a room quiet nor ends a hold. */
@@ -77,7 +93,9 @@ test("a room is busy from its ninth broadcast until a pause, and a long turn doe
 
 test("the first broadcast of a turn is held only during sustained bursts", () => {
   const activity = new Activity();
-  const firsts = [8, 8, 8, 7, 8].map((count, turn) => range(count).map(() => activity.next(turn, turn, true))[0]);
+  const firsts = [8, 8, 8, 7, 8].map(
+    (count, turn) => range(count).map(() => activity.next(turn, turn, true))[0],
+  );
   assert.deepEqual(firsts, ["single", "prompt", "held", "held", "prompt"]);
 });
 
@@ -163,8 +181,15 @@ test("over TLS, a written batch drops no volatile message, and a stalled client 
   const psk = Buffer.alloc(16, 1);
   const tls = { ciphers: "PSK", maxVersion: "TLSv1.2" };
   const server = await startServer([], { http: createServer({ ...tls, pskCallback: () => psk }) });
-  const agent = new Agent({ ...tls, pskCallback: () => ({ psk, identity: "test" }), checkServerIdentity: () => undefined });
-  const { io, socket, got, warmUp } = await startRoom({ ...server, url: server.url.replace("http", "https") }, { agent });
+  const agent = new Agent({
+    ...tls,
+    pskCallback: () => ({ psk, identity: "test" }),
+    checkServerIdentity: () => undefined,
+  });
+  const { io, socket, got, warmUp } = await startRoom(
+    { ...server, url: server.url.replace("http", "https") },
+    { agent },
+  );
   stopClock(t);
   await warmUp();
   await until("all is written", () => socket.conn.writeBuffer.length + streamOf(socket).writableLength === 0);
@@ -203,7 +228,9 @@ test("a busy room follows direct edits of its members", async () => {
 
 test("wrappers of the adapter's methods get every broadcast, also with replay", async (t) => {
   for (const keepMissed of [false, true]) {
-    const { io, room, warmUp } = await startRoom(await startServer([], { roomcast: { keepMissed } }), { auth: REPLAY_AUTH });
+    const { io, room, warmUp } = await startRoom(await startServer([], { roomcast: { keepMissed } }), {
+      auth: REPLAY_AUTH,
+    });
     for (const name of ["apply", "computeExceptSids", "_encode"]) {
       await warmUp();
       const { mock } = t.mock.method(io.sockets.adapter, name);
@@ -215,7 +242,9 @@ test("wrappers of the adapter's methods get every broadcast, also with replay", 
 });
 
 test("process.exit writes the held batches", async (t) => {
-  const child = spawn(process.execPath, [fileURLToPath(new URL("fixtures/busy-exit.mjs", import.meta.url))], { stdio: ["ignore", "pipe", "inherit"] });
+  const child = spawn(process.execPath, [fileURLToPath(new URL("fixtures/busy-exit.mjs", import.meta.url))], {
+    stdio: ["ignore", "pipe", "inherit"],
+  });
   t.after(() => child.kill());
   const url = String(await once(child.stdout, "data")).trim();
   const clients = range(MEMBERS).map(() => startConnecting(url));
@@ -228,7 +257,8 @@ test("an observer sees every packet", async () => {
   const { io, room, socket, warmUp, paths } = await startRoom();
   const { conn, client } = socket;
   let seen;
-  const see = (...args) => seen.push(...(JSON.stringify(args.filter((arg) => !arg.transport)).match(/seen \d/g) ?? []));
+  const see = (...args) =>
+    seen.push(...(JSON.stringify(args.filter((arg) => !arg.transport)).match(/seen \d/g) ?? []));
   const on = (emitter, event) => () => {
     emitter.on(event, see);
     return () => emitter.off(event, see);
@@ -242,8 +272,17 @@ test("an observer sees every packet", async () => {
     return () => (object[name] = original);
   };
   // The first four begin while a batch is held.
-  const observers = [on(conn, "packetCreate"), on(conn, "flush"), on(io.engine, "flush"), wrap(conn, "write")];
-  observers.push(wrap(client, "writeToEngine"), wrap(conn.transport, "send"), wrap(Adapter.prototype, "broadcast"));
+  const observers = [
+    on(conn, "packetCreate"),
+    on(conn, "flush"),
+    on(io.engine, "flush"),
+    wrap(conn, "write"),
+  ];
+  observers.push(
+    wrap(client, "writeToEngine"),
+    wrap(conn.transport, "send"),
+    wrap(Adapter.prototype, "broadcast"),
+  );
   for (const [index, observe] of observers.entries()) {
     const { batched } = paths;
     await warmUp();
@@ -269,7 +308,10 @@ test("a new flush listener sees the queued batches as ordinary packets", async (
   const flushed = once(socket.conn, "flush");
   streamOf(socket).uncork();
   const [packets] = await flushed;
-  assert.deepEqual(packets.map(({ data }) => data), [`2["said","${text}"]`, '51-["said",{"_placeholder":true,"num":0}]', bytes]);
+  assert.deepEqual(
+    packets.map(({ data }) => data),
+    [`2["said","${text}"]`, '51-["said",{"_placeholder":true,"num":0}]', bytes],
+  );
 });
 
 for (const [name, options, clientOptions] of [
@@ -296,24 +338,38 @@ test("broadcasts from another server are batched, and the metric counts both pat
   assert.ok(paths.batched > 20 * MEMBERS && paths.single > 0);
   const status = node.serveStatus("127.0.0.1:0");
   for (const path of ["batched", "single"]) {
-    await until(`the metric has the ${path} ones`, async () => (await metric(status, `client_deliveries_total{path="${path}"}`)) === paths[path]);
+    await until(
+      `the metric has the ${path} ones`,
+      async () => (await metric(status, `client_deliveries_total{path="${path}"}`)) === paths[path],
+    );
   }
 });
 
 test("forwarded WebSockets get batches", async () => {
   const [owner, other] = await startCluster(2);
   servers.push(other);
-  const { room, got, members, paths } = await startRoom(owner, { transports: ["polling", "websocket"], upgrade: false });
-  members.forEach(({ client }) => Object.assign(client.io.engine, { port: new URL(other.url).port })._probe("websocket"));
+  const { room, got, members, paths } = await startRoom(owner, {
+    transports: ["polling", "websocket"],
+    upgrade: false,
+  });
+  members.forEach(({ client }) =>
+    Object.assign(client.io.engine, { port: new URL(other.url).port })._probe("websocket"),
+  );
   await until("all have upgraded", () => members.every(({ socket }) => socket.conn.upgraded));
-  assert.ok(members.every(({ client }) => new URL(client.io.engine.transport.ws.url).port === new URL(other.url).port));
+  assert.ok(
+    members.every(
+      ({ client }) => new URL(client.io.engine.transport.ws.url).port === new URL(other.url).port,
+    ),
+  );
   range(20).forEach((number) => room.emit("said", number));
   await receives(got, range(20));
   assert.equal(paths.batched, 12 * MEMBERS);
 });
 
 test("batches are shared and limited, and count once toward the backlog limit", async () => {
-  const { node, room, members } = await startRoom(await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }));
+  const { node, room, members } = await startRoom(
+    await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }),
+  );
   const status = node.serveStatus("127.0.0.1:0");
   members.forEach(({ socket }) => streamOf(socket).cork());
   const emit = () => range(600).forEach(() => room.emit("said", "x".repeat(900)));
@@ -321,14 +377,19 @@ test("batches are shared and limited, and count once toward the backlog limit", 
   const [first, second] = members.map(({ socket }) => socket.conn.writeBuffer.at(-2));
   const { length } = Buffer.concat(first.buffers());
   assert.ok(first === second && length > BATCH_BYTES - 1000 && length <= BATCH_BYTES);
-  await until("the backlog is measured", async () => (await metric(status, "client_backlog_bytes")) > 600 * 900);
+  await until(
+    "the backlog is measured",
+    async () => (await metric(status, "client_backlog_bytes")) > 600 * 900,
+  );
   assert.ok((await metric(status, "client_backlog_bytes")) < 1 << 20);
   emit();
   await until("all are evicted", async () => (await metric(status, "slow_clients_total")) === MEMBERS);
 });
 
 test("a replay client gets a ping within every 64 KiB of batches", async () => {
-  const { room, client, paths } = await startRoom(await startServer([], { roomcast: { keepMissed: true } }), { auth: REPLAY_AUTH });
+  const { room, client, paths } = await startRoom(await startServer([], { roomcast: { keepMissed: true } }), {
+    auth: REPLAY_AUTH,
+  });
   const stretches = [0];
   let count = 0;
   client.io.engine.on("packet", ({ type, data }) => {
@@ -350,7 +411,10 @@ test("the candidates for a late join include every one, in rooms of any size", (
     for (const us of [0, 500, 1400, 1469, 1490, 1498]) {
       const visited = new Set();
       joins.forEachCandidate(new Set(ids), us, (id) => visited.add(id));
-      assert.deepEqual(ids.filter((id) => joins.isAfter(id, "room", us) && !visited.has(id)), []);
+      assert.deepEqual(
+        ids.filter((id) => joins.isAfter(id, "room", us) && !visited.has(id)),
+        [],
+      );
     }
   }
 });

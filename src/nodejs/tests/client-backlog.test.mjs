@@ -24,11 +24,15 @@ const JOIN = '421["join","lobby"]';
 /** Both servers handle the chat example's `join` and `message` events. */
 const SERVERS = {
   "Node.js": async (t) => {
-    const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: LIMIT_BYTES, keepMissed: true } });
+    const { io, node, url } = await startServer([], {
+      roomcast: { clientMemoryBytes: LIMIT_BYTES, keepMissed: true },
+    });
     t.after(() => io.close());
     io.on("connection", (socket) => {
       socket.on("join", (room, ack) => rejoin(socket, room).then(ack));
-      socket.on("message", ({ room, text, data }, ack) => ack(io.to(room).emit("message", { text, data: Buffer.from(data) })));
+      socket.on("message", ({ room, text, data }, ack) =>
+        ack(io.to(room).emit("message", { text, data: Buffer.from(data) })),
+      );
     });
     return { url, status: node.serveStatus("127.0.0.1:0") };
   },
@@ -45,9 +49,14 @@ const PAUSED = {
   "an upgraded WebSocket": async (url) => pauseWebSocket(await upgrade(url, await begin(url))),
   "long-polling": async (url) => {
     const id = await begin(url);
-    for (const [request, answer] of [["40", "40"], [JOIN, "431"]]) {
+    for (const [request, answer] of [
+      ["40", "40"],
+      [JOIN, "431"],
+    ]) {
       await poll(url, id, request);
-      await until(`the answer to ${request}`, async () => (await (await poll(url, id)).text()).split("\x1e").some((packet) => packet.startsWith(answer)));
+      await until(`the answer to ${request}`, async () =>
+        (await (await poll(url, id)).text()).split("\x1e").some((packet) => packet.startsWith(answer)),
+      );
     }
     return () => until("the session is unknown", async () => (await poll(url, id)).status === 400);
   },
@@ -56,7 +65,10 @@ const PAUSED = {
 async function pauseWebSocket(socket) {
   const got = [];
   socket.on("message", (packet) => got.push(String(packet).slice(0, 3))).on("error", () => {});
-  for (const [request, answer] of [["40", "40{"], [JOIN, "431"]]) {
+  for (const [request, answer] of [
+    ["40", "40{"],
+    [JOIN, "431"],
+  ]) {
     socket.send(request);
     await until(`the answer to ${request}`, () => got.includes(answer));
   }
@@ -86,73 +98,99 @@ async function startReader(t, { url }, transport, prepare = (socket) => socket) 
 }
 
 for (const [language, start] of Object.entries(SERVERS)) {
-  describe(`a server in ${language}`, { skip: language === "Rust" && !CHAT && "CHAT is not set", timeout: 250_000 }, () => {
-    for (const [transport, pause] of Object.entries(PAUSED)) {
-      test(`disconnects a client that stops reading ${transport}, and no other`, async (t) => {
-        const server = await start(t);
-        const [reader, isClosed] = [await startReader(t, server, "websocket"), await pause(server.url)];
-        while ((await metric(server, "slow_clients_total")) === 0) {
-          assert.ok(reader.got.length < MOST_MESSAGES, "the paused client is still connected");
+  describe(
+    `a server in ${language}`,
+    { skip: language === "Rust" && !CHAT && "CHAT is not set", timeout: 250_000 },
+    () => {
+      for (const [transport, pause] of Object.entries(PAUSED)) {
+        test(`disconnects a client that stops reading ${transport}, and no other`, async (t) => {
+          const server = await start(t);
+          const [reader, isClosed] = [await startReader(t, server, "websocket"), await pause(server.url)];
+          while ((await metric(server, "slow_clients_total")) === 0) {
+            assert.ok(reader.got.length < MOST_MESSAGES, "the paused client is still connected");
+            await reader.say();
+          }
+          await isClosed();
           await reader.say();
-        }
-        await isClosed();
-        await reader.say();
-        await until("the memory is free", async () => (await metric(server, "client_backlog_bytes")) < DATA.length);
-        assert.deepEqual([await metric(server, "slow_clients_total"), reader.client.connected], [1, true]);
-        assert.ok(reader.got.length * DATA.length >= LIMIT_BYTES, "it was disconnected below the limit");
-      });
-    }
-
-    test("disconnects a client that goes silent during its upgrade", async (t) => {
-      const server = await start(t);
-      const reader = await startReader(t, server, "websocket");
-      const { engine } = (await startReader(t, server, "polling")).client.io;
-      // The client's last poll stays pending until the upgrade ends it. A Node.js server has stopped measuring it by then.
-      await until("the client polls", () => engine.transport._polling);
-      engine.transport.pause(() => {});
-      t.after(() => engine.transport.onClose());
-      await sleep(100);
-      const socket = new WebSocket(`${server.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${engine.id}`).on("error", () => {});
-      t.after(() => socket.terminate());
-      await once(socket, "open");
-      const began = performance.now();
-      socket.send("2probe");
-      await once(socket, "message");
-      await until("the poll has ended", () => engine.transport.readyState === "paused");
-      while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) await reader.say();
-      if (performance.now() - began > UPGRADE_TIMEOUT_MS / 2) return t.skip("the upgrade may have timed out first");
-      await until("the WebSocket is closed", () => socket.readyState === WebSocket.CLOSED);
-      await until("the client is counted", async () => (await metric(server, "slow_clients_total")) === 1);
-      assert.ok(reader.client.connected);
-    });
-
-    test("keeps a polling client whose total traffic exceeds the limit, and counts a broadcast once", async (t) => {
-      const server = await start(t);
-      const [reader, polling] = [await startReader(t, server, "websocket"), await startReader(t, server, "polling")];
-      while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) {
-        await reader.say();
-        await until("the polling client has it", () => polling.got.length === reader.got.length);
+          await until(
+            "the memory is free",
+            async () => (await metric(server, "client_backlog_bytes")) < DATA.length,
+          );
+          assert.deepEqual([await metric(server, "slow_clients_total"), reader.client.connected], [1, true]);
+          assert.ok(reader.got.length * DATA.length >= LIMIT_BYTES, "it was disconnected below the limit");
+        });
       }
-      for (let count = 0; count < 8; count++) await PAUSED["long-polling"](server.url);
-      for (let count = 0; count < 8; count++) await reader.say();
-      await until("the backlog is measured", async () => (await metric(server, "client_backlog_bytes")) >= 6 * DATA.length);
-      assert.equal(await metric(server, "slow_clients_total"), 0);
-    });
-  });
+
+      test("disconnects a client that goes silent during its upgrade", async (t) => {
+        const server = await start(t);
+        const reader = await startReader(t, server, "websocket");
+        const { engine } = (await startReader(t, server, "polling")).client.io;
+        // The client's last poll stays pending until the upgrade ends it. A Node.js server has stopped measuring it by then.
+        await until("the client polls", () => engine.transport._polling);
+        engine.transport.pause(() => {});
+        t.after(() => engine.transport.onClose());
+        await sleep(100);
+        const socket = new WebSocket(
+          `${server.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${engine.id}`,
+        ).on("error", () => {});
+        t.after(() => socket.terminate());
+        await once(socket, "open");
+        const began = performance.now();
+        socket.send("2probe");
+        await once(socket, "message");
+        await until("the poll has ended", () => engine.transport.readyState === "paused");
+        while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) await reader.say();
+        if (performance.now() - began > UPGRADE_TIMEOUT_MS / 2)
+          return t.skip("the upgrade may have timed out first");
+        await until("the WebSocket is closed", () => socket.readyState === WebSocket.CLOSED);
+        await until("the client is counted", async () => (await metric(server, "slow_clients_total")) === 1);
+        assert.ok(reader.client.connected);
+      });
+
+      test("keeps a polling client whose total traffic exceeds the limit, and counts a broadcast once", async (t) => {
+        const server = await start(t);
+        const [reader, polling] = [
+          await startReader(t, server, "websocket"),
+          await startReader(t, server, "polling"),
+        ];
+        while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) {
+          await reader.say();
+          await until("the polling client has it", () => polling.got.length === reader.got.length);
+        }
+        for (let count = 0; count < 8; count++) await PAUSED["long-polling"](server.url);
+        for (let count = 0; count < 8; count++) await reader.say();
+        await until(
+          "the backlog is measured",
+          async () => (await metric(server, "client_backlog_bytes")) >= 6 * DATA.length,
+        );
+        assert.equal(await metric(server, "slow_clients_total"), 0);
+      });
+    },
+  );
 }
 
-test("in Rust, replay to a client pauses below the limit and then catches up", { skip: !CHAT && "CHAT is not set", timeout: 250_000 }, async (t) => {
-  const server = await SERVERS.Rust(t);
-  const [reader, page] = [await startReader(t, server, "websocket"), await startReader(t, server, "websocket", keepUp)];
-  const { ws } = page.client.io.engine.transport;
-  ws.pause();
-  while (reader.got.length * DATA.length < 5 * LIMIT_BYTES) await reader.say();
-  assert.ok((await metric(server, "client_backlog_bytes")) <= LIMIT_BYTES / 2);
-  ws.resume();
-  await until("the page has caught up", () => page.got.length >= reader.got.length);
-  assert.deepEqual(page.got.map(([{ text }]) => text), reader.got.map(([{ text }]) => text));
-  assert.equal(await metric(server, "slow_clients_total"), 0);
-});
+test(
+  "in Rust, replay to a client pauses below the limit and then catches up",
+  { skip: !CHAT && "CHAT is not set", timeout: 250_000 },
+  async (t) => {
+    const server = await SERVERS.Rust(t);
+    const [reader, page] = [
+      await startReader(t, server, "websocket"),
+      await startReader(t, server, "websocket", keepUp),
+    ];
+    const { ws } = page.client.io.engine.transport;
+    ws.pause();
+    while (reader.got.length * DATA.length < 5 * LIMIT_BYTES) await reader.say();
+    assert.ok((await metric(server, "client_backlog_bytes")) <= LIMIT_BYTES / 2);
+    ws.resume();
+    await until("the page has caught up", () => page.got.length >= reader.got.length);
+    assert.deepEqual(
+      page.got.map(([{ text }]) => text),
+      reader.got.map(([{ text }]) => text),
+    );
+    assert.equal(await metric(server, "slow_clients_total"), 0);
+  },
+);
 
 test("in Node.js, the copy in a poll response counts toward the backlog", { timeout: 250_000 }, async (t) => {
   const { io, node, url } = await startServer([], { roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES } });
@@ -165,7 +203,9 @@ test("in Node.js, the copy in a poll response counts toward the backlog", { time
   // More than the kernel buffers for a connection, but within the limit as long as both clients share the payloads.
   for (let count = 0; count < 40; count++) io.emit("said", DATA);
   for (const id of ids) {
-    const request = get(`${url}/socket.io/?EIO=4&transport=polling&sid=${id}`, (response) => response.pause().on("error", () => {})).on("error", () => {});
+    const request = get(`${url}/socket.io/?EIO=4&transport=polling&sid=${id}`, (response) =>
+      response.pause().on("error", () => {}),
+    ).on("error", () => {});
     t.after(() => request.destroy());
   }
   await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
@@ -173,7 +213,10 @@ test("in Node.js, the copy in a poll response counts toward the backlog", { time
 
 /** Starts a server, and 8 WebSockets that have stopped reading. */
 async function startPaused(t, options) {
-  const { io, node, url } = await startServer([], { ...options, roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES } });
+  const { io, node, url } = await startServer([], {
+    ...options,
+    roomcast: { clientMemoryBytes: 6 * LIMIT_BYTES },
+  });
   io.on("connection", (socket) => socket.on("join", (_room, ack) => ack()));
   for (let count = 0; count < 8; count++) await PAUSED["a WebSocket"](url);
   t.after(() => {
@@ -187,9 +230,14 @@ test("in Node.js, the queued text of a binary event counts once", { timeout: 250
   const server = await startPaused(t, {});
   // More than the kernel buffers, so that the following messages stay in the queues.
   server.io.emit("said", Buffer.alloc(15 << 20));
-  await until("the transports are blocked", () => Object.values(server.io.engine.clients).every(({ writeBuffer }) => writeBuffer.length === 0));
+  await until("the transports are blocked", () =>
+    Object.values(server.io.engine.clients).every(({ writeBuffer }) => writeBuffer.length === 0),
+  );
   for (let count = 0; count < 40; count++) server.io.emit("said", "a".repeat(DATA.length), Buffer.alloc(1));
-  await until("the backlog is measured", async () => (await metric(server, "client_backlog_bytes")) >= 40 * DATA.length);
+  await until(
+    "the backlog is measured",
+    async () => (await metric(server, "client_backlog_bytes")) >= 40 * DATA.length,
+  );
   assert.ok((await metric(server, "client_backlog_bytes")) < 41 * DATA.length);
   assert.equal(await metric(server, "slow_clients_total"), 0);
 });
@@ -207,7 +255,12 @@ test("in Node.js, text counts with its bytes in memory and in its frame", { time
   await paused;
   const length = 100_000;
   let expected = 0;
-  for (const [text, bytesPerCharacter] of [["a".repeat(length), 2], ["é".repeat(length), 3], ["語".repeat(length), 5], ["😀".padEnd(length), 3]]) {
+  for (const [text, bytesPerCharacter] of [
+    ["a".repeat(length), 2],
+    ["é".repeat(length), 3],
+    ["語".repeat(length), 5],
+    ["😀".padEnd(length), 3],
+  ]) {
     io.emit("said", text);
     const measured = async () => Math.round((await metric(server, "client_backlog_bytes")) / length);
     await until("the backlog is measured", async () => (await measured()) > expected);
@@ -216,37 +269,54 @@ test("in Node.js, text counts with its bytes in memory and in its frame", { time
   }
 });
 
-test("in Node.js, the copies of perMessageDeflate count toward the backlog", { timeout: 250_000 }, async (t) => {
-  const server = await startPaused(t, { perMessageDeflate: true });
-  // Incompressible, more than the kernel buffers, and within the limit as long as the clients share it.
-  for (let count = 0; count < 40; count++) server.io.emit("said", randomBytes(DATA.length));
-  await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
-});
+test(
+  "in Node.js, the copies of perMessageDeflate count toward the backlog",
+  { timeout: 250_000 },
+  async (t) => {
+    const server = await startPaused(t, { perMessageDeflate: true });
+    // Incompressible, more than the kernel buffers, and within the limit as long as the clients share it.
+    for (let count = 0; count < 40; count++) server.io.emit("said", randomBytes(DATA.length));
+    await until("a client is disconnected", async () => (await metric(server, "slow_clients_total")) > 0);
+  },
+);
 
 test("in Node.js, a burst that waits for perMessageDeflate counts once", { timeout: 250_000 }, async (t) => {
   // On a slow machine, a ping would time out behind the burst.
-  const { io, url } = await startServer([], { perMessageDeflate: true, pingTimeout: 250_000, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
+  const { io, url } = await startServer([], {
+    perMessageDeflate: true,
+    pingTimeout: 250_000,
+    roomcast: { clientMemoryBytes: LIMIT_BYTES },
+  });
   t.after(() => io.close());
   const clients = Array.from({ length: 30 }, () => startConnecting(url));
   const got = clients.map((client) => listen(client, "said"));
   await Promise.all(clients.map((client) => once(client, "connect")));
   // A copy for each client would exceed the limit. Compressed, the kernel takes all of it.
   for (let count = 0; count < 100; count++) io.emit("said", "a".repeat(10_000));
-  await until("all have arrived", () => clients.every((client, index) => client.disconnected || got[index].length === 100));
+  await until("all have arrived", () =>
+    clients.every((client, index) => client.disconnected || got[index].length === 100),
+  );
   assert.equal(clients.filter((client) => client.disconnected).length, 0);
 });
 
-test("in Node.js, the backlog has its limit if compression is what falls behind", { timeout: 250_000 }, async (t) => {
-  const { io, url } = await startServer([], { perMessageDeflate: true, roomcast: { clientMemoryBytes: LIMIT_BYTES } });
-  t.after(() => io.close());
-  const client = startConnecting(url);
-  await once(client, "connect");
-  // Compression never finishes.
-  const [{ transport }] = Object.values(io.engine.clients);
-  transport.socket._extensions["permessage-deflate"].compress = () => {};
-  for (let count = 0; count < 40; count++) io.emit("said", Buffer.from(DATA));
-  await once(client, "disconnect");
-});
+test(
+  "in Node.js, the backlog has its limit if compression is what falls behind",
+  { timeout: 250_000 },
+  async (t) => {
+    const { io, url } = await startServer([], {
+      perMessageDeflate: true,
+      roomcast: { clientMemoryBytes: LIMIT_BYTES },
+    });
+    t.after(() => io.close());
+    const client = startConnecting(url);
+    await once(client, "connect");
+    // Compression never finishes.
+    const [{ transport }] = Object.values(io.engine.clients);
+    transport.socket._extensions["permessage-deflate"].compress = () => {};
+    for (let count = 0; count < 40; count++) io.emit("said", Buffer.from(DATA));
+    await once(client, "disconnect");
+  },
+);
 
 test("in Node.js, a long replay waits for its client to read", { timeout: 250_000 }, async (t) => {
   const [server] = await startReplayCluster(t, 1, { roomcast: { clientMemoryBytes: LIMIT_BYTES } });

@@ -18,6 +18,9 @@ test("the crate's browser client equals the build of the TypeScript sources", (t
   execFileSync(process.execPath, [BUNDLER, built], { cwd: ROOT });
   for (const file of ["client.mjs", "client.global.js"]) {
     const isCurrent = readFileSync(join(ROOT, COPY, file)).equals(readFileSync(join(built, file)));
-    assert(isCurrent, `${COPY}/${file} is out of date: run \`node ${BUNDLER} ${COPY}\` in the root of the repository`);
+    assert(
+      isCurrent,
+      `${COPY}/${file} is out of date: run \`node ${BUNDLER} ${COPY}\` in the root of the repository`,
+    );
   }
 });

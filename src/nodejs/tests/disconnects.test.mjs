@@ -17,8 +17,13 @@ describe("a disconnect command for a client that has stopped reading", () => {
 
   for (const way of KICKS) {
     test(way.name, async () => {
-      const packets = (await (await kick(servers, way)).read(way.close)).split("\x1e").map((packet) => packet.slice(0, 10));
-      assert.deepEqual(packets.filter((packet) => packet.startsWith("4")), [...Array(6).fill('42["before'), "41"]);
+      const packets = (await (await kick(servers, way)).read(way.close))
+        .split("\x1e")
+        .map((packet) => packet.slice(0, 10));
+      assert.deepEqual(
+        packets.filter((packet) => packet.startsWith("4")),
+        [...Array(6).fill('42["before'), "41"],
+      );
     });
   }
 });
@@ -62,7 +67,10 @@ for (const [version, Class] of Object.entries({ newest: Server, oldest: Oldest }
         test(`${name}, ${hasKeepUp ? "with" : "without"} keepUp`, async (t) => {
           const path = `/${index}-${hasKeepUp}`;
           const [own, other] = servers.map(({ io }) => io.of(path));
-          const [list, count] = await Promise.all([watchPresence(other, "early"), watchPresenceCount(other, "late")]);
+          const [list, count] = await Promise.all([
+            watchPresence(other, "early"),
+            watchPresenceCount(other, "late"),
+          ]);
           const waiting = new Promise((resolve) => own.use((socket, next) => resolve({ socket, next })));
           const client = startConnecting(servers[0].url + path, { autoConnect: false });
           t.after(() => client.disconnect());
@@ -76,7 +84,14 @@ for (const [version, Class] of Object.entries({ newest: Server, oldest: Oldest }
           await rejoin(socket, ["early", "later"]);
           other.in(socket.id).socketsJoin("late");
           assert.equal(await countSockets(other), 0);
-          assert.deepEqual([[...(await other.adapter.allRooms())], [...own.adapter.rooms.keys()], [...own.adapter.sids.keys()]], [[], [], []]);
+          assert.deepEqual(
+            [
+              [...(await other.adapter.allRooms())],
+              [...own.adapter.rooms.keys()],
+              [...own.adapter.sids.keys()],
+            ],
+            [[], [], []],
+          );
           await until("nobody is present", () => list.list().length === 0 && count.count === 0);
         });
       }

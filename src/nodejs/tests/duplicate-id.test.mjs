@@ -13,7 +13,9 @@ const RUST = { ...LIMIT, skip: !CHAT && "CHAT is not set" };
 
 const SERVERS = {
   "Node.js": async (t, seed) => {
-    const { io, node, url } = await startServer(seed ? [seed] : [], { roomcast: { id: "chat-0", keepMissed: true } });
+    const { io, node, url } = await startServer(seed ? [seed] : [], {
+      roomcast: { id: "chat-0", keepMissed: true },
+    });
     t.after(() => io.close());
     return { url, address: node.address, status: node.serveStatus("127.0.0.1:0") };
   },
@@ -47,7 +49,10 @@ for (const [language, start] of Object.entries(SERVERS)) {
       }
       assert.equal((await poll(old.url)).status, 503);
       assert.match(await metrics(old.status), /^roomcast_conflict 1/m);
-      assert.match(await (await fetch(`http://${old.status}/readyz`)).text(), /another process uses the server id chat-0/);
+      assert.match(
+        await (await fetch(`http://${old.status}/readyz`)).text(),
+        /another process uses the server id chat-0/,
+      );
       await until("the page is told", () => witness.page.verdicts.get("lobby") === "lost");
       await startClient(t, newer, "websocket");
     });
@@ -61,16 +66,28 @@ for (const [language, start] of Object.entries(SERVERS)) {
   });
 }
 
-test("two pods with the same name and different UIDs are both members, and lose no messages", RUST, async (t) => {
-  const witness = await startWitness(t);
-  const startPod = (uid) => startChat(t, { POD_NAME: "chat-0", ROOMCAST_POD_UID: uid, ROOMCAST_SEEDS: witness.node.address });
-  const old = await startPod("aaaaaaaa-1111");
-  const client = await startClient(t, old, "websocket");
-  await startPod("bbbbbbbb-2222");
-  const live = () => witness.node.members().filter(({ state }) => state === "live").map(({ id }) => id);
-  await until("both are members", () => live().includes("chat-0.aaaaaa") && live().includes("chat-0.bbbbbb"));
-  const got = listen(witness.page.client, "message");
-  await client.emitWithAck("message", { room: "lobby", text: "from the old pod" });
-  await until("the message has arrived", () => got.length === 1);
-  assert.deepEqual([witness.page.verdicts.get("lobby"), old.log], [true, []]);
-});
+test(
+  "two pods with the same name and different UIDs are both members, and lose no messages",
+  RUST,
+  async (t) => {
+    const witness = await startWitness(t);
+    const startPod = (uid) =>
+      startChat(t, { POD_NAME: "chat-0", ROOMCAST_POD_UID: uid, ROOMCAST_SEEDS: witness.node.address });
+    const old = await startPod("aaaaaaaa-1111");
+    const client = await startClient(t, old, "websocket");
+    await startPod("bbbbbbbb-2222");
+    const live = () =>
+      witness.node
+        .members()
+        .filter(({ state }) => state === "live")
+        .map(({ id }) => id);
+    await until(
+      "both are members",
+      () => live().includes("chat-0.aaaaaa") && live().includes("chat-0.bbbbbb"),
+    );
+    const got = listen(witness.page.client, "message");
+    await client.emitWithAck("message", { room: "lobby", text: "from the old pod" });
+    await until("the message has arrived", () => got.length === 1);
+    assert.deepEqual([witness.page.verdicts.get("lobby"), old.log], [true, []]);
+  },
+);

@@ -19,12 +19,17 @@ async function add(t, seeds) {
 describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
   test("that was paused while all servers were replaced delivers to the new ones, once and in order", async (t) => {
     const old = await add(t, []);
-    const job = fork(new URL("fixtures/paused-emitter.mjs", import.meta.url), [old.node.address], { execArgv: [] });
+    const job = fork(new URL("fixtures/paused-emitter.mjs", import.meta.url), [old.node.address], {
+      execArgv: [],
+    });
     t.after(() => job.kill("SIGKILL"));
     await once(job, "message");
     job.kill("SIGSTOP");
     const status = old.node.serveStatus("127.0.0.1:0");
-    await until("the server has given up on the emitter", async () => (await (await fetch(`http://${status}/status`)).json()).emitters === 0);
+    await until(
+      "the server has given up on the emitter",
+      async () => (await (await fetch(`http://${status}/status`)).json()).emitters === 0,
+    );
     const fresh = await add(t, [old.node.address]);
     await old.io.close();
     const page = await Page.open(t, fresh, ["news"]);
@@ -35,7 +40,10 @@ describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
     job.kill("SIGCONT");
     assert.deepEqual(await once(job, "exit"), [0, null]);
     await until("the command has arrived", () => socket.rooms.has("extra") && plain.length >= 2);
-    assert.deepEqual([await page.receives(2), plain.flat(), page.verdicts.get("news")], [[1, 2], [1, 2], true]);
+    assert.deepEqual(
+      [await page.receives(2), plain.flat(), page.verdicts.get("news")],
+      [[1, 2], [1, 2], true],
+    );
   });
 
   test("without a server keeps its messages for the next one, ahead of a later command", async (t) => {
@@ -66,7 +74,10 @@ describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
     emitter.emit("said", "to nobody");
     const flushed = assert.rejects(emitter.flush(), /1 messages for other servers were lost/);
     await emitter.close();
-    assert.deepEqual(lost.map(([{ messages }]) => messages), [1]);
+    assert.deepEqual(
+      lost.map(([{ messages }]) => messages),
+      [1],
+    );
     await flushed;
     await assert.rejects(emitter.flush(), /the emitter is closed/);
   });
@@ -76,7 +87,9 @@ describe("an emitter", { timeout: 120_000, concurrency: true }, () => {
     for (let round = 0; round < 5; round++) {
       const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET });
       emitter.emit("said", round);
-      await assert.doesNotReject(Promise.all([emitter.flush(), emitter.flush(), emitter.close(), emitter.close()]));
+      await assert.doesNotReject(
+        Promise.all([emitter.flush(), emitter.flush(), emitter.close(), emitter.close()]),
+      );
     }
   });
 

@@ -38,7 +38,24 @@ function generator(seed, isJson, hasMsgpackParser) {
   const bytes = (length) => Buffer.from(Array.from({ length }, () => below(256)));
   // The sizes at which MessagePack changes its format.
   const length = () => pick([0, 1, 2, 3, 8, 15, 16, 31, 32, 255, 256]);
-  const pieces = ["a", "~", "7", " ", '"', "\\", "\n", "\0", "\x7f", "é", "\u2028", "\ufeff", "漢", "😀", "\\ud83d", "_placeholder"];
+  const pieces = [
+    "a",
+    "~",
+    "7",
+    " ",
+    '"',
+    "\\",
+    "\n",
+    "\0",
+    "\x7f",
+    "é",
+    "\u2028",
+    "\ufeff",
+    "漢",
+    "😀",
+    "\\ud83d",
+    "_placeholder",
+  ];
   const text = () => Array.from({ length: length() }, () => pick(pieces)).join("");
   // A client accepts at most ten binary values per event.
   let binaries;
@@ -46,7 +63,20 @@ function generator(seed, isJson, hasMsgpackParser) {
   const scalars = [
     text,
     () => pick([null, undefined, true, false]),
-    () => pick([0, -0, NaN, Infinity, -Infinity, 0.1 + 0.2, 1e21, 1e-7, Number.MIN_VALUE, Number.MAX_SAFE_INTEGER, Number.MIN_SAFE_INTEGER]),
+    () =>
+      pick([
+        0,
+        -0,
+        NaN,
+        Infinity,
+        -Infinity,
+        0.1 + 0.2,
+        1e21,
+        1e-7,
+        Number.MIN_VALUE,
+        Number.MAX_SAFE_INTEGER,
+        Number.MIN_SAFE_INTEGER,
+      ]),
     () => pick([1, -1]) * 2 ** below(64) + below(3) - 1,
     () => below(1000) / 7.3,
     () => bytes(8).readDoubleBE(),
@@ -56,13 +86,18 @@ function generator(seed, isJson, hasMsgpackParser) {
     () => ({ "~": "AAAAAAAA.1" }),
   ];
   const value = (depth) => {
-    const items = () => Array.from({ length: depth > 2 ? pick([0, 3, 16]) : below(4) }, () => value(depth - 1));
-    const containers = [items, () => Object.fromEntries(items().map((item) => [pick([text, () => below(9)])(), item]))];
+    const items = () =>
+      Array.from({ length: depth > 2 ? pick([0, 3, 16]) : below(4) }, () => value(depth - 1));
+    const containers = [
+      items,
+      () => Object.fromEntries(items().map((item) => [pick([text, () => below(9)])(), item])),
+    ];
     const made = pick(depth > 0 && random() < 0.6 ? containers : scalars)();
     // socket.io-msgpack-parser truncates integers to 64 bits, and roomcast does not.
     return hasMsgpackParser && typeof made === "number" && Math.abs(made) > 2 ** 62 ? 1 / made : made;
   };
-  const nested = (depth) => (depth === 0 ? text() : pick([(inner) => [inner], (inner) => ({ inner })])(nested(depth - 1)));
+  const nested = (depth) =>
+    depth === 0 ? text() : pick([(inner) => [inner], (inner) => ({ inner })])(nested(depth - 1));
   return () => {
     binaries = 10;
     const args = random() < 0.05 ? [nested(below(500))] : Array.from({ length: below(4) }, () => value(3));
@@ -74,7 +109,9 @@ function generator(seed, isJson, hasMsgpackParser) {
 function withBuffers(value) {
   if (value instanceof ArrayBuffer) return Buffer.from(value);
   if (Array.isArray(value)) return value.map(withBuffers);
-  return value?.constructor === Object ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, withBuffers(item)])) : value;
+  return value?.constructor === Object
+    ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, withBuffers(item)]))
+    : value;
 }
 
 /** Starts a server with an official adapter. */
@@ -82,7 +119,10 @@ async function startOfficial(t, options, isStream) {
   const url = `redis://127.0.0.1:${redis.port}`;
   const [pub, sub] = [await createClient({ url }).connect(), await createClient({ url }).connect()];
   const http = createServer().listen(0, "127.0.0.1");
-  const io = new Server(http, { ...options, adapter: isStream ? streamsAdapter(pub) : redisAdapter(pub, sub) });
+  const io = new Server(http, {
+    ...options,
+    adapter: isStream ? streamsAdapter(pub) : redisAdapter(pub, sub),
+  });
   t.after(async () => {
     await io.close();
     await Promise.all([pub.close(), sub.close()]);
@@ -93,13 +133,18 @@ async function startOfficial(t, options, isStream) {
 
 /** Adds the same stream entries as `@socket.io/redis-streams-emitter` does for data without binary values. */
 function streamsEmitter(client) {
-  const add = (type, data) => client.xAdd("socket.io", "*", { uid: "emitter", nsp: "/", type, data: JSON.stringify(data) });
-  return { emit: (...data) => add("3", { packet: { type: 2, data, nsp: "/" }, opts: { rooms: [], except: [], flags: {} } }) };
+  const add = (type, data) =>
+    client.xAdd("socket.io", "*", { uid: "emitter", nsp: "/", type, data: JSON.stringify(data) });
+  return {
+    emit: (...data) =>
+      add("3", { packet: { type: 2, data, nsp: "/" }, opts: { rooms: [], except: [], flags: {} } }),
+  };
 }
 
 const EMITTERS = {
   "@socket.io/redis-emitter": (client) => new Emitter(client),
-  "@socket.io/redis-emitter with the codec of version 4": (client) => new Emitter(client, { parser: notepack2 }),
+  "@socket.io/redis-emitter with the codec of version 4": (client) =>
+    new Emitter(client, { parser: notepack2 }),
   "a stream": streamsEmitter,
 };
 
@@ -114,24 +159,36 @@ for (const [name, createEmitter] of Object.entries(EMITTERS)) {
       for (const server of [await startOfficial(t, options, isStream), own]) {
         const { client } = await startClient(server, "/", options);
         t.after(() => client.disconnect());
-        const publisher = await createClient({ url: server.redisUrl, socket: { reconnectStrategy: false } }).on("error", () => {}).connect();
+        const publisher = await createClient({ url: server.redisUrl, socket: { reconnectStrategy: false } })
+          .on("error", () => {})
+          .connect();
         const emitter = createEmitter(publisher);
         const [atClient, atServer] = [[], []];
         let hasSubscribed = false;
         client.onAny((...event) => (event[0] === "probe" ? (hasSubscribed = true) : atClient.push(event)));
-        await until("the adapter has subscribed", async () => hasSubscribed || void (await emitter.emit("probe")));
+        await until(
+          "the adapter has subscribed",
+          async () => hasSubscribed || void (await emitter.emit("probe")),
+        );
         const events = Array.from({ length: EVENTS }, generator(SEED, isStream, !!options.parser));
-        new Set(events.map(([name]) => name)).forEach((name) => server.io.on(name, (...args) => atServer.push([name, ...args])));
+        new Set(events.map(([name]) => name)).forEach((name) =>
+          server.io.on(name, (...args) => atServer.push([name, ...args])),
+        );
         const forServers = isStream ? [] : events;
         events.forEach((event) => emitter.emit(...event));
         forServers.forEach((event) => emitter.serverSideEmit(...event));
-        await until("all have arrived", () => !client.connected || (atClient.length === EVENTS && atServer.length === forServers.length));
+        await until(
+          "all have arrived",
+          () => !client.connected || (atClient.length === EVENTS && atServer.length === forServers.length),
+        );
         assert.ok(client.connected);
         await publisher.close();
         // In a server event, roomcast restores a `Buffer`, whereas the official adapter delivers its JSON form.
         results.push([...withBuffers(atClient), ...JSON.parse(JSON.stringify(atServer))]);
       }
-      results[0].forEach((expected, index) => assert.deepEqual(results[1][index], expected, `event ${index} of seed ${SEED}`));
+      results[0].forEach((expected, index) =>
+        assert.deepEqual(results[1][index], expected, `event ${index} of seed ${SEED}`),
+      );
     });
   }
 }

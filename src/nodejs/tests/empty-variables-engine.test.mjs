@@ -22,23 +22,32 @@ const workers = (...folders) => `
     process.send("joined");
   }`;
 
-describe("an empty variable", { skip: process.platform === "win32" && "a Unix system", concurrency: 3 }, () => {
-  test("TMPDIR leads to the default folder, and not to the working directory", async (t) => {
-    const program = startProgram(t, workers("", undefined));
-    await program.prints("0");
-    assert.equal(await program.ended, 0);
-  });
+describe(
+  "an empty variable",
+  { skip: process.platform === "win32" && "a Unix system", concurrency: 3 },
+  () => {
+    test("TMPDIR leads to the default folder, and not to the working directory", async (t) => {
+      const program = startProgram(t, workers("", undefined));
+      await program.prints("0");
+      assert.equal(await program.ended, 0);
+    });
 
-  test("TMPDIR does not split a reload from older workers, which use the working directory", async (t) => {
-    const program = startProgram(t, workers(".", ""));
-    await program.prints("2");
-    assert.equal(await program.ended, 0);
-    assert.match(program.stderr, /working directory, because TMPDIR is empty: restart all workers at once/);
-  });
+    test("TMPDIR does not split a reload from older workers, which use the working directory", async (t) => {
+      const program = startProgram(t, workers(".", ""));
+      await program.prints("2");
+      assert.equal(await program.ended, 0);
+      assert.match(program.stderr, /working directory, because TMPDIR is empty: restart all workers at once/);
+    });
 
-  test("with an unknown name causes no warning", async (t) => {
-    const program = startProgram(t, "await new Node().drain();", { ROOMCAST_SEED: "", ROOMCAST_SECRETS: "x" });
-    assert.equal(await program.ended, 0);
-    assert.deepEqual(program.stderr.match(/(?<=nothing reads the environment variable )\w+/g), ["ROOMCAST_SECRETS"]);
-  });
-});
+    test("with an unknown name causes no warning", async (t) => {
+      const program = startProgram(t, "await new Node().drain();", {
+        ROOMCAST_SEED: "",
+        ROOMCAST_SECRETS: "x",
+      });
+      assert.equal(await program.ended, 0);
+      assert.deepEqual(program.stderr.match(/(?<=nothing reads the environment variable )\w+/g), [
+        "ROOMCAST_SECRETS",
+      ]);
+    });
+  },
+);

@@ -61,7 +61,10 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
       await until("its namespace is known", async () => (await io.of("/").adapter.serverCount()) === 3);
       await cluster.isolate(2);
       io.emit("said", 1);
-      await assert.rejects(flush(io, { timeout: 3000 }), (error) => error.missing.includes("s2") && error.message.includes("s2: "));
+      await assert.rejects(
+        flush(io, { timeout: 3000 }),
+        (error) => error.missing.includes("s2") && error.message.includes("s2: "),
+      );
       await cluster.heal();
       await flush(io.of("/other"), PATIENT);
     }));
@@ -99,7 +102,8 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
     t.after(() => Promise.all(servers.map(({ io }) => io.close())));
     const [{ io, node }] = servers;
     const status = node.serveStatus("127.0.0.1:0");
-    const requests = async () => Number(/frames_total\{.*direction="sent".*type="request".*\} (\d+)/.exec(await metrics(status))[1]);
+    const requests = async () =>
+      Number(/frames_total\{.*direction="sent".*type="request".*\} (\d+)/.exec(await metrics(status))[1]);
     const got = listen((await startClient(servers[1])).client, "said");
     io.emit("said", 0);
     await until("it has arrived", () => got.length === 1);
@@ -140,7 +144,9 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
     const got = listen((await startClient(stays)).client, "said");
     const http = createServer();
     const options = { listen: "127.0.0.1:0", secret: SECRET, seeds: [stays.node.address] };
-    const io = new Server(http, { adapter: withVariables({ ROOMCAST_DRAIN_TIMEOUT: "2s" }, () => createAdapter(options)) });
+    const io = new Server(http, {
+      adapter: withVariables({ ROOMCAST_DRAIN_TIMEOUT: "2s" }, () => createAdapter(options)),
+    });
     const { node } = io.of("/").adapter;
     await once(http.listen(0, "127.0.0.1"), "listening");
     get({ port: http.address().port, agent: false }, (response) => response.resume());

@@ -34,7 +34,12 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     const client = open(t, owner, via, options);
     const socket = () => owner.io.sockets.sockets.get(client.id);
     await until("it has a WebSocket", () => socket()?.conn.transport.name === "websocket");
-    return { client, socket: socket(), clientWs: client.io.engine.transport.ws, ownerWs: socket().conn.transport.socket };
+    return {
+      client,
+      socket: socket(),
+      clientWs: client.io.engine.transport.ws,
+      ownerWs: socket().conn.transport.socket,
+    };
   }
 
   async function assertKeepsPolling(t, via = other) {
@@ -44,19 +49,24 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     assert.deepEqual([await once(client, "said"), client.io.engine.transport.name], [[1], "polling"]);
   }
 
-  const ended = ({ io } = other) => until("nothing is forwarded", () => [...forwardsOf(io.engine)].length === 0);
+  const ended = ({ io } = other) =>
+    until("nothing is forwarded", () => [...forwardsOf(io.engine)].length === 0);
 
   /** Resolves with the next upgrade request that reaches the owner, and the function that resumes it. */
   function nextUpgrade(t) {
     t.after(() => home.io.engine.middlewares.pop());
-    return new Promise((resolve) => home.io.engine.use((req, _res, resume) => (req.headers.upgrade ? resolve([req, resume]) : resume())));
+    return new Promise((resolve) =>
+      home.io.engine.use((req, _res, resume) => (req.headers.upgrade ? resolve([req, resume]) : resume())),
+    );
   }
 
   /** Returns a function that asserts exactly one warning about sticky sessions. */
   function watchWarnings(t) {
     const { mock } = t.mock.method(process, "emitWarning", () => {});
     return (pattern) => {
-      const warnings = mock.calls.map((call) => String(call.arguments[0])).filter((warning) => warning.includes("needs sticky sessions"));
+      const warnings = mock.calls
+        .map((call) => String(call.arguments[0]))
+        .filter((warning) => warning.includes("needs sticky sessions"));
       assert.equal(warnings.length, 1);
       assert.match(warnings[0], pattern);
     };
@@ -65,11 +75,25 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
   test("text and binary arrive between plain servers and frameworks, with and without compression", async (t) => {
     const compressing = await startFramework([home.node.address], { perMessageDeflate: true });
     t.after(compressing.close);
-    await until("all are linked", () => [other, compressing].every(({ node }) => node.members().length === 3));
-    for (const [owner, via] of [[home, other], [other, compressing], [compressing, other], [other, home], [other, other]]) {
+    await until("all are linked", () =>
+      [other, compressing].every(({ node }) => node.members().length === 3),
+    );
+    for (const [owner, via] of [
+      [home, other],
+      [other, compressing],
+      [compressing, other],
+      [other, home],
+      [other, other],
+    ]) {
       const { client, socket } = await upgraded(t, owner, via);
       socket.on("echo", (value, ack) => ack(value));
-      const values = ["é😀", Buffer.from([0, 255]), Buffer.alloc(0), "x".repeat(300_000), Buffer.alloc(300_000, 200)];
+      const values = [
+        "é😀",
+        Buffer.from([0, 255]),
+        Buffer.alloc(0),
+        "x".repeat(300_000),
+        Buffer.alloc(300_000, 200),
+      ];
       assert.deepEqual(await Promise.all(values.map((value) => client.emitWithAck("echo", value))), values);
       client.disconnect();
       await ended(via);
@@ -94,7 +118,10 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
   test("the owner sees the URL, headers and address of the client", async (t) => {
     const arrived = once(other.http, "upgrade");
     const intercepted = nextUpgrade(t);
-    const done = upgraded(t, home, other, { extraHeaders: { cookie: "a=1", "x-forwarded-for": "192.0.2.1" }, protocols: ["chat"] });
+    const done = upgraded(t, home, other, {
+      extraHeaders: { cookie: "a=1", "x-forwarded-for": "192.0.2.1" },
+      protocols: ["chat"],
+    });
     const [[sent], [seen, resume]] = await Promise.all([arrived, intercepted]);
     resume();
     await done;
@@ -103,11 +130,18 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     assert.deepEqual([seen.headers.cookie, seen.headers["x-forwarded-for"]], ["a=1", "192.0.2.1"]);
   });
 
-  for (const [from, to] of [["clientWs", "ownerWs"], ["ownerWs", "clientWs"]]) {
+  for (const [from, to] of [
+    ["clientWs", "ownerWs"],
+    ["ownerWs", "clientWs"],
+  ]) {
     test(`a close follows the last message, and keeps its code: ${from} to ${to}`, async (t) => {
       // A client gets no close frame that the owner has not sent, because the Java client would not notice the end.
       const withoutFrame = to === "clientWs" ? 1006 : 1005;
-      for (const [close, code] of [[(ws) => ws.close(4001), 4001], [(ws) => ws.close(), 1005], [(ws) => ws._socket.end(), withoutFrame]]) {
+      for (const [close, code] of [
+        [(ws) => ws.close(4001), 4001],
+        [(ws) => ws.close(), 1005],
+        [(ws) => ws._socket.end(), withoutFrame],
+      ]) {
         const ends = await upgraded(t);
         const got = listen(ends[to], "message");
         const last = `42["said","${"x".repeat(500_000)}"]`;
@@ -163,7 +197,10 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     assert.ok(mock.calls.some((call) => String(call.arguments[0]).includes("maxHttpBufferSize")));
   });
 
-  for (const [how, refuse] of [["refuses", ([, resume]) => resume(new Error("refused"))], ["drops", ([req]) => req.socket.destroy()]]) {
+  for (const [how, refuse] of [
+    ["refuses", ([, resume]) => resume(new Error("refused"))],
+    ["drops", ([req]) => req.socket.destroy()],
+  ]) {
     test(`a client keeps polling if the owner ${how} its upgrade`, async (t) => {
       await Promise.all([nextUpgrade(t).then(refuse), assertKeepsPolling(t)]);
       await ended();
@@ -179,12 +216,19 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
     await ended();
   });
 
-  for (const [name, close] of [["closeInSlices", closeInSlices], ["io.close", (io) => io.close()]]) {
+  for (const [name, close] of [
+    ["closeInSlices", closeInSlices],
+    ["io.close", (io) => io.close()],
+  ]) {
     test(`${name} disconnects relayed clients, and relays no new ones`, async (t) => {
       const closing = await startFramework([home.node.address]);
       t.after(closing.close);
       const { client, socket } = await upgraded(t, home, closing);
-      const [[reason]] = await Promise.all([once(client, "disconnect"), once(socket, "disconnect"), close(closing.io)]);
+      const [[reason]] = await Promise.all([
+        once(client, "disconnect"),
+        once(socket, "disconnect"),
+        close(closing.io),
+      ]);
       assert.equal(reason, "transport close");
       await ended(closing);
       await assertKeepsPolling(t, closing);
@@ -204,8 +248,17 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
   });
 
   for (const [name, pattern, pass] of [
-    ["WebSocket", /other than ws/, (req, ws) => other.io.engine.onWebSocket(req, req.socket, { on: ws.on.bind(ws), close: ws.close.bind(ws) })],
-    ["request", /do not come from/, ({ url, headers, socket }, ws) => other.io.engine.onWebSocket({ url, headers }, socket, ws)],
+    [
+      "WebSocket",
+      /other than ws/,
+      (req, ws) =>
+        other.io.engine.onWebSocket(req, req.socket, { on: ws.on.bind(ws), close: ws.close.bind(ws) }),
+    ],
+    [
+      "request",
+      /do not come from/,
+      ({ url, headers, socket }, ws) => other.io.engine.onWebSocket({ url, headers }, socket, ws),
+    ],
   ]) {
     test(`an unknown kind of ${name} causes one warning`, async (t) => {
       const assertWarning = watchWarnings(t);
@@ -219,7 +272,9 @@ describe("a framework in front of engine.io", { timeout: 250_000 }, () => {
   test("a consumed body causes one warning, and ends the session", async (t) => {
     const assertWarning = watchWarnings(t);
     const { handleRequest } = other.io.engine;
-    t.mock.method(other.io.engine, "handleRequest", (req, res) => req.resume().on("end", () => handleRequest(req, res)));
+    t.mock.method(other.io.engine, "handleRequest", (req, res) =>
+      req.resume().on("end", () => handleRequest(req, res)),
+    );
     for (const id of [await begin(home.url), await begin(home.url)]) {
       // Otherwise engine.io waits 30 s for a last poll.
       home.io.engine.clients[id].transport.discard();

@@ -40,7 +40,10 @@ async function startServers([first, ...others]) {
   const started = others.map((options) => startServer({ ...options, roomcast: { seeds: [seed.address] } }));
   const servers = [seed, ...(await Promise.all(started))];
   for (const { status } of servers) {
-    await until("it is linked", async () => (await metrics(status)).split('state="up"} 1').length === servers.length);
+    await until(
+      "it is linked",
+      async () => (await metrics(status)).split('state="up"} 1').length === servers.length,
+    );
   }
   return servers;
 }
@@ -56,22 +59,33 @@ async function stateOf({ child }) {
 
 /** Starts clients and waits for their upgrades. A client whose WebSocket breaks mid-upgrade receives nothing until its ping times out. */
 async function startClients(url, count, options = {}) {
-  const started = Array.from({ length: count }, (_, index) => startConnecting(url, { transports: TRANSPORTS[index % 3], ...options }));
+  const started = Array.from({ length: count }, (_, index) =>
+    startConnecting(url, { transports: TRANSPORTS[index % 3], ...options }),
+  );
   clients.push(...started);
-  const connected = (client) => new Promise((resolve, reject) => {
-    client.once("connect", resolve);
-    client.once("connect_error", (error) => client.io.reconnection() || reject(error));
-  });
+  const connected = (client) =>
+    new Promise((resolve, reject) => {
+      client.once("connect", resolve);
+      client.once("connect_error", (error) => client.io.reconnection() || reject(error));
+    });
   await Promise.all(started.map(connected));
-  const isUpgraded = ({ io: { engine } }, index) => engine.transport.name === TRANSPORTS[index % 3].at(-1) && !engine.upgrading;
+  const isUpgraded = ({ io: { engine } }, index) =>
+    engine.transport.name === TRANSPORTS[index % 3].at(-1) && !engine.upgrading;
   await until("they use the best transport", () => started.every(isUpgraded));
   return started;
 }
 
 /** Requests a WebSocket upgrade, and returns the response status. */
 async function upgrade(url, id) {
-  const headers = { connection: "upgrade", upgrade: "websocket", "sec-websocket-version": 13, "sec-websocket-key": "A".repeat(22) + "==" };
-  const req = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), { headers }).end();
+  const headers = {
+    connection: "upgrade",
+    upgrade: "websocket",
+    "sec-websocket-version": 13,
+    "sec-websocket-key": "A".repeat(22) + "==",
+  };
+  const req = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), {
+    headers,
+  }).end();
   const [{ statusCode }] = await Promise.race([once(req, "response"), once(req, "upgrade")]);
   req.destroy();
   return statusCode;
@@ -94,7 +108,10 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     started.forEach((client, index) => client.emit("say", index));
     await until("each has the messages of all others", () => got.every(({ length }) => length === 11));
     for (const [index, messages] of got.entries()) {
-      assert.deepEqual(messages.flat().toSorted((a, b) => a - b), [...started.keys()].filter((other) => other !== index));
+      assert.deepEqual(
+        messages.flat().toSorted((a, b) => a - b),
+        [...started.keys()].filter((other) => other !== index),
+      );
     }
     const much = Buffer.alloc(3_000_000, "much ");
     for (const client of started.slice(0, 3)) {
@@ -116,7 +133,11 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
   test("nothing is forwarded for clients that start with a WebSocket or cannot use long-polling", async () => {
     const detours = () => Promise.all(servers.map((server) => counter(server, "detours")));
     const connects = async (url, transport, options = { tryAllTransports: true }) => {
-      const client = startConnecting(url, { transports: ["websocket", "polling"], reconnection: true, ...options });
+      const client = startConnecting(url, {
+        transports: ["websocket", "polling"],
+        reconnection: true,
+        ...options,
+      });
       clients.push(client);
       if (!options.tryAllTransports) {
         client.on("connect_error", () => (client.io.opts.transports = ["polling", "websocket"]));
@@ -151,7 +172,10 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.deepEqual(answers[1], answers[0]);
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
     const headers = new Map(answers[1]);
-    assert.deepEqual([headers.get("content-encoding"), headers.get("access-control-allow-origin")], ["gzip", options.cors.origin]);
+    assert.deepEqual(
+      [headers.get("content-encoding"), headers.get("access-control-allow-origin")],
+      ["gzip", options.cors.origin],
+    );
   });
 
   test("an HTTP/2 request is forwarded", async () => {
@@ -159,7 +183,10 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     const id = await begin(home.url);
     const http2 = connect(url, { rejectUnauthorized: false });
     const send = async (method, body) => {
-      const stream = http2.request({ ":path": `/socket.io/?EIO=4&transport=polling&sid=${id}`, ":method": method });
+      const stream = http2.request({
+        ":path": `/socket.io/?EIO=4&transport=polling&sid=${id}`,
+        ":method": method,
+      });
       const answered = once(stream, "response");
       stream.end(body);
       const [headers] = await answered;
@@ -175,7 +202,9 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     const [home, , { url }] = servers;
     const id = await begin(home.url);
     const client = connectTcp(new URL(url).port, "127.0.0.1");
-    client.write(`GET /socket.io/?EIO=4&transport=polling&sid=${id} HTTP/1.1\r\nHost: a\r\nX: \x01\r\nConnection: close\r\n\r\n`);
+    client.write(
+      `GET /socket.io/?EIO=4&transport=polling&sid=${id} HTTP/1.1\r\nHost: a\r\nX: \x01\r\nConnection: close\r\n\r\n`,
+    );
     assert.match((await client.toArray()).join(""), /^HTTP\/1.1 400 .*Session ID unknown/s);
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
   });
@@ -187,7 +216,10 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     const forged = `${id.slice(0, -8)}AAAAAAAA`;
     for (const wrong of [forged, id.slice(0, 20), "nonsense", "\u00fc %"]) {
       const answer = await poll(other.url, wrong);
-      assert.deepEqual([answer.status, await answer.json()], [400, { code: 1, message: "Session ID unknown" }]);
+      assert.deepEqual(
+        [answer.status, await answer.json()],
+        [400, { code: 1, message: "Session ID unknown" }],
+      );
       assert.equal(await upgrade(other.url, wrong), 400);
     }
     assert.equal(await counter(other, "detours"), before);
@@ -229,12 +261,19 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
 
   test("clients of a killed or closing server reconnect to other servers", async () => {
     const [, closing, killed] = servers;
-    const sessions = () => Promise.all([closing, killed].map(async (server) => (await stateOf(server)).sessions));
+    const sessions = () =>
+      Promise.all([closing, killed].map(async (server) => (await stateOf(server)).sessions));
     const before = await sessions();
     const started = [];
     // The order of the requests decides where the balancer puts a session.
     await until("both servers have some of the clients", async () => {
-      started.push(...(await startClients(url, 12, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 })));
+      started.push(
+        ...(await startClients(url, 12, {
+          reconnection: true,
+          reconnectionDelay: 20,
+          reconnectionDelayMax: 100,
+        })),
+      );
       return (await sessions()).every((count, index) => count > before[index]);
     });
     const leave = async ({ url, child }, end) => {
@@ -245,76 +284,104 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     };
     assert.deepEqual(await leave(killed, (child) => child.kill("SIGKILL")), [null, "SIGKILL"]);
     assert.deepEqual(await leave(closing, (child) => child.send("close")), [0, null]);
-    const isAnswered = (client) => client.timeout(1000).emitWithAck("echo", 1).then(Boolean, () => false);
-    await until("the last server answers all", async () => (await Promise.all(started.map(isAnswered))).every(Boolean));
+    const isAnswered = (client) =>
+      client
+        .timeout(1000)
+        .emitWithAck("echo", 1)
+        .then(Boolean, () => false);
+    await until("the last server answers all", async () =>
+      (await Promise.all(started.map(isAnswered))).every(Boolean),
+    );
     const got = started.slice(1).map((client) => listen(client, "said"));
     started[0].emit("say", "still here");
     await until("all others have the message", () => got.every(({ length }) => length === 1));
   });
 });
 
-test("a stalled server does not block the others, and its clients reconnect", { timeout: 250_000 }, async (t) => {
-  const options = { pingInterval: 500, pingTimeout: 4000 };
-  const [home, other, frozen] = await startServers([options, options, options]);
-  const closing = await startHere([home.address]);
-  t.after(() => closing.io.close());
-  await until("all are linked", () => closing.node.members().length === 4 && !closing.node.whyNotReady());
-  const urls = [frozen.url];
-  const url = await balance(urls);
-  const moving = await startClients(url, 6, { reconnection: true, reconnectionDelay: 20, reconnectionDelayMax: 100 });
-  // From here on, their requests are forwarded by other servers.
-  urls.splice(0, 1, home.url, other.url);
-  const staying = await startClients(url, 6);
-  const ids = moving.map(({ id }) => id);
-  await Promise.all(moving.map((client) => client.emitWithAck("echo", 1)));
+test(
+  "a stalled server does not block the others, and its clients reconnect",
+  { timeout: 250_000 },
+  async (t) => {
+    const options = { pingInterval: 500, pingTimeout: 4000 };
+    const [home, other, frozen] = await startServers([options, options, options]);
+    const closing = await startHere([home.address]);
+    t.after(() => closing.io.close());
+    await until("all are linked", () => closing.node.members().length === 4 && !closing.node.whyNotReady());
+    const urls = [frozen.url];
+    const url = await balance(urls);
+    const moving = await startClients(url, 6, {
+      reconnection: true,
+      reconnectionDelay: 20,
+      reconnectionDelayMax: 100,
+    });
+    // From here on, their requests are forwarded by other servers.
+    urls.splice(0, 1, home.url, other.url);
+    const staying = await startClients(url, 6);
+    const ids = moving.map(({ id }) => id);
+    await Promise.all(moving.map((client) => client.emitWithAck("echo", 1)));
 
-  frozen.child.kill("SIGSTOP");
-  // `close` waits for the frozen server to receive this broadcast.
-  closing.io.emit("news");
-  const closed = closing.io.close();
-  await until("its clients are back", async () => {
-    assert.deepEqual(await Promise.all(staying.map((client, index) => client.emitWithAck("echo", index))), [0, 1, 2, 3, 4, 5]);
-    return moving.every((client, index) => client.connected && client.id !== ids[index]);
-  });
-  assert.ok(staying.every(({ connected }) => connected));
-  await closed;
-});
+    frozen.child.kill("SIGSTOP");
+    // `close` waits for the frozen server to receive this broadcast.
+    closing.io.emit("news");
+    const closed = closing.io.close();
+    await until("its clients are back", async () => {
+      assert.deepEqual(
+        await Promise.all(staying.map((client, index) => client.emitWithAck("echo", index))),
+        [0, 1, 2, 3, 4, 5],
+      );
+      return moving.every((client, index) => client.connected && client.id !== ids[index]);
+    });
+    assert.ok(staying.every(({ connected }) => connected));
+    await closed;
+  },
+);
 
-test("a server with a blocked event loop keeps forwarding WebSocket traffic", { timeout: 250_000 }, async () => {
-  const [home, other] = await startServers([{}, {}]);
-  const transportOptions = { websocket: { port: new URL(other.url).port } };
-  const [, client] = await startClients(home.url, 2, { transportOptions });
-  // Without descriptors, the engine cannot take over the client's connection.
-  if (platform.hasDescriptors) {
-    other.child.send("block");
-    assert.deepEqual(await once(other.child, "message"), ["blocks", undefined]);
-  }
-  for (const data of ["a", "b".repeat(1_000_000)]) {
-    assert.equal(await client.emitWithAck("echo", data), data);
-  }
-  home.child.kill("SIGKILL");
-  assert.equal((await once(client, "disconnect"))[0], "transport close");
-});
+test(
+  "a server with a blocked event loop keeps forwarding WebSocket traffic",
+  { timeout: 250_000 },
+  async () => {
+    const [home, other] = await startServers([{}, {}]);
+    const transportOptions = { websocket: { port: new URL(other.url).port } };
+    const [, client] = await startClients(home.url, 2, { transportOptions });
+    // Without descriptors, the engine cannot take over the client's connection.
+    if (platform.hasDescriptors) {
+      other.child.send("block");
+      assert.deepEqual(await once(other.child, "message"), ["blocks", undefined]);
+    }
+    for (const data of ["a", "b".repeat(1_000_000)]) {
+      assert.equal(await client.emitWithAck("echo", data), data);
+    }
+    home.child.kill("SIGKILL");
+    assert.equal((await once(client, "disconnect"))[0], "transport close");
+  },
+);
 
-test("forwarding supports several Socket.IO servers per process, HTTP servers attached later, and custom ids", { timeout: 250_000 }, async (t) => {
-  const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET });
-  const servers = ["one", "two"].map((name) => {
-    const [io, http] = [new Server({ adapter }), createServer()];
-    io.attach(http.listen(0, "127.0.0.1"));
-    let last = 0;
-    io.engine.generateId = ({ url }) => `${name} ${url.includes("transport") && ++last}`;
-    return { io, http };
-  });
-  t.after(() => Promise.all(servers.map(({ io }) => io.close())));
-  await Promise.all(servers.map(({ http }) => http.listening || once(http, "listening")));
-  const url = await balance(servers.map(({ http }) => `http://127.0.0.1:${http.address().port}`));
-  const started = await startClients(url, 6);
-  const sessions = servers.flatMap(({ io }) => Object.keys(io.engine.clients));
-  const ids = started.map(({ io }) => io.engine.id);
-  assert.ok(ids.every((id) => /^(one|two) \d+[\w-]{16}$/.test(id)), `${ids}`);
-  assert.deepEqual(ids.map((id) => id.slice(0, -16)).toSorted(), sessions.toSorted());
-  started.forEach((client) => client.disconnect());
-});
+test(
+  "forwarding supports several Socket.IO servers per process, HTTP servers attached later, and custom ids",
+  { timeout: 250_000 },
+  async (t) => {
+    const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET });
+    const servers = ["one", "two"].map((name) => {
+      const [io, http] = [new Server({ adapter }), createServer()];
+      io.attach(http.listen(0, "127.0.0.1"));
+      let last = 0;
+      io.engine.generateId = ({ url }) => `${name} ${url.includes("transport") && ++last}`;
+      return { io, http };
+    });
+    t.after(() => Promise.all(servers.map(({ io }) => io.close())));
+    await Promise.all(servers.map(({ http }) => http.listening || once(http, "listening")));
+    const url = await balance(servers.map(({ http }) => `http://127.0.0.1:${http.address().port}`));
+    const started = await startClients(url, 6);
+    const sessions = servers.flatMap(({ io }) => Object.keys(io.engine.clients));
+    const ids = started.map(({ io }) => io.engine.id);
+    assert.ok(
+      ids.every((id) => /^(one|two) \d+[\w-]{16}$/.test(id)),
+      `${ids}`,
+    );
+    assert.deepEqual(ids.map((id) => id.slice(0, -16)).toSorted(), sessions.toSorted());
+    started.forEach((client) => client.disconnect());
+  },
+);
 
 test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, async () => {
   const primary = fork(fileURLToPath(new URL("sticky-server.mjs", import.meta.url)));
@@ -332,7 +399,10 @@ test("@socket.io/sticky finds the worker of a session", { timeout: 250_000 }, as
     const workers = await Promise.all(started.map((client) => client.timeout(20_000).emitWithAck("worker")));
     assert.deepEqual(new Set(workers), new Set([1, 2]));
   }
-  assert.deepEqual(started.map(({ id }) => id), ids);
+  assert.deepEqual(
+    started.map(({ id }) => id),
+    ids,
+  );
   started.forEach((client) => client.disconnect());
 });
 
@@ -342,7 +412,10 @@ test("a server on uWebSockets.js reports that it needs sticky sessions", { timeo
   // A stub with only the methods that Socket.IO calls.
   const app = { any: () => app, get: () => app, ws: () => app };
   for (const [anyServer, transports] of [[true], [false], [true, ["websocket"]]]) {
-    const io = new Server({ ...(transports && { transports }), adapter: createAdapter({ listen: "127.0.0.1:0", anyServer }) });
+    const io = new Server({
+      ...(transports && { transports }),
+      adapter: createAdapter({ listen: "127.0.0.1:0", anyServer }),
+    });
     io.of("/other");
     io.attachApp(app);
     await io.close();

@@ -20,36 +20,49 @@ async function forkServer(t, seeds) {
   return { child, ...server };
 }
 
-test("default clients work behind a round-robin balancer, and the servers exit after closing", { timeout: 200_000 }, async (t) => {
-  const first = await forkServer(t, []);
-  const servers = [first, await forkServer(t, [first.address])];
-  for (const { status } of servers) {
-    await until("it is linked", async () => (await metrics(status)).includes('state="up"} 1'));
-  }
-  const url = await balance(servers.map(({ url }) => url));
-  const clients = Array.from({ length: 12 }, (_, index) => startConnecting(url, { transports: index ? ["polling", "websocket"] : ["polling"] }));
-  t.after(() => clients.forEach((client) => client.disconnect()));
-  await until("all are connected", () => clients.every(({ connected }) => connected));
-  await until("they have upgraded", () => clients.slice(1).every(({ io }) => io.engine.transport.name === "websocket"));
+test(
+  "default clients work behind a round-robin balancer, and the servers exit after closing",
+  { timeout: 200_000 },
+  async (t) => {
+    const first = await forkServer(t, []);
+    const servers = [first, await forkServer(t, [first.address])];
+    for (const { status } of servers) {
+      await until("it is linked", async () => (await metrics(status)).includes('state="up"} 1'));
+    }
+    const url = await balance(servers.map(({ url }) => url));
+    const clients = Array.from({ length: 12 }, (_, index) =>
+      startConnecting(url, { transports: index ? ["polling", "websocket"] : ["polling"] }),
+    );
+    t.after(() => clients.forEach((client) => client.disconnect()));
+    await until("all are connected", () => clients.every(({ connected }) => connected));
+    await until("they have upgraded", () =>
+      clients.slice(1).every(({ io }) => io.engine.transport.name === "websocket"),
+    );
 
-  const got = clients.map((client) => listen(client, "said"));
-  clients.forEach((client, index) => client.emit("say", index));
-  await until("each has the messages of all others", () => got.every(({ length }) => length === 11));
-  got.forEach((messages, index) => assert.deepEqual(new Set(messages.flat()), new Set([...clients.keys()].filter((other) => other !== index))));
-  const large = Buffer.alloc(300_000, "seven b");
-  for (const client of clients.slice(0, 3)) {
-    assert.ok(large.equals(await client.emitWithAck("echo", large)));
-  }
-  for (const { child, status } of servers) {
-    child.send("ask");
-    assert.deepEqual((await once(child, "message"))[0].seen, [`${ADDRESS} false`]);
-    assert.match(await metrics(status), /^roomcast_detours_failed_total 0$/m);
-  }
-  for (const { child } of servers) {
-    child.send("close");
-    assert.deepEqual(await once(child, "exit"), [0, null]);
-  }
-});
+    const got = clients.map((client) => listen(client, "said"));
+    clients.forEach((client, index) => client.emit("say", index));
+    await until("each has the messages of all others", () => got.every(({ length }) => length === 11));
+    got.forEach((messages, index) =>
+      assert.deepEqual(
+        new Set(messages.flat()),
+        new Set([...clients.keys()].filter((other) => other !== index)),
+      ),
+    );
+    const large = Buffer.alloc(300_000, "seven b");
+    for (const client of clients.slice(0, 3)) {
+      assert.ok(large.equals(await client.emitWithAck("echo", large)));
+    }
+    for (const { child, status } of servers) {
+      child.send("ask");
+      assert.deepEqual((await once(child, "message"))[0].seen, [`${ADDRESS} false`]);
+      assert.match(await metrics(status), /^roomcast_detours_failed_total 0$/m);
+    }
+    for (const { child } of servers) {
+      child.send("close");
+      assert.deepEqual(await once(child, "exit"), [0, null]);
+    }
+  },
+);
 
 describe("two servers", { timeout: 200_000 }, () => {
   let home, other;
@@ -73,14 +86,20 @@ describe("two servers", { timeout: 200_000 }, () => {
     return { client, socket: socket(), clientWs: client.io.engine.transport.ws, ownerWs };
   }
 
-  const ended = () => until("all pipes have closed", () => [home, other].every(({ node }) => node.anyServer.isIdle));
+  const ended = () =>
+    until("all pipes have closed", () => [home, other].every(({ node }) => node.anyServer.isIdle));
 
-  for (const [from, to] of [["clientWs", "ownerWs"], ["ownerWs", "clientWs"]]) {
+  for (const [from, to] of [
+    ["clientWs", "ownerWs"],
+    ["ownerWs", "clientWs"],
+  ]) {
     test(`backpressure reaches the sender, and nothing is lost: ${from} to ${to}`, async (t) => {
       const ends = await upgraded(t);
       const text = "abcdefg".repeat(70_000);
       const got = [];
-      [ends.client, ends.socket].forEach((end) => end.on("said", (number, data) => got.push(data === text && number)));
+      [ends.client, ends.socket].forEach((end) =>
+        end.on("said", (number, data) => got.push(data === text && number)),
+      );
       ends[to].pause();
       const sent = [];
       let blockedChecks = 0;

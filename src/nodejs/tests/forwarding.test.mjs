@@ -14,7 +14,15 @@ import { forwardsOf } from "../dist/forwarding/index.js";
 import { closeInSlices, createAdapter } from "../dist/index.js";
 import { balance } from "./balancer.mjs";
 import { makeCertificate } from "./certificate.mjs";
-import { SECRET, listen, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+import {
+  SECRET,
+  listen,
+  startClient,
+  startCluster,
+  startConnecting,
+  startServer,
+  until,
+} from "./cluster.mjs";
 import { begin, poll, upgrade } from "./polling.mjs";
 
 describe("two servers", { timeout: 250_000 }, () => {
@@ -50,7 +58,10 @@ describe("two servers", { timeout: 250_000 }, () => {
   const session = (id) => home.io.engine.clients[id];
 
   async function ended() {
-    await until("the session and its streams have ended", () => home.io.engine.clientsCount === 0 && [...forwardsOf(other.io.engine)].length === 0);
+    await until(
+      "the session and its streams have ended",
+      () => home.io.engine.clientsCount === 0 && [...forwardsOf(other.io.engine)].length === 0,
+    );
   }
 
   test("a session ends when its client's connection breaks", async () => {
@@ -70,7 +81,11 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("a session ends when a proxy retries a request whose response was lost", async () => {
     const pollWithToken = async (url, id, text) =>
-      (await fetch(`${url}/socket.io/?EIO=4&transport=polling&t=${text}${id ? `&sid=${encodeURIComponent(id)}` : ""}`)).text();
+      (
+        await fetch(
+          `${url}/socket.io/?EIO=4&transport=polling&t=${text}${id ? `&sid=${encodeURIComponent(id)}` : ""}`,
+        )
+      ).text();
     const open = async (text) => {
       const id = JSON.parse((await pollWithToken(home.url, undefined, text)).slice(1)).sid;
       await poll(home.url, id, "40");
@@ -84,7 +99,10 @@ describe("two servers", { timeout: 250_000 }, () => {
     await ended();
 
     // Some clients send the same cache-busting token with every request, or the time in seconds.
-    for (const [first, text] of [["t", "t"], ["1700000000", "1700000001"]]) {
+    for (const [first, text] of [
+      ["t", "t"],
+      ["1700000000", "1700000001"],
+    ]) {
       const same = await open(first);
       assert.match(await pollWithToken(other.url, same, text), /^40/);
       home.io.emit("said");
@@ -107,10 +125,16 @@ describe("two servers", { timeout: 250_000 }, () => {
     seen.length = 0;
     for (const { url } of [home, other]) {
       const answer = await poll(url, id, "3", { cookie: "c=3; d=4" });
-      assert.deepEqual([answer.status, answer.headers.getSetCookie()], [200, ["a=1; Path=/; HttpOnly", "b=2; Secure"]]);
+      assert.deepEqual(
+        [answer.status, answer.headers.getSetCookie()],
+        [200, ["a=1; Path=/; HttpOnly", "b=2; Secure"]],
+      );
     }
     assert.deepEqual(seen, ["c=3; d=4", "c=3; d=4"]);
-    const answer = await fetch(`${other.url}/socket.io/?page=a?b&EIO=4&transport=polling&sid=${id}`, { method: "POST", body: "1" });
+    const answer = await fetch(`${other.url}/socket.io/?page=a?b&EIO=4&transport=polling&sid=${id}`, {
+      method: "POST",
+      body: "1",
+    });
     assert.deepEqual([answer.status, await answer.text()], [200, "ok"]);
     await ended();
   });
@@ -120,7 +144,8 @@ describe("two servers", { timeout: 250_000 }, () => {
     const intercepted = next();
     // Without `noDelay`, the kernel may still be buffering the last message when the connection breaks.
     const client = connect({ port: new URL(other.url).port, host: "127.0.0.1", noDelay: true });
-    const say = (text) => client.write(Buffer.from([0x81, 0x80 + text.length, 0, 0, 0, 0, ...Buffer.from(text)]));
+    const say = (text) =>
+      client.write(Buffer.from([0x81, 0x80 + text.length, 0, 0, 0, 0, ...Buffer.from(text)]));
     client.write(
       `GET /socket.io/?EIO=4&transport=websocket&sid=${id} HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n` +
         `Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: ${"A".repeat(22)}==\r\n\r\n`,
@@ -143,7 +168,9 @@ describe("two servers", { timeout: 250_000 }, () => {
   test("a client that disconnects before the response ends its request", async () => {
     const id = await start(home);
     const intercepted = next();
-    const socket = new WebSocket(`${other.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${id}`);
+    const socket = new WebSocket(
+      `${other.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${id}`,
+    );
     const [{ socket: forwarded }] = await intercepted;
     const closed = once(forwarded, "close");
     socket.on("error", () => {}).terminate();
@@ -184,7 +211,10 @@ describe("two servers", { timeout: 250_000 }, () => {
     for (const server of [home, other]) {
       const id = await start(home);
       const client = send(server, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
-      await until("the request is there", () => session(id).transport.dataReq || [...forwardsOf(server.io.engine)].length === 1);
+      await until(
+        "the request is there",
+        () => session(id).transport.dataReq || [...forwardsOf(server.io.engine)].length === 1,
+      );
       client.destroy();
       await ended();
     }
@@ -227,7 +257,10 @@ describe("two servers", { timeout: 250_000 }, () => {
     const { opts } = other.io.engine;
     const { httpRequestBodyTimeout } = opts;
     opts.httpRequestBodyTimeout = 50;
-    const client = send(other, `POST ${path(await start(home))} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
+    const client = send(
+      other,
+      `POST ${path(await start(home))} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`,
+    );
     assert.match(String(await once(client, "data")), /^HTTP\/1.1 408/);
     await ended();
     opts.httpRequestBodyTimeout = httpRequestBodyTimeout;
@@ -246,7 +279,9 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("forwarding works when the HTTP server is given streams that are not OS sockets", async (t) => {
-    const proxy = createTcpServer((tcp) => other.io.httpServer.emit("connection", Duplex.from({ readable: tcp, writable: tcp })));
+    const proxy = createTcpServer((tcp) =>
+      other.io.httpServer.emit("connection", Duplex.from({ readable: tcp, writable: tcp })),
+    );
     t.after(() => proxy.close());
     await once(proxy.listen(0, "127.0.0.1"), "listening");
     const id = await start(home);
@@ -259,7 +294,10 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("an HTTPS server owns sessions and forwards requests", async () => {
     const https = createHttpsServer(makeCertificate());
-    const io = new Server(https, { adapter: createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [home.node.address] }), ...options });
+    const io = new Server(https, {
+      adapter: createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [home.node.address] }),
+      ...options,
+    });
     await once(https.listen(0, "127.0.0.1"), "listening");
     const secure = [];
     [io, home.io].forEach((io) => io.on("connection", ({ handshake }) => secure.push(handshake.secure)));
@@ -298,7 +336,9 @@ describe("two servers", { timeout: 250_000 }, () => {
     const { generateId } = io.engine;
     io.engine.generateId = (req) => "eu-" + generateId(req);
     await once(http.listen(0, "127.0.0.1"), "listening");
-    const client = startConnecting(await balance([`http://127.0.0.1:${http.address().port}`, home.url]), { transports: ["polling"] });
+    const client = startConnecting(await balance([`http://127.0.0.1:${http.address().port}`, home.url]), {
+      transports: ["polling"],
+    });
     await once(client, "connect");
     const [[id, { id: same }]] = Object.entries(io.engine.clients);
     assert.match(id, /^eu-[\w-]{20}$/);
@@ -370,7 +410,9 @@ describe("two servers", { timeout: 250_000 }, () => {
   test("the close callback of an HTTP server fires when its clients have their sessions on other servers", async () => {
     const closing = await startServer([home.node.address], { connectionStateRecovery: {} });
     await startClient(closing);
-    const closed = new Promise((resolve) => closing.io.httpServer.close(() => resolve(closing.node.members())));
+    const closed = new Promise((resolve) =>
+      closing.io.httpServer.close(() => resolve(closing.node.members())),
+    );
     const over = closing.io.close();
     assert.deepEqual(await closed, [], "it has left");
     await over;

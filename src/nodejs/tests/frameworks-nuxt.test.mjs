@@ -6,7 +6,12 @@ import { checkRecipe, readRecipe } from "./frameworks/recipe.mjs";
 import { run } from "./project.mjs";
 
 /** These settings only shorten the build. */
-const CONFIG = { telemetry: false, devtools: { enabled: false }, sourcemap: false, vite: { build: { minify: false } } };
+const CONFIG = {
+  telemetry: false,
+  devtools: { enabled: false },
+  sourcemap: false,
+  vite: { build: { minify: false } },
+};
 
 test("the Nuxt recipe works from a production build", needsFrameworks, async (t) => {
   const { files, command } = readRecipe("Nuxt");

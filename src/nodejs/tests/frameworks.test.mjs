@@ -11,7 +11,15 @@ import { PACKAGE, run } from "./project.mjs";
 test("the NestJS recipe compiles, and works from its build", needsFrameworks, async (t) => {
   const { files, command } = readRecipe("NestJS");
   const decorators = { experimentalDecorators: true, emitDecoratorMetadata: true };
-  const compilerOptions = { ...decorators, module: "nodenext", target: "es2023", lib: ["es2023"], outDir: "dist", strict: true, skipLibCheck: true };
+  const compilerOptions = {
+    ...decorators,
+    module: "nodenext",
+    target: "es2023",
+    lib: ["es2023"],
+    outDir: "dist",
+    strict: true,
+    skipLibCheck: true,
+  };
   const application = makeApplication(["@nestjs/platform-express", "@nestjs/platform-socket.io"], {
     ...files,
     "package.json": JSON.stringify({ type: "module" }),
@@ -19,7 +27,9 @@ test("the NestJS recipe compiles, and works from its build", needsFrameworks, as
   });
   run(process.execPath, ["--no-opt", join(PACKAGE, "node_modules/typescript/bin/tsc")], application);
   // Nest raises the signal again after its shutdown.
-  await checkRecipe(t, await deploy(application, ".", ["dist", "package.json", "node_modules"]), command, { exit: "SIGTERM" });
+  await checkRecipe(t, await deploy(application, ".", ["dist", "package.json", "node_modules"]), command, {
+    exit: "SIGTERM",
+  });
 });
 
 test("the Fastify recipe works", needsFrameworks, async (t) => {
@@ -51,7 +61,10 @@ test("the Sails recipe works, and room commands reach the other server", needsFr
       ["leaveAll", ["c"], ""],
     ]) {
       assert.equal(await one.client.emitWithAck("call", name, args), undefined);
-      await poll(`${name} has left the rooms "${rooms}"`, async () => String(await two.client.emitWithAck("rooms")) === rooms);
+      await poll(
+        `${name} has left the rooms "${rooms}"`,
+        async () => String(await two.client.emitWithAck("rooms")) === rooms,
+      );
       assert.deepEqual(await one.client.emitWithAck("rooms"), []);
     }
   };
@@ -59,22 +72,29 @@ test("the Sails recipe works, and room commands reach the other server", needsFr
   assert.equal(output.match(/lowered/g).length, 1, "Sails shuts down once");
 });
 
-test("the Feathers recipe works, and the other server respects publishers and hidden fields", needsFrameworks, async (t) => {
-  const { files, command } = readRecipe("Feathers");
-  files["app.mjs"] += `
+test(
+  "the Feathers recipe works, and the other server respects publishers and hidden fields",
+  needsFrameworks,
+  async (t) => {
+    const { files, command } = readRecipe("Feathers");
+    files["app.mjs"] += `
     const hide = ({ password, ...visible }) => visible;
     const protect = (context) => void (context.dispatch = context.result.map?.(hide) ?? hide(context.result));
     app.use("users", { create: async (user) => user });
     app.service("users").hooks({ after: { create: [protect] } }).publish((user) => (user.isPrivate ? null : app.channel("everyone")));
   `;
-  const check = async (one, two) => {
-    const got = listen(two.client, "users created");
-    await post(one.url, { name: "ann", password: "secret" }, "/users");
-    await post(one.url, { name: "bob", isPrivate: true }, "/users");
-    await one.client.emitWithAck("create", "users", [{ name: "cyd", password: "secret" }, { name: "dan" }]);
-    await until("the last user has arrived", () => got.at(-1)?.[0].name === "dan");
-    // Feathers itself sends no data for an item of a bulk call that has hidden fields.
-    assert.deepEqual(got.flat(), [{ name: "ann" }, {}, { name: "dan" }]);
-  };
-  await checkRecipe(t, makeApplication(["@feathersjs/koa", "@feathersjs/socketio"], files), command, { event: "messages created", check });
-});
+    const check = async (one, two) => {
+      const got = listen(two.client, "users created");
+      await post(one.url, { name: "ann", password: "secret" }, "/users");
+      await post(one.url, { name: "bob", isPrivate: true }, "/users");
+      await one.client.emitWithAck("create", "users", [{ name: "cyd", password: "secret" }, { name: "dan" }]);
+      await until("the last user has arrived", () => got.at(-1)?.[0].name === "dan");
+      // Feathers itself sends no data for an item of a bulk call that has hidden fields.
+      assert.deepEqual(got.flat(), [{ name: "ann" }, {}, { name: "dan" }]);
+    };
+    await checkRecipe(t, makeApplication(["@feathersjs/koa", "@feathersjs/socketio"], files), command, {
+      event: "messages created",
+      check,
+    });
+  },
+);

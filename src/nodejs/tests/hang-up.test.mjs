@@ -79,7 +79,10 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
       const via = await (kind === "server" ? startServer : startFramework)([owner.node.address]);
       t.after(() => (via.close ? via.close() : via.io.close()));
       await until("they are linked", () => via.node.members().length === 2 && !via.node.whyNotReady());
-      await assertGetsAllWithoutFrame(owner, await connected(via, await upgrade(via.url, await begin(owner.url))));
+      await assertGetsAllWithoutFrame(
+        owner,
+        await connected(via, await upgrade(via.url, await begin(owner.url))),
+      );
     });
   }
 
@@ -101,7 +104,9 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
 
   test("gets no close frame if its upgrade finishes after the close", async (t) => {
     const { io, url } = await start(t);
-    const webSocket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${await begin(url)}`);
+    const webSocket = new WebSocket(
+      `${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket&sid=${await begin(url)}`,
+    );
     await once(webSocket, "open");
     webSocket.send("2probe");
     await once(webSocket, "message");
@@ -113,7 +118,9 @@ describe("a WebSocket", { timeout: 250_000 }, () => {
   test("gets a message that is no packet if its library hides the connection", async (t) => {
     class Hiding extends WebSocketServer {
       handleUpgrade(request, socket, head, accept) {
-        super.handleUpgrade(request, socket, head, (webSocket) => accept(Object.assign(webSocket, { ping: undefined })));
+        super.handleUpgrade(request, socket, head, (webSocket) =>
+          accept(Object.assign(webSocket, { ping: undefined })),
+        );
       }
     }
     const server = await start(t, { wsEngine: Hiding });
@@ -142,7 +149,10 @@ describe("a WebSocket that cannot confirm anything is closed with its session", 
       webSocket = transport.socket;
       const send = (data) => (data.includes("dropped") ? 2 : (webSocket.send(data), 1));
       transport.socket = { getBufferedAmount: () => 0, close: () => webSocket.close(), send };
-      transport.send = (packets) => packets.forEach((packet) => transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)));
+      transport.send = (packets) =>
+        packets.forEach((packet) =>
+          transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)),
+        );
     });
     const { socket } = await startClient(server, "/", { auth: { roomcast: "" } });
     await rejoin(socket, "talk");
@@ -156,7 +166,9 @@ describe("a WebSocket that cannot confirm anything is closed with its session", 
     const webSocket = Object.assign(session.transport.socket, { ping: undefined, terminate: undefined });
     client.pause();
     try {
-      await assertClosesWithSession(session, webSocket, () => [...TEXTS, ...TEXTS].forEach((text) => server.io.local.emit("said", text)));
+      await assertClosesWithSession(session, webSocket, () =>
+        [...TEXTS, ...TEXTS].forEach((text) => server.io.local.emit("said", text)),
+      );
     } finally {
       client.terminate();
     }

@@ -12,8 +12,18 @@ import { begin, poll } from "./polling.mjs";
 const TOKEN = "Change-Me";
 process.env.ROOMCAST_EMIT_TOKEN = TOKEN;
 
-const POST = { "CONTENT-TYPE": "Text/PLAIN; CharSet=Utf-8", "transfer-ENCODING": "CHUNKED", EXPECT: "100-CONTINUE", CONNECTION: "CLOSE" };
-const UPGRADE = { CONNECTION: "Keep-Alive, UPGRADE", UPGRADE: "WebSocket", "SEC-WEBSOCKET-VERSION": "13", "SEC-WEBSOCKET-KEY": `${"A".repeat(22)}==` };
+const POST = {
+  "CONTENT-TYPE": "Text/PLAIN; CharSet=Utf-8",
+  "transfer-ENCODING": "CHUNKED",
+  EXPECT: "100-CONTINUE",
+  CONNECTION: "CLOSE",
+};
+const UPGRADE = {
+  CONNECTION: "Keep-Alive, UPGRADE",
+  UPGRADE: "WebSocket",
+  "SEC-WEBSOCKET-VERSION": "13",
+  "SEC-WEBSOCKET-KEY": `${"A".repeat(22)}==`,
+};
 
 const SERVERS = {
   "Node.js": async (t, seed) => {
@@ -43,20 +53,32 @@ for (const [language, start] of Object.entries(SERVERS)) {
     t.after(() => client.disconnect());
     const got = listen(client, "said");
     await once(client, "connect");
-    const emit = (AUTHORIZATION) => post(`http://${status}/emit`, { AUTHORIZATION, "CONTENT-TYPE": "Application/JSON" }, '{"event":"said"}');
-    for (const wrong of [`Bearer ${TOKEN.toLowerCase()}`, `Basic ${TOKEN}`, `bearer${TOKEN}`, "bearer"]) assert.equal(await emit(wrong), 401, wrong);
-    for (const scheme of ["bearer", "BEARER", "bEaReR  "]) assert.equal(await emit(`${scheme} ${TOKEN}`), 200, scheme);
+    const emit = (AUTHORIZATION) =>
+      post(
+        `http://${status}/emit`,
+        { AUTHORIZATION, "CONTENT-TYPE": "Application/JSON" },
+        '{"event":"said"}',
+      );
+    for (const wrong of [`Bearer ${TOKEN.toLowerCase()}`, `Basic ${TOKEN}`, `bearer${TOKEN}`, "bearer"])
+      assert.equal(await emit(wrong), 401, wrong);
+    for (const scheme of ["bearer", "BEARER", "bEaReR  "])
+      assert.equal(await emit(`${scheme} ${TOKEN}`), 200, scheme);
     await until("the client has the events", () => got.length === 3);
   });
 
   test(`in ${language}, forwarding ignores letter case`, options, async (t) => {
     const owner = await start(t);
     const other = await start(t, owner.address);
-    await until("requests are forwarded", async () => (await poll(other.url, await begin(owner.url), "40")).ok);
+    await until(
+      "requests are forwarded",
+      async () => (await poll(other.url, await begin(owner.url), "40")).ok,
+    );
     const id = await begin(owner.url);
     const url = `${other.url}/socket.io/?EIO=4&sid=${id}&transport=`;
     assert.equal(await post(`${url}polling`, {}, "40"), 200);
-    await until("the client is connected", async () => (await (await poll(other.url, id)).text()).includes('40{"sid"'));
+    await until("the client is connected", async () =>
+      (await (await poll(other.url, id)).text()).includes('40{"sid"'),
+    );
     const [response, socket] = await once(request(`${url}websocket`, { headers: UPGRADE }).end(), "upgrade");
     socket.destroy();
     assert.equal(response.statusCode, 101);

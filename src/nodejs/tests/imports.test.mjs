@@ -23,13 +23,18 @@ test("a cycle is reported with its files, and a shared import is not a cycle", (
 
 /** Maps each file to the files that it imports. */
 function readImports() {
-  const files = readdirSync(LIB, { recursive: true }).map((name) => name.replaceAll("\\", "/")).filter((name) => name.endsWith(".ts"));
+  const files = readdirSync(LIB, { recursive: true })
+    .map((name) => name.replaceAll("\\", "/"))
+    .filter((name) => name.endsWith(".ts"));
   const resolve = (file, specifier) => {
     const path = posix.join(posix.dirname(file), specifier);
     const target = [`${path}.ts`, posix.join(path, "index.ts")].find((name) => files.includes(name));
     return target ?? assert.fail(`${file} imports ${specifier}, which is not in lib`);
   };
-  const importsOf = (file) => Array.from(readFileSync(new URL(file, LIB), "utf8").matchAll(RELATIVE_IMPORT), ([, path]) => resolve(file, path));
+  const importsOf = (file) =>
+    Array.from(readFileSync(new URL(file, LIB), "utf8").matchAll(RELATIVE_IMPORT), ([, path]) =>
+      resolve(file, path),
+    );
   return new Map(files.map((file) => [file, importsOf(file)]));
 }
 

@@ -15,7 +15,9 @@ function prepare(variables, failing = "nothing") {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-prepare-"));
   const notes = join(folder, "notes");
   writeFileSync(notes, "");
-  writeFileSync(join(folder, "npm"), `#!/bin/sh\necho "$*" >> ${notes}\n[ "$*" != "${failing}" ]\n`, { mode: 0o755 });
+  writeFileSync(join(folder, "npm"), `#!/bin/sh\necho "$*" >> ${notes}\n[ "$*" != "${failing}" ]\n`, {
+    mode: 0o755,
+  });
   const unset = { _PACOTE_NO_PREPARE_: "", npm_package_resolved: "" };
   const env = { ...process.env, ...unset, ...variables, PATH: `${folder}:${process.env.PATH}` };
   const script = readJson(join(REPOSITORY, "package.json")).scripts.prepare;

@@ -4,7 +4,16 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { rm } from "node:fs/promises";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
@@ -25,32 +34,56 @@ const folder = mkdtempSync(join(tmpdir(), "roomcast-install-"));
 after(() => rm(folder, { recursive: true }));
 
 const read = (file) => readFileSync(join(REPOSITORY, file), "utf8");
-const installBlock = (page, text = "git+") => [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes(text))[1];
+const installBlock = (page, text = "git+") =>
+  [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes(text))[1];
 
 test("both READMEs give the same installation commands", () => {
-  const commands = (page) => installBlock(page).replace(/ +#.*/g, "").replace(/"?git\+.*/, "URL");
+  const commands = (page) =>
+    installBlock(page)
+      .replace(/ +#.*/g, "")
+      .replace(/"?git\+.*/, "URL");
   assert.equal(commands("src/nodejs/README.md"), commands("README.md"));
 });
 
 // `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
-  test("the README's commands, a later `npm ci` and the Dockerfile each build the package", { concurrency: true }, async (t) => {
-    const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
-    const registry = await startRegistry(t);
-    await Promise.all([OLDEST, NEWEST].map((version) => t.test(`npm ${version}`, () => installsWith(version, install, registry))));
-  });
+  test(
+    "the README's commands, a later `npm ci` and the Dockerfile each build the package",
+    { concurrency: true },
+    async (t) => {
+      const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
+      const registry = await startRegistry(t);
+      await Promise.all(
+        [OLDEST, NEWEST].map((version) =>
+          t.test(`npm ${version}`, () => installsWith(version, install, registry)),
+        ),
+      );
+    },
+  );
 
-  test("the README's commands, a later `npm ci` and the Dockerfile each install a release's file", { concurrency: true }, async (t) => {
-    const install = installBlock("README.md", "/releases/").replace("<URL of this repository>", await serveRelease(t));
-    const registry = await startRegistry(t);
-    await Promise.all([OLDEST, NEWEST].map((version) => t.test(`npm ${version}`, () => installsWith(version, install, registry))));
-  });
+  test(
+    "the README's commands, a later `npm ci` and the Dockerfile each install a release's file",
+    { concurrency: true },
+    async (t) => {
+      const install = installBlock("README.md", "/releases/").replace(
+        "<URL of this repository>",
+        await serveRelease(t),
+      );
+      const registry = await startRegistry(t);
+      await Promise.all(
+        [OLDEST, NEWEST].map((version) =>
+          t.test(`npm ${version}`, () => installsWith(version, install, registry)),
+        ),
+      );
+    },
+  );
 }
 
 async function installsWith(version, install, registry) {
   const path = `${await getNpm(version)}:${process.env.PATH}`;
   const sh = (script, cwd) => shell(script, cwd, path, registry);
-  const isBuilt = async (project) => assert.equal(await sh(`node -p 'require("roomcast")'`, project), "built\n");
+  const isBuilt = async (project) =>
+    assert.equal(await sh(`node -p 'require("roomcast")'`, project), "built\n");
 
   // The last line of this `.npmrc` has no line break.
   const project = makeFolder({ "package.json": "{}", ".npmrc": "save-exact=true" });
@@ -63,7 +96,9 @@ async function installsWith(version, install, registry) {
   await sh("npm ci", clone);
   await isBuilt(clone);
 
-  const [, files, command] = /^COPY (package.*) \.\/\n(?:#.*\n)*RUN (.*)/m.exec(read("examples/docker/nodejs.Dockerfile"));
+  const [, files, command] = /^COPY (package.*) \.\/\n(?:#.*\n)*RUN (.*)/m.exec(
+    read("examples/docker/nodejs.Dockerfile"),
+  );
   const withoutRust = makeFolder({ "package.json": "{}" });
   await sh(install.replace("npm install", "$& --package-lock-only"), withoutRust);
   const image = copy(withoutRust, files.split(" "));
@@ -79,7 +114,8 @@ function makeRepository() {
     ...Object.fromEntries(real.map((file) => [file, read(file)])),
     "src/nodejs/package.json": JSON.stringify({ scripts }),
     "src/nodejs/build.sh": "mkdir dist && cp index.js dist && touch dist/cli.js",
-    "src/nodejs/index.js": 'module.exports = require("fs").readFileSync(`${__dirname}/../roomcast.node`, "utf8").trim();',
+    "src/nodejs/index.js":
+      'module.exports = require("fs").readFileSync(`${__dirname}/../roomcast.node`, "utf8").trim();',
   });
   const git = "git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false";
   run("sh", ["-c", `${git} init && ${git} add . && ${git} commit --no-verify -m stub`], repository);
@@ -94,7 +130,11 @@ async function serveRelease(t) {
   run(process.execPath, [join(PACKAGE, "pack-release.mjs"), "registry", "release"], files);
   writeFileSync(join(files, "release/roomcast/dist/index.js"), 'module.exports = "built";');
   pack(join(files, "release/roomcast"), files);
-  const server = spawn(process.execPath, [join(REPOSITORY, "cluster-tests/js/serve-release.mjs"), files, `v${version}`]);
+  const server = spawn(process.execPath, [
+    join(REPOSITORY, "cluster-tests/js/serve-release.mjs"),
+    files,
+    `v${version}`,
+  ]);
   t.after(() => server.kill());
   const [url] = await once(createInterface(server.stdout), "line");
   return url;
@@ -104,7 +144,9 @@ async function serveRelease(t) {
 async function startRegistry(t) {
   const { dependencies, peerDependencies } = readJson(join(REPOSITORY, "package.json"));
   const files = new Map();
-  const server = createServer(({ url }, response) => response.writeHead(files.has(url) ? 200 : 404).end(files.get(url)));
+  const server = createServer(({ url }, response) =>
+    response.writeHead(files.has(url) ? 200 : 404).end(files.get(url)),
+  );
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close());
   const url = `http://127.0.0.1:${server.address().port}`;
@@ -136,7 +178,11 @@ async function download(spec) {
     mkdirSync(dirname(to), { recursive: true });
     // The rename keeps an interrupted download from counting as complete.
     const cwd = mkdtempSync(`${to}-`);
-    await promisify(execFile)("sh", ["-c", `npm pack --prefer-offline --loglevel=error ${spec} && tar -xzf *.tgz`], { cwd });
+    await promisify(execFile)(
+      "sh",
+      ["-c", `npm pack --prefer-offline --loglevel=error ${spec} && tar -xzf *.tgz`],
+      { cwd },
+    );
     renameSync(join(cwd, "package"), to);
     await rm(cwd, { recursive: true });
   }

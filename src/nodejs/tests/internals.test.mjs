@@ -19,7 +19,14 @@ import { FILES, loadRenamed } from "./renamed.mjs";
 
 const IS_SLOW = process.env.ROOMCAST_SLOW === "1";
 /** The members of the quick run: a method and a field of each library. */
-const QUICK = ["Server._nsps", "Client.writeToEngine", "Socket.acks", "Engine.onWebSocket", "Connection.flush", "PollingTransport.res"];
+const QUICK = [
+  "Server._nsps",
+  "Client.writeToEngine",
+  "Socket.acks",
+  "Engine.onWebSocket",
+  "Connection.flush",
+  "PollingTransport.res",
+];
 const OPTIONAL = ["anyServer", "keepMissed", "connectionStateRecovery", "informPresence"];
 const OPTIONS = { listen: "127.0.0.1:0", secret: SECRET };
 
@@ -32,12 +39,20 @@ function load(t, member, options) {
 /** A server with only these features. */
 function create(t, loaded, features, seeds = []) {
   const has = (feature) => features.includes(feature);
-  const node = new loaded.Node({ ...OPTIONS, seeds, anyServer: has("anyServer"), keepMissed: has("keepMissed") });
+  const node = new loaded.Node({
+    ...OPTIONS,
+    seeds,
+    anyServer: has("anyServer"),
+    keepMissed: has("keepMissed"),
+  });
   const servers = [];
   t.after(() => Promise.all(servers.map((io) => io.close())).then(() => node.drain()));
   const own = loaded.createAdapter(node);
   const adapter = has("alongside") ? loaded.alongside(own, (nsp) => new Adapter(nsp)) : own;
-  const io = new loaded.Server(createServer(), { adapter, connectionStateRecovery: has("connectionStateRecovery") ? {} : undefined });
+  const io = new loaded.Server(createServer(), {
+    adapter,
+    connectionStateRecovery: has("connectionStateRecovery") ? {} : undefined,
+  });
   servers.push(io);
   if (has("informPresence")) loaded.informPresence(io, "people", { rooms: "lobby", value: () => 1 });
   return { io, node };
@@ -61,9 +76,22 @@ async function assertWorks(t, loaded, features) {
     socket.onAnyOutgoing((event) => (observed += Number(event === "said")));
     void (features.includes("keepMissed") ? loaded.rejoin(socket, "lobby") : socket.join("lobby"));
   });
-  clients.push(...["polling", "websocket", "websocket", "websocket"].map((name) => keepUp(startConnecting(home.url, { transports: [name] }))));
-  const heard = clients.map((client) => listen(client.on("ask", (answer) => answer(1)), "said"));
-  await until("all have joined", async () => (await loaded.countSockets(other.io.in("lobby"))) === 4 && clients.every(({ connected }) => connected));
+  clients.push(
+    ...["polling", "websocket", "websocket", "websocket"].map((name) =>
+      keepUp(startConnecting(home.url, { transports: [name] })),
+    ),
+  );
+  const heard = clients.map((client) =>
+    listen(
+      client.on("ask", (answer) => answer(1)),
+      "said",
+    ),
+  );
+  await until(
+    "all have joined",
+    async () =>
+      (await loaded.countSockets(other.io.in("lobby"))) === 4 && clients.every(({ connected }) => connected),
+  );
   assert.equal(await loaded.countSockets(other.io.except(clients[0].id)), 3);
   assert.equal(await loaded.countSockets(other.io.local), 0);
 
@@ -71,14 +99,23 @@ async function assertWorks(t, loaded, features) {
   sent.forEach(([number]) => other.io.to("lobby").emit("said", number));
   assert.deepEqual(await other.io.timeout(60_000).emitWithAck("ask"), [1, 1, 1, 1]);
   await until("all messages arrive", () => heard.every(({ length }) => length >= sent.length));
-  heard.forEach((got) => assert.deepEqual(got.map(([number]) => [number]), sent));
+  heard.forEach((got) =>
+    assert.deepEqual(
+      got.map(([number]) => [number]),
+      sent,
+    ),
+  );
   assert.equal(observed, 4 * sent.length);
 
   if (features.includes("informPresence")) {
-    await new Promise((resolve) => listPresence(clients[1], "people", (people) => people.size === 4 && resolve()));
+    await new Promise((resolve) =>
+      listPresence(clients[1], "people", (people) => people.size === 4 && resolve()),
+    );
   }
   if (features.includes("keepMissed") || features.includes("connectionStateRecovery")) {
-    const gone = [clients[0], home.io.sockets.sockets.get(clients[0].id)].map((side) => once(side, "disconnect"));
+    const gone = [clients[0], home.io.sockets.sockets.get(clients[0].id)].map((side) =>
+      once(side, "disconnect"),
+    );
     clients[0].io.engine.close();
     await Promise.all(gone);
     home.io.to("lobby").emit("said", 30);
@@ -100,11 +137,17 @@ for (const [owner, members] of Object.entries(MEMBERS)) {
       const library = FILES[owner].split("/")[0];
       for (const feature of features.filter((feature) => feature !== "batchWrites")) {
         const reason = feature === "adapter" ? member : `${member} \\(for ${feature}\\)`;
-        const message = new RegExp(`^roomcast does not support ${library} \\d.* ${reason}.* install ${library} ${TESTED[library].join(" to ")}`);
+        const message = new RegExp(
+          `^roomcast does not support ${library} \\d.* ${reason}.* install ${library} ${TESTED[library].join(" to ")}`,
+        );
         assert.throws(() => create(t, loaded, [feature]), { message });
       }
       if (!features.includes("adapter")) {
-        await assertWorks(t, loaded, OPTIONAL.filter((feature) => !features.includes(feature)));
+        await assertWorks(
+          t,
+          loaded,
+          OPTIONAL.filter((feature) => !features.includes(feature)),
+        );
       }
     });
   }
@@ -113,16 +156,26 @@ for (const [owner, members] of Object.entries(MEMBERS)) {
 describe("a bundled Socket.IO", () => {
   for (const member of ["Namespace._ids", "Engine.onWebSocket"]) {
     test(`is refused without ${member}`, (t) => {
-      assert.throws(() => create(t, load(t, member, { isBundled: true }), []), new RegExp(`this version of .* ${member}`));
+      assert.throws(
+        () => create(t, load(t, member, { isBundled: true }), []),
+        new RegExp(`this version of .* ${member}`),
+      );
     });
   }
   for (const member of ["Socket.acks", "WebSocketTransport.doClose"]) {
     test(`warns once without ${member}`, async (t) => {
       const warnings = [];
-      t.mock.method(process, "emitWarning", (text) => String(text).includes("does not support") && warnings.push(text));
+      t.mock.method(
+        process,
+        "emitWarning",
+        (text) => String(text).includes("does not support") && warnings.push(text),
+      );
       const server = await serve(create(t, load(t, member, { isBundled: true }), []));
       for (let count = 0; count < 2; count++) (await startClient(server)).client.disconnect();
-      assert.deepEqual(warnings.map((text) => text.includes(member)), [true]);
+      assert.deepEqual(
+        warnings.map((text) => text.includes(member)),
+        [true],
+      );
     });
   }
 });
@@ -172,14 +225,22 @@ describe("the check accepts", () => {
         .filter(([name, { value }]) => name !== "constructor" && typeof value === "function")
         .map(([name]) => t.mock.method(prototype, name)),
     );
-    spies.push(t.mock.method(Namespace.prototype, "run"), t.mock.method(engineIo.Server.prototype, "onWebSocket"));
+    spies.push(
+      t.mock.method(Namespace.prototype, "run"),
+      t.mock.method(engineIo.Server.prototype, "onWebSocket"),
+    );
     await new Server(createServer(), { adapter }).close();
-    assert.deepEqual(spies.flatMap(({ mock }) => mock.calls), []);
+    assert.deepEqual(
+      spies.flatMap(({ mock }) => mock.calls),
+      [],
+    );
   });
 
   test("a transport without a member, if it is not enabled", async (t) => {
     const { Server } = load(t, "PollingTransport.write");
-    await assert.doesNotReject(async () => new Server(createServer(), { adapter, transports: ["websocket"] }).close());
+    await assert.doesNotReject(async () =>
+      new Server(createServer(), { adapter, transports: ["websocket"] }).close(),
+    );
   });
 });
 

@@ -14,13 +14,18 @@ test("the connection of a disconnected client ends although it does not read", a
   });
   servers[0].io.httpServer.on("connection", (socket) => {
     const port = socket.remotePort;
-    open.set(port, socket.on("close", () => open.delete(port)));
+    open.set(
+      port,
+      socket.on("close", () => open.delete(port)),
+    );
   });
   const ends = [];
   for (const way of KICKS) {
     const { port } = await kick(servers, way);
     const began = performance.now();
-    open.get(port).on("close", () => t.diagnostic(`${way.name}: ${Math.round((performance.now() - began) / 1000)} s`));
+    open
+      .get(port)
+      .on("close", () => t.diagnostic(`${way.name}: ${Math.round((performance.now() - began) / 1000)} s`));
     ends.push(() => until(`the end of ${way.name}`, () => !open.has(port)));
   }
   // The sessions last until their ping timeout.

@@ -15,7 +15,10 @@ const BACKLOG = Array(6).fill("x".repeat(1 << 20));
 /** Each connects, calls `fill` and reads nothing. It returns its port, and a function that reads on and returns the rest as a text. */
 const STALLED = {
   async websocket(url, auth, fill) {
-    const socket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`).on("error", () => {});
+    const socket = new WebSocket(`${url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`).on(
+      "error",
+      () => {},
+    );
     await once(socket, "message");
     socket.send(`40${auth}`);
     await once(socket, "message");
@@ -36,7 +39,10 @@ const STALLED = {
     await poll(url, id, `40${auth}`);
     await (await poll(url, id)).text();
     await fill();
-    const [response] = await once(get(`${url}/socket.io/?EIO=4&transport=polling&sid=${encodeURIComponent(id)}`, { agent: false }), "response");
+    const [response] = await once(
+      get(`${url}/socket.io/?EIO=4&transport=polling&sid=${encodeURIComponent(id)}`, { agent: false }),
+      "response",
+    );
     response.on("error", () => {});
     const read = async (isClosing) => {
       const rest = `${await text(response)}\x1e${await (await poll(url, id)).text()}`;
@@ -50,7 +56,12 @@ const STALLED = {
 
 export const KICKS = Object.keys(STALLED).flatMap((transport) =>
   ["its server", "another server"].flatMap((from) =>
-    [false, true].map((close) => ({ name: `${transport}, by ${from}, close: ${close}`, transport, from, close })),
+    [false, true].map((close) => ({
+      name: `${transport}, by ${from}, close: ${close}`,
+      transport,
+      from,
+      close,
+    })),
   ),
 );
 

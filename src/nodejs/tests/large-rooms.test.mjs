@@ -6,11 +6,19 @@ import { listen, startClient, startCluster, until } from "./cluster.mjs";
 
 /** One more than `LARGE_ROOM` of `lib/outgoing.ts`. */
 const MEMBERS = 65;
-const SETUPS = { plain: {}, replay: { roomcast: { keepMissed: true } }, recovery: { connectionStateRecovery: {} } };
+const SETUPS = {
+  plain: {},
+  replay: { roomcast: { keepMissed: true } },
+  recovery: { connectionStateRecovery: {} },
+};
 const EMITS = {
   room: (io, text) => io.to("large").emit("said", text),
   namespace: (io, text) => io.emit("said", text),
-  acknowledged: (io, text) => io.to("large").timeout(1).emit("said", text, () => {}),
+  acknowledged: (io, text) =>
+    io
+      .to("large")
+      .timeout(1)
+      .emit("said", text, () => {}),
 };
 
 for (const [name, options] of Object.entries(SETUPS)) {

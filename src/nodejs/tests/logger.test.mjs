@@ -17,7 +17,10 @@ const UNKNOWN = /nothing reads the environment variable ROOMCAST_SEED: did you m
 /** Runs a program in which the engine warns of a misspelled variable when the first node starts. */
 function run(code) {
   const program = `const { Node } = require(${JSON.stringify(PACKAGE)}); const listen = "127.0.0.1:0"; ${code}`;
-  return promisify(execFile)(process.execPath, ["-e", program], { env: { ...process.env, ROOMCAST_SEED: "x" }, timeout: 60_000 });
+  return promisify(execFile)(process.execPath, ["-e", program], {
+    env: { ...process.env, ROOMCAST_SEED: "x" },
+    timeout: 60_000,
+  });
 }
 
 const PRINTING = "{ warn: console.log, error: console.log }";
@@ -40,19 +43,27 @@ test("a logger gets the changes of the cluster and the warnings of this package,
   const second = new Node({ listen: "127.0.0.1:0", secret: SECRET, seeds: [first.address], id: "second" });
   t.after(() => Promise.all([first.drain(), second.drain()]));
   assert.match(logger.lines[0], /^warn roomcast ignores unknown options: sedes/);
-  await until("the join is logged", () => logger.lines.some((line) => /^info roomcast: .*peer=second/.test(line)));
+  await until("the join is logged", () =>
+    logger.lines.some((line) => /^info roomcast: .*peer=second/.test(line)),
+  );
 });
 
 test("a logger needs warn and error", () => {
   for (const logger of [null, true, console.log, { warn() {} }]) {
-    assert.throws(() => new Node({ logger }), /invalid option logger: expected an object with the methods warn and error/);
+    assert.throws(
+      () => new Node({ logger }),
+      /invalid option logger: expected an object with the methods warn and error/,
+    );
   }
 });
 
 for (const [name, code] of [
   ["the process exits at once", `new Node({ listen, logger: ${PRINTING} }); process.exit();`],
   ["the start fails", `try { new Node({ listen: "nowhere", logger: ${PRINTING} }); } catch {}`],
-  ["the application has replaced process.stderr.write, as PM2 does", "process.stderr.write = (text) => process.stdout.write(text); new Node({ listen });"],
+  [
+    "the application has replaced process.stderr.write, as PM2 does",
+    "process.stderr.write = (text) => process.stdout.write(text); new Node({ listen });",
+  ],
 ]) {
   test(`the engine's warnings reach the application when ${name}`, async () => {
     const { stdout, stderr } = await run(code);
@@ -75,7 +86,9 @@ for (const [name, logger] of [
 }
 
 test("variables that are loaded too late cause a warning", async () => {
-  const { stderr } = await run(`new Node(); process.env.ROOMCAST_SECRET = "${SECRET}"; setTimeout(() => {}, 100);`);
+  const { stderr } = await run(
+    `new Node(); process.env.ROOMCAST_SECRET = "${SECRET}"; setTimeout(() => {}, 100);`,
+  );
   assert.match(stderr, /started without ROOMCAST_SECRET, .*before you call createAdapter/);
 });
 
@@ -83,7 +96,9 @@ test("at the exit, lines bypass the asynchronous stream of PM2", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-log-"));
   t.after(() => rmSync(folder, { recursive: true }));
   const file = join(folder, "error.log");
-  await run(`process.env.pm_err_log_path = ${JSON.stringify(file)}; process.stderr.write = () => true; new Node({ listen }); process.exit();`);
+  await run(
+    `process.env.pm_err_log_path = ${JSON.stringify(file)}; process.stderr.write = () => true; new Node({ listen }); process.exit();`,
+  );
   assert.match(readFileSync(file, "utf8"), UNKNOWN);
 });
 

@@ -38,14 +38,16 @@ async function io(port = redis.port) {
 /** For each official adapter, a function that returns the second argument of `alongside`. The Redis ones take an optional port. */
 export const KINDS = {
   "@socket.io/redis-adapter": async (port) => classic(await node(port), await node(port)),
-  "@socket.io/redis-adapter with ioredis": async (port) => classic(await io(port), await io(port), { publishOnSpecificResponseChannel: true }),
+  "@socket.io/redis-adapter with ioredis": async (port) =>
+    classic(await io(port), await io(port), { publishOnSpecificResponseChannel: true }),
   "@socket.io/redis-adapter, sharded": async (port) => sharded(await node(port), await node(port)),
   "@socket.io/redis-streams-adapter": async (port) => streams(await node(port)),
   "@socket.io/cluster-adapter": () => {
     // This process acts as all workers and as the primary, which relays messages between them.
     process.setMaxListeners(Infinity);
     closing.push(() => process.removeAllListeners("message"));
-    process.send = (message) => void setImmediate((copy) => process.emit("message", copy), structuredClone(message));
+    process.send = (message) =>
+      void setImmediate((copy) => process.emit("message", copy), structuredClone(message));
     return worker();
   },
 };
@@ -57,7 +59,9 @@ if (POSTGRES) {
   KINDS["@socket.io/postgres-adapter"] = async () => {
     const pool = new pg.Pool({ connectionString: POSTGRES });
     closing.push(() => pool.end());
-    await pool.query("CREATE TABLE IF NOT EXISTS socket_io_attachments (id bigserial UNIQUE, created_at timestamptz DEFAULT now(), payload bytea)");
+    await pool.query(
+      "CREATE TABLE IF NOT EXISTS socket_io_attachments (id bigserial UNIQUE, created_at timestamptz DEFAULT now(), payload bytea)",
+    );
     return createAdapter(pool);
   };
 }

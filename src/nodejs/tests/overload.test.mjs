@@ -60,7 +60,10 @@ function settle({ io }, pages) {
 describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, () => {
   test("costs no kept message, and nobody reloads", async (t) => {
     const { server, sender, whileBlocked } = await startPair(t, true);
-    const [page, quiet] = await Promise.all([openPage(t, server, ["busy", "other"]), openPage(t, server, ["quiet"])]);
+    const [page, quiet] = await Promise.all([
+      openPage(t, server, ["busy", "other"]),
+      openPage(t, server, ["quiet"]),
+    ]);
     const local = listen(page.client, "local");
     await whileBlocked(async () => {
       FLOOD.forEach((number) => sender.io.to("busy").emit("said", number, TEXT));
@@ -90,7 +93,10 @@ describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, ()
 
   test("replays nothing to a client that a waiting command removes", async (t) => {
     const { server, sender, whileBlocked } = await startPair(t, true);
-    const [removed, staying] = await Promise.all([openPage(t, server, ["secret"]), openPage(t, server, ["secret"])]);
+    const [removed, staying] = await Promise.all([
+      openPage(t, server, ["secret"]),
+      openPage(t, server, ["secret"]),
+    ]);
     // The engine can begin the catch-up while the command is still in the queue.
     server.io.on("part", (number) => number === 19 && block(300));
     await whileBlocked(() => {
@@ -105,7 +111,9 @@ describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, ()
 
   test("is reported once to each recipient of a message that no log has", async (t) => {
     const { server, sender, whileBlocked } = await startPair(t, false);
-    const pages = await Promise.all([["busy", "quiet"], ["quiet"], [], []].map((rooms) => openPage(t, server, rooms)));
+    const pages = await Promise.all(
+      [["busy", "quiet"], ["quiet"], [], []].map((rooms) => openPage(t, server, rooms)),
+    );
     const [, , named, joining] = pages.map(({ client }) => client.id);
     for (const _ of range(2)) {
       await whileBlocked(() => {
@@ -113,7 +121,10 @@ describe("an overflow of the queue", { timeout: 200_000, concurrency: true }, ()
         FLOOD.forEach((number) => sender.io.to(["busy", named]).emit("said", number, TEXT));
       });
       await settle(sender, pages);
-      assert.deepEqual(pages.map(({ reloads }) => reloads.splice(0)), [["busy"], [], [null], ["busy"]]);
+      assert.deepEqual(
+        pages.map(({ reloads }) => reloads.splice(0)),
+        [["busy"], [], [null], ["busy"]],
+      );
     }
   });
 });
@@ -141,7 +152,10 @@ describe("a job's burst", { timeout: 200_000 }, () => {
   test("has 512 MiB, unless a limit is set", async (t) => {
     const { server, emitter } = await startJob(t);
     const limited = new Emitter({ seeds: [server.node.address], secret: SECRET, memoryBytes: "64MiB" });
-    assert.deepEqual([server, emitter, limited].map(({ node }) => node.engine.memoryBytes() >> 20), [64, 512, 64]);
+    assert.deepEqual(
+      [server, emitter, limited].map(({ node }) => node.engine.memoryBytes() >> 20),
+      [64, 512, 64],
+    );
     await limited.close();
   });
 
@@ -155,7 +169,9 @@ describe("a job's burst", { timeout: 200_000 }, () => {
 
   slowTest("keeps its order on a slow server whose replay asks a faster one", async (t) => {
     const { server, sender } = await startPair(t, true);
-    const pages = await Promise.all([["secret"], [], [], ["other"]].map((rooms) => openPage(t, server, rooms)));
+    const pages = await Promise.all(
+      [["secret"], [], [], ["other"]].map((rooms) => openPage(t, server, rooms)),
+    );
     const [, joining, named, returning] = pages;
     const witness = await startClient(sender);
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
@@ -168,7 +184,9 @@ describe("a job's burst", { timeout: 200_000 }, () => {
     range(100).forEach((number) => emitter.serverSideEmit("part", number, TEXT));
     emitter.in("secret").socketsLeave("secret");
     emitter.in(joining.client.id).socketsJoin("new");
-    ["secret", "new", named.client.id, witness.client.id].forEach((room) => emitter.to(room).emit("said", room));
+    ["secret", "new", named.client.id, witness.client.id].forEach((room) =>
+      emitter.to(room).emit("said", room),
+    );
     await once(witness.client, "said");
     await Promise.all([returning.connect(server, ["other"]), emitter.flush()]).finally(() => {
       clearInterval(timer);
@@ -176,7 +194,10 @@ describe("a job's burst", { timeout: 200_000 }, () => {
       server.node.catchUp();
     });
     await settle({ io: emitter }, pages);
-    assert.deepEqual(pages.map(({ texts }) => texts), [[], ["new"], [named.client.id], []]);
+    assert.deepEqual(
+      pages.map(({ texts }) => texts),
+      [[], ["new"], [named.client.id], []],
+    );
   });
 
   slowTest("outlasts the drain timeout if the process exits while the emitter closes", async (t) => {
@@ -189,7 +210,12 @@ describe("a job's burst", { timeout: 200_000 }, () => {
       for (let number = 0; number < 300; number++) emitter.serverSideEmit("part", number, "x".repeat(${TEXT.length}));
       emitter.close();
       setTimeout(() => process.exit(), 100);`;
-    await once(spawn(process.execPath, ["--input-type=module", "--eval", program], { stdio: ["ignore", "ignore", "inherit"] }), "exit");
+    await once(
+      spawn(process.execPath, ["--input-type=module", "--eval", program], {
+        stdio: ["ignore", "ignore", "inherit"],
+      }),
+      "exit",
+    );
     await until("all have arrived", () => got.length === 300);
   });
 
@@ -211,12 +237,22 @@ slowTest("a client that never acknowledges stops no other request", { timeout: 4
   // Without the timers of Socket.IO, which would keep this process running.
   const opts = { rooms: new Set([mute.socket.id]), flags: { timeout: 400_000 } };
   for (let sent = 1000; sent <= 17_000; sent += 1000) {
-    range(1000).forEach(() => adapter.broadcastWithAck({ type: 2, data: ["update"] }, opts, () => {}, () => {}));
+    range(1000).forEach(() =>
+      adapter.broadcastWithAck(
+        { type: 2, data: ["update"] },
+        opts,
+        () => {},
+        () => {},
+      ),
+    );
     await until("the events are delivered", () => updates.length === sent);
   }
   assert.deepEqual(await asker.io.to(polite.socket.id).timeout(60_000).emitWithAck("question"), ["yes"]);
   assert.equal((await asker.io.timeout(60_000).fetchSockets()).length, 2);
   await flush(asker.io, { timeout: 60_000 });
-  await until("the evicted callbacks are freed", () => mute.socket.acks.size <= 16_384 && adapter.requests.size <= 16_384);
+  await until(
+    "the evicted callbacks are freed",
+    () => mute.socket.acks.size <= 16_384 && adapter.requests.size <= 16_384,
+  );
   await server.io.close();
 });

@@ -15,7 +15,9 @@ export async function startReplayCluster(t, count, { roomcast, ...options } = {}
 /** A connection handler that rejoins the rooms in `auth.rooms`, and stores the verdict as `socket.data.verdict`: `true` or the reason. */
 export async function rejoinRooms(socket) {
   let reason;
-  const isComplete = await rejoin(socket, socket.handshake.auth.rooms ?? [], { onIncomplete: (given) => (reason = given) });
+  const isComplete = await rejoin(socket, socket.handshake.auth.rooms ?? [], {
+    onIncomplete: (given) => (reason = given),
+  });
   socket.data.verdict = isComplete || reason;
 }
 
@@ -52,13 +54,16 @@ export class Page {
     this.verdicts.clear();
     this.client.io.uri = url;
     this.client.connect().io.engine.on("data", (packet) => {
-      if (String(packet).startsWith('2["~rc",{')) JSON.parse(packet.slice(1))[1].live?.forEach((room) => this.live.add(room));
+      if (String(packet).startsWith('2["~rc",{'))
+        JSON.parse(packet.slice(1))[1].live?.forEach((room) => this.live.add(room));
     });
     return (await this.verdictsOf([null, ...rooms])).slice(1);
   }
 
   async verdictsOf(rooms) {
-    await until(`the page has verdicts for ${rooms.slice(0, 5).map(String)}`, () => rooms.every((room) => this.verdicts.has(room)));
+    await until(`the page has verdicts for ${rooms.slice(0, 5).map(String)}`, () =>
+      rooms.every((room) => this.verdicts.has(room)),
+    );
     return rooms.map((room) => this.verdicts.get(room));
   }
 
@@ -82,7 +87,8 @@ export function tutorialPage(socket) {
   const { auth } = socket;
   const [seen, was, tickets] = [{}, [], new Map()];
   let lastEventAt = Date.now();
-  socket.auth = (send) => send({ ...auth, roomcast: { seen, was, tickets: [...tickets], away: Date.now() - lastEventAt } });
+  socket.auth = (send) =>
+    send({ ...auth, roomcast: { seen, was, tickets: [...tickets], away: Date.now() - lastEventAt } });
   socket.on("connect", () => was.push(socket.id));
   socket.on("rejoined", (room, ticket) => tickets.set(room, ticket));
   socket.onAny((...data) => {

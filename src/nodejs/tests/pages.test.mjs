@@ -7,7 +7,11 @@ import { test } from "node:test";
 import ts from "typescript";
 import { PACKAGE, REPOSITORY, install, makeProject, pack, run } from "./project.mjs";
 
-const PAGES = ["README.md", "src/nodejs/README.md", ...readdirSync(join(REPOSITORY, "docs"), { recursive: true }).map((page) => `docs/${page}`)];
+const PAGES = [
+  "README.md",
+  "src/nodejs/README.md",
+  ...readdirSync(join(REPOSITORY, "docs"), { recursive: true }).map((page) => `docs/${page}`),
+];
 /** Its code needs the frameworks, so the `frameworks` tests build and run it. */
 const RECIPES = "docs/frameworks.md";
 /** The names that a snippet may use without declaring them. */
@@ -28,50 +32,74 @@ const { ModuleKind, ModuleResolutionKind } = ts;
 /** Common compiler settings. `skipLibCheck` stays off, because it would only remove checks. */
 const SETTINGS = [
   { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Node10 },
-  { module: ModuleKind.Node16, moduleResolution: ModuleResolutionKind.Node16, exactOptionalPropertyTypes: true },
+  {
+    module: ModuleKind.Node16,
+    moduleResolution: ModuleResolutionKind.Node16,
+    exactOptionalPropertyTypes: true,
+  },
   { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Bundler },
-].map((options) => ({ ...options, target: ts.ScriptTarget.ES2022, lib: ["lib.es2022.d.ts"], types: ["node"], strict: true, noEmit: true }));
+].map((options) => ({
+  ...options,
+  target: ts.ScriptTarget.ES2022,
+  lib: ["lib.es2022.d.ts"],
+  types: ["node"],
+  strict: true,
+  noEmit: true,
+}));
 
 /** The snippets on a page: whole code blocks, and the new side of diffs. */
 function codeOf(page) {
   const text = readFileSync(join(REPOSITORY, page), "utf8");
-  const blocks = [...text.matchAll(/^```(\w+)\n(.*?)^```/gms)].map(([, language, code]) => ({ language, code }));
+  const blocks = [...text.matchAll(/^```(\w+)\n(.*?)^```/gms)].map(([, language, code]) => ({
+    language,
+    code,
+  }));
   const diffs = blocks.filter(({ language, code }) => language === "diff" && code.includes("createAdapter"));
   return [
-    ...blocks.filter(({ language }) => /^([cm]?[jt]s|javascript|typescript)$/.test(language)).map(({ code }) => code),
+    ...blocks
+      .filter(({ language }) => /^([cm]?[jt]s|javascript|typescript)$/.test(language))
+      .map(({ code }) => code),
     ...diffs.map(({ code }) => code.replace(/^-.*\n/gm, "").replace(/^[+ ]/gm, "")),
   ];
 }
 
-test("the documentation's code and programs for released versions compile in an ordinary project", { timeout: 250_000 }, () => {
-  const project = makeProject();
-  run(process.execPath, [join(PACKAGE, "pack.mjs"), "published"], project);
-  install(project, pack(join(project, "published/roomcast"), project));
+test(
+  "the documentation's code and programs for released versions compile in an ordinary project",
+  { timeout: 250_000 },
+  () => {
+    const project = makeProject();
+    run(process.execPath, [join(PACKAGE, "pack.mjs"), "published"], project);
+    install(project, pack(join(project, "published/roomcast"), project));
 
-  const folder = join(project, "code");
-  mkdirSync(folder);
-  writeFileSync(join(folder, "around.d.ts"), AROUND);
-  cpSync(join(PACKAGE, "tests/types.ts"), join(folder, "types.ts"));
-  cpSync(join(PACKAGE, "tests/released/api.ts"), join(folder, "released-api.ts"));
-  cpSync(join(PACKAGE, "tests/released/api-0.2.0.ts"), join(folder, "released-api-0.2.0.ts"));
-  cpSync(join(PACKAGE, "tests/released/api-0.3.0.ts"), join(folder, "released-api-0.3.0.ts"));
-  cpSync(join(PACKAGE, "tests/released/api-0.4.0.ts"), join(folder, "released-api-0.4.0.ts"));
-  cpSync(join(PACKAGE, "tests/released/api-0.5.0.ts"), join(folder, "released-api-0.5.0.ts"));
-  const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) => codeOf(page).map((code) => ({ page, code })));
-  assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
-  code.forEach(({ page, code }, index) => {
-    writeFileSync(join(folder, `${index}-${page.replaceAll("/", "-")}.ts`), `${code}\nexport {};\n`);
-  });
+    const folder = join(project, "code");
+    mkdirSync(folder);
+    writeFileSync(join(folder, "around.d.ts"), AROUND);
+    cpSync(join(PACKAGE, "tests/types.ts"), join(folder, "types.ts"));
+    cpSync(join(PACKAGE, "tests/released/api.ts"), join(folder, "released-api.ts"));
+    cpSync(join(PACKAGE, "tests/released/api-0.2.0.ts"), join(folder, "released-api-0.2.0.ts"));
+    cpSync(join(PACKAGE, "tests/released/api-0.3.0.ts"), join(folder, "released-api-0.3.0.ts"));
+    cpSync(join(PACKAGE, "tests/released/api-0.4.0.ts"), join(folder, "released-api-0.4.0.ts"));
+    cpSync(join(PACKAGE, "tests/released/api-0.5.0.ts"), join(folder, "released-api-0.5.0.ts"));
+    const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) =>
+      codeOf(page).map((code) => ({ page, code })),
+    );
+    assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
+    code.forEach(({ page, code }, index) => {
+      writeFileSync(join(folder, `${index}-${page.replaceAll("/", "-")}.ts`), `${code}\nexport {};\n`);
+    });
 
-  const files = readdirSync(folder).map((name) => join(folder, name));
-  for (const options of SETTINGS) {
-    const host = ts.createCompilerHost(options);
-    host.getCurrentDirectory = () => project;
-    const program = ts.createProgram(files, options, host);
-    // The declarations of other packages take most of the time, and no change here can break them.
-    const own = program.getSourceFiles().filter(({ fileName }) => !/node_modules\/(?!roomcast\/)/.test(fileName));
-    assert.ok(own.some(({ fileName }) => fileName.endsWith("roomcast/dist/index.d.ts")));
-    const errors = own.flatMap((file) => ts.getPreEmitDiagnostics(program, file));
-    assert.equal(ts.formatDiagnostics(errors, host), "", JSON.stringify(options));
-  }
-});
+    const files = readdirSync(folder).map((name) => join(folder, name));
+    for (const options of SETTINGS) {
+      const host = ts.createCompilerHost(options);
+      host.getCurrentDirectory = () => project;
+      const program = ts.createProgram(files, options, host);
+      // The declarations of other packages take most of the time, and no change here can break them.
+      const own = program
+        .getSourceFiles()
+        .filter(({ fileName }) => !/node_modules\/(?!roomcast\/)/.test(fileName));
+      assert.ok(own.some(({ fileName }) => fileName.endsWith("roomcast/dist/index.d.ts")));
+      const errors = own.flatMap((file) => ts.getPreEmitDiagnostics(program, file));
+      assert.equal(ts.formatDiagnostics(errors, host), "", JSON.stringify(options));
+    }
+  },
+);

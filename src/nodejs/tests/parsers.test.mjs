@@ -21,19 +21,31 @@ for (const [name, { parser, clientParser = parser, value }] of Object.entries(PA
       const plain = await Promise.all(servers.map((server) => startClient(server, "/chat", options)));
       const got = plain.map(({ client }) => listen(client, "said"));
       const clients = [page, ...plain].map(({ client }) => client.on("echo", (data, ack) => ack(data)));
-      assert.deepEqual(await nsp.timeout(60_000).emitWithAck("echo", value), clients.map(() => value));
+      assert.deepEqual(
+        await nsp.timeout(60_000).emitWithAck("echo", value),
+        clients.map(() => value),
+      );
 
       nsp.to("room").emit("said", "live", value);
       await page.receives(1);
       await page.drop(servers[0]);
       nsp.to("room").emit("said", "missed", value);
       assert.deepEqual(await page.connect(servers[1], ["room"]), [true]);
-      const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [servers[0].node.address], secret: SECRET, keepMissed: true, parser });
+      const emitter = new Emitter({
+        listen: "127.0.0.1:0",
+        seeds: [servers[0].node.address],
+        secret: SECRET,
+        keepMissed: true,
+        parser,
+      });
       emitter.of("/chat").emit("said", "job", value);
       await emitter.close();
       for (const events of [page.got, ...got]) {
         await until("all have arrived", () => events.length >= 3);
-        assert.deepEqual(events, ["live", "missed", "job"].map((text) => [text, value]));
+        assert.deepEqual(
+          events,
+          ["live", "missed", "job"].map((text) => [text, value]),
+        );
       }
     });
 
@@ -61,29 +73,42 @@ test("a server that cannot read a format says so, and its own events arrive", OP
   const clients = await Promise.all([startClient(custom, "/", { parser }), startClient(standard)]);
   clients.forEach(({ client }) => client.on("echo", (data, ack) => ack(data)));
   custom.io.emit("said", 1);
-  await until("it warns", () => warn.mock.calls.some((call) => /another Socket.IO parser/.test(call.arguments[0])));
+  await until("it warns", () =>
+    warn.mock.calls.some((call) => /another Socket.IO parser/.test(call.arguments[0])),
+  );
   assert.deepEqual(await standard.io.timeout(60_000).emitWithAck("echo", 2), [2, 2]);
 });
 
-test("events of a source without the parser are encoded for clients that expect converted arguments", OPTIONS, async (t) => {
-  const { parser } = PARSERS["each argument converted"];
-  const [server] = await startReplayCluster(t, 1, { parser });
-  const { client } = await startClient(server, "/", { parser });
-  const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [server.node.address], secret: SECRET });
-  emitter.emit("said", { a: 1 }, "text");
-  assert.deepEqual(await Promise.all([once(client, "said"), emitter.close()]), [[{ a: 1 }, "text"], undefined]);
-});
+test(
+  "events of a source without the parser are encoded for clients that expect converted arguments",
+  OPTIONS,
+  async (t) => {
+    const { parser } = PARSERS["each argument converted"];
+    const [server] = await startReplayCluster(t, 1, { parser });
+    const { client } = await startClient(server, "/", { parser });
+    const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [server.node.address], secret: SECRET });
+    emitter.emit("said", { a: 1 }, "text");
+    assert.deepEqual(await Promise.all([once(client, "said"), emitter.close()]), [
+      [{ a: 1 }, "text"],
+      undefined,
+    ]);
+  },
+);
 
-test("a Rust server says that it cannot read a custom format", { ...OPTIONS, skip: !CHAT && "CHAT is not set" }, async (t) => {
-  const rust = await startChat(t);
-  const client = startConnecting(rust.url);
-  await once(client, "connect");
-  const { io } = await startServer([rust.address], { parser: PARSERS.JSON.parser });
-  t.after(() => io.close());
-  io.emit("said", 1);
-  await until("it warns", () => rust.log.some((line) => line.includes("another Socket.IO parser")));
-  await io.close();
-});
+test(
+  "a Rust server says that it cannot read a custom format",
+  { ...OPTIONS, skip: !CHAT && "CHAT is not set" },
+  async (t) => {
+    const rust = await startChat(t);
+    const client = startConnecting(rust.url);
+    await once(client, "connect");
+    const { io } = await startServer([rust.address], { parser: PARSERS.JSON.parser });
+    t.after(() => io.close());
+    io.emit("said", 1);
+    await until("it warns", () => rust.log.some((line) => line.includes("another Socket.IO parser")));
+    await io.close();
+  },
+);
 
 test("an event that looks like an envelope arrives as it is", OPTIONS, async (t) => {
   const servers = await startReplayCluster(t, 2);

@@ -10,7 +10,15 @@ import { promisify } from "node:util";
 import { Server } from "socket.io";
 import { listPresence } from "../dist/client.js";
 import { createAdapter, informPresence, watchPresence, watchPresenceCount } from "../dist/index.js";
-import { SECRET, listen, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
+import {
+  SECRET,
+  listen,
+  startClient,
+  startCluster,
+  startConnecting,
+  startServer,
+  until,
+} from "./cluster.mjs";
 
 const key = (client) => client.data.user;
 
@@ -39,7 +47,10 @@ function follow(list) {
 
 function becomes(actual, expected) {
   const text = JSON.stringify(Object.entries(expected).sort());
-  return until(`it is ${text}, not ${JSON.stringify(actual())}`, () => JSON.stringify(Object.entries(actual()).sort()) === text);
+  return until(
+    `it is ${text}, not ${JSON.stringify(actual())}`,
+    () => JSON.stringify(Object.entries(actual()).sort()) === text,
+  );
 }
 
 test("a client keeps one list per room", () => {
@@ -47,10 +58,30 @@ test("a client keeps one list per room", () => {
   listPresence(socket, "people", (people, room) => shown.push([room, ...people]));
   // This delta is already included in the first snapshot.
   socket.emit("people", [["bob", 1]], false, "lobby");
-  socket.emit("people", [["ann", 1], ["bob", 1]], true, "lobby");
+  socket.emit(
+    "people",
+    [
+      ["ann", 1],
+      ["bob", 1],
+    ],
+    true,
+    "lobby",
+  );
   socket.emit("people", [["eve", 2]], true, "shop");
-  socket.emit("people", [["ann", null], ["bob", 2]], false, "lobby");
-  assert.deepEqual(shown, [["lobby", ["ann", 1], ["bob", 1]], ["shop", ["eve", 2]], ["lobby", ["bob", 2]]]);
+  socket.emit(
+    "people",
+    [
+      ["ann", null],
+      ["bob", 2],
+    ],
+    false,
+    "lobby",
+  );
+  assert.deepEqual(shown, [
+    ["lobby", ["ann", 1], ["bob", 1]],
+    ["shop", ["eve", 2]],
+    ["lobby", ["bob", 2]],
+  ]);
 });
 
 test("starting a list late does not delay the client's other events, whatever the server supports", async (t) => {
@@ -163,7 +194,10 @@ describe("three servers", { timeout: 250_000 }, () => {
     await becomes(() => people(list), { nobody: 1 });
     await warned(/`presenceData` threw: Error: not for eve/);
     client.disconnect();
-    assert.throws(() => createAdapter({ presenceData: "user" }), /invalid option presenceData: expected a function, not "user"/);
+    assert.throws(
+      () => createAdapter({ presenceData: "user" }),
+      /invalid option presenceData: expected a function, not "user"/,
+    );
   });
 
   test("an exception in presenceData does not corrupt any list", async (t) => {
@@ -176,7 +210,11 @@ describe("three servers", { timeout: 250_000 }, () => {
       return { user };
     };
     const server = await startServer([servers[0].node.address], { roomcast: { presenceData } });
-    const lists = await Promise.all(["red", "blue"].map((room) => watchPresence(servers[0].io, room, { key: ({ data }) => data.user ?? "nobody" })));
+    const lists = await Promise.all(
+      ["red", "blue"].map((room) =>
+        watchPresence(servers[0].io, room, { key: ({ data }) => data.user ?? "nobody" }),
+      ),
+    );
     t.after(() => (lists.forEach((list) => list.close()), server.io.close()));
     const { client, socket } = await startClient(server);
     socket.data = { user: "ann" };
@@ -203,7 +241,10 @@ describe("three servers", { timeout: 250_000 }, () => {
     assert.deepEqual([present, isComplete, of === room], [[["ann", true]], true, true]);
     client.disconnect();
     await becomes(() => people(list), {});
-    await assert.rejects(watchPresence(servers[0].io, "r".repeat(5 << 20)), /room names over 512 bytes are limited to 4194304 bytes in total/);
+    await assert.rejects(
+      watchPresence(servers[0].io, "r".repeat(5 << 20)),
+      /room names over 512 bytes are limited to 4194304 bytes in total/,
+    );
   });
 
   test("rejected clients are not listed, and neither is a socket in its own room", async (t) => {
@@ -312,7 +353,11 @@ describe("three servers", { timeout: 250_000 }, () => {
   });
 
   test("two Socket.IO servers in one process both report their clients", async (t) => {
-    const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [servers[0].node.address] });
+    const adapter = createAdapter({
+      listen: "127.0.0.1:0",
+      secret: SECRET,
+      seeds: [servers[0].node.address],
+    });
     const list = await watchPresence(servers[0].io, "both", { key });
     const count = await watchPresenceCount(servers[0].io, "both");
     t.after(() => (list.close(), count.close()));
@@ -320,7 +365,10 @@ describe("three servers", { timeout: 250_000 }, () => {
     for (const user of ["ann", "bob"]) {
       const io = new Server(0, { adapter });
       t.after(() => io.close());
-      const { client, socket } = await startClient({ io, url: `http://127.0.0.1:${io.httpServer.address().port}` });
+      const { client, socket } = await startClient({
+        io,
+        url: `http://127.0.0.1:${io.httpServer.address().port}`,
+      });
       socket.data.user = user;
       socket.join("both");
       both.push({ io, client });
@@ -342,7 +390,8 @@ describe("three servers", { timeout: 250_000 }, () => {
     await becomes(() => people(list), {});
     // No more requests are sent to the dead server.
     const url = `http://${servers[0].node.serveStatus("127.0.0.1:0")}/metrics`;
-    const waiting = async () => Number(/roomcast_outbox_frames\{peer="js"\} (\d+)/.exec(await (await fetch(url)).text())?.[1] ?? 0);
+    const waiting = async () =>
+      Number(/roomcast_outbox_frames\{peer="js"\} (\d+)/.exec(await (await fetch(url)).text())?.[1] ?? 0);
     const before = await waiting();
     await sleep(300);
     assert.ok((await waiting()) < before + 20, "frames for a dead server gather");
@@ -350,15 +399,27 @@ describe("three servers", { timeout: 250_000 }, () => {
 
   test("errors state what was expected", async () => {
     await assert.rejects(watchPresence({}, "r"), /expected a namespace like io.of/);
-    await assert.rejects(watchPresence(servers[0].io, "r", { key: "user" }), /invalid option key: expected a function, not "user"/);
-    await assert.rejects(watchPresence(servers[0].io, "r", () => "ann"), /expected options, such as/);
+    await assert.rejects(
+      watchPresence(servers[0].io, "r", { key: "user" }),
+      /invalid option key: expected a function, not "user"/,
+    );
+    await assert.rejects(
+      watchPresence(servers[0].io, "r", () => "ann"),
+      /expected options, such as/,
+    );
     for (const watch of [watchPresence, watchPresenceCount]) {
       await assert.rejects(watch(servers[0].io), /expected the name of a room/);
     }
-    assert.throws(() => informPresence(servers[0].io, "disconnect", { value: () => 1 }), /invalid event name/);
+    assert.throws(
+      () => informPresence(servers[0].io, "disconnect", { value: () => 1 }),
+      /invalid event name/,
+    );
     assert.throws(() => informPresence(servers[0].io, "people", {}), /the option value is missing/);
     for (const rooms of [undefined, null, {}, ["r", undefined]]) {
-      assert.throws(() => informPresence(servers[0].io, "people", { rooms, value: () => 1 }), /invalid option rooms: expected a room like/);
+      assert.throws(
+        () => informPresence(servers[0].io, "people", { rooms, value: () => 1 }),
+        /invalid option rooms: expected a room like/,
+      );
     }
   });
 
@@ -377,7 +438,13 @@ describe("three servers", { timeout: 250_000 }, () => {
     const informing = servers.map(({ io }) => informPresence(io.of("/"), "people", { rooms, key, value }));
     t.after(() => informing.forEach((inform) => inform.close()));
     const clients = {};
-    for (const [name, user, server] of [["ann", "ann", 0], ["ann2", "ann", 1], ["bob", "bob", 1], ["eve", "eve", 2], ["ghost", "ghost", 2]]) {
+    for (const [name, user, server] of [
+      ["ann", "ann", 0],
+      ["ann2", "ann", 1],
+      ["bob", "bob", 1],
+      ["eve", "eve", 2],
+      ["ghost", "ghost", 2],
+    ]) {
       const { client } = await startClient(servers[server], "/", { auth: { user } });
       clients[name] = { client, events: listen(client, "people") };
       await client.emitWithAck("join", "quiet");
@@ -406,11 +473,20 @@ describe("three servers", { timeout: 250_000 }, () => {
     let client, socket, informing;
     const lists = () => {
       const shown = {};
-      return { shown, end: listPresence(client, "guests", (people, room) => (shown[room] = [...people.keys()].sort().join())) };
+      return {
+        shown,
+        end: listPresence(
+          client,
+          "guests",
+          (people, room) => (shown[room] = [...people.keys()].sort().join()),
+        ),
+      };
     };
 
     before(async () => {
-      informing = servers.map(({ io }) => informPresence(io, "guests", { rooms: ["party", "bar"], key, value: () => true }));
+      informing = servers.map(({ io }) =>
+        informPresence(io, "guests", { rooms: ["party", "bar"], key, value: () => true }),
+      );
       ({ client, socket } = await startClient(servers[0], "/", { auth: { user: "host" } }));
       const pushed = listen(client, "guests");
       socket.join(["party", "bar", "quiet"]);
@@ -425,7 +501,9 @@ describe("three servers", { timeout: 250_000 }, () => {
 
     test("lists every member, even while 120 clients join", async () => {
       const names = Array.from({ length: 120 }, (_, number) => `guest ${number}`);
-      const guests = names.map((user, number) => startConnecting(servers[number % 3].url, { auth: { user } }));
+      const guests = names.map((user, number) =>
+        startConnecting(servers[number % 3].url, { auth: { user } }),
+      );
       const coming = guests.map((guest) => guest.emitWithAck("join", "party"));
       await coming[10];
       const { shown, end } = lists();
@@ -481,7 +559,9 @@ describe("three servers", { timeout: 250_000 }, () => {
       await client.emitWithAck("guests?");
       // A new name, because deltas about the clients of earlier tests may still arrive. This one arrives only with or after the snapshot.
       const kim = await connect(1, "kim", "bar");
-      await until("there is a change, or a list with it", () => pushed.some(([people]) => people.some(([name]) => name === "kim")));
+      await until("there is a change, or a list with it", () =>
+        pushed.some(([people]) => people.some(([name]) => name === "kim")),
+      );
       const listsOfBar = pushed.filter(([, isComplete, room]) => isComplete && room === "bar").length;
       const most = (performance.now() - begun) / 50 + 2;
       assert.ok(listsOfBar >= 1 && listsOfBar <= most, `${listsOfBar} lists, and not at most ${most}`);
@@ -499,7 +579,13 @@ describe("three servers", { timeout: 250_000 }, () => {
       informing[0].close();
       client.emit("guests?");
       await until("it hears what is no list any more", () => used.length > 1);
-      assert.deepEqual([received, used], [["people?", "guests?"], ["people?", "guests?"]]);
+      assert.deepEqual(
+        [received, used],
+        [
+          ["people?", "guests?"],
+          ["people?", "guests?"],
+        ],
+      );
     });
   });
 
@@ -509,13 +595,20 @@ describe("three servers", { timeout: 250_000 }, () => {
     await until("it is listed", () => lists[0].size === 1);
     socket.data.step = 2;
     socket.join("new");
-    await until("both lists are right", () => lists.every((list) => list.list()[0]?.clients[0].data.step === 2));
+    await until("both lists are right", () =>
+      lists.every((list) => list.list()[0]?.clients[0].data.step === 2),
+    );
     lists.forEach((list) => list.close());
     client.disconnect();
   });
 
   test("lists are pushed in the selected rooms only", async (t) => {
-    const selections = { one: "open", several: ["open", "7"], some: (room) => room !== "staff", promised: async () => true };
+    const selections = {
+      one: "open",
+      several: ["open", "7"],
+      some: (room) => room !== "staff",
+      promised: async () => true,
+    };
     const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
     const pushed = {};
     for (const [event, rooms] of Object.entries(selections)) {
@@ -526,8 +619,20 @@ describe("three servers", { timeout: 250_000 }, () => {
     for (const room of ["staff", 7, "open"]) {
       await client.emitWithAck("join", room);
     }
-    const rooms = () => Object.entries(pushed).map(([event, events]) => [event, events.map(([, , room]) => room).sort().join()]);
-    await becomes(() => Object.fromEntries(rooms()), { one: "open", several: "7,open", some: "7,open", promised: "" });
+    const rooms = () =>
+      Object.entries(pushed).map(([event, events]) => [
+        event,
+        events
+          .map(([, , room]) => room)
+          .sort()
+          .join(),
+      ]);
+    await becomes(() => Object.fromEntries(rooms()), {
+      one: "open",
+      several: "7,open",
+      some: "7,open",
+      promised: "",
+    });
     await warned(/`rooms` must return true or false, not a value of type object/);
     client.disconnect();
   });
@@ -540,7 +645,11 @@ describe("three servers", { timeout: 250_000 }, () => {
     telling.update = () => {};
     // Longer than this test waits.
     adapter.requestsTimeout = 600_000;
-    const informing = informPresence(servers[0].io, "still people", { rooms: "still", key, value: () => true });
+    const informing = informPresence(servers[0].io, "still people", {
+      rooms: "still",
+      key,
+      value: () => true,
+    });
     t.after(() => (informing.close(), (adapter.requestsTimeout = requestsTimeout), delete telling.update));
     const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
     const events = listen(client, "still people");
@@ -554,11 +663,16 @@ describe("three servers", { timeout: 250_000 }, () => {
   });
 
   test("the first event after a join is a snapshot, even while others join and leave", async (t) => {
-    const informing = servers.map(({ io }) => informPresence(io, "busy people", { rooms: "busy", key, value: () => true }));
+    const informing = servers.map(({ io }) =>
+      informPresence(io, "busy people", { rooms: "busy", key, value: () => true }),
+    );
     t.after(() => informing.forEach((inform) => inform.close()));
     const other = await connect(1, "other", "busy");
     const stays = await connect(0, "stays", "busy");
-    const timer = setInterval(() => (other.socket.rooms.has("busy") ? other.socket.leave("busy") : other.socket.join("busy")), 60);
+    const timer = setInterval(
+      () => (other.socket.rooms.has("busy") ? other.socket.leave("busy") : other.socket.join("busy")),
+      60,
+    );
     t.after(() => clearInterval(timer));
     const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
     for (let number = 0; number < 10; number++) {
@@ -599,7 +713,17 @@ describe("three servers", { timeout: 250_000 }, () => {
     client.connect();
     await until("there is another list", () => events.length > 1);
     assert.ok(client.recovered);
-    assert.deepEqual([events[1][1], events[1][2], events[1][0].sort()], [true, "back", [["ann", true], ["bob", true]]]);
+    assert.deepEqual(
+      [events[1][1], events[1][2], events[1][0].sort()],
+      [
+        true,
+        "back",
+        [
+          ["ann", true],
+          ["bob", true],
+        ],
+      ],
+    );
     bob.client.disconnect();
   });
 

@@ -12,7 +12,17 @@ socket.join("hall");
 
 // On Rust servers, the data is just the name.
 const people = await watchPresence(io.of("/"), "hall", { key: ({ data }) => data.user ?? data });
-const print = () => console.log(JSON.stringify(Object.fromEntries(people.list().map(({ key, clients }) => [key, clients.length]).sort())));
+const print = () =>
+  console.log(
+    JSON.stringify(
+      Object.fromEntries(
+        people
+          .list()
+          .map(({ key, clients }) => [key, clients.length])
+          .sort(),
+      ),
+    ),
+  );
 people.on("change", print);
 print();
 

@@ -27,7 +27,8 @@ export function writeProgram(source) {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-program-"));
   mkdirSync(join(folder, "node_modules"));
   symlinkSync(PACKAGE, join(folder, "node_modules/roomcast"));
-  for (const name of ["socket.io", "@socket.io"]) symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
+  for (const name of ["socket.io", "@socket.io"])
+    symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
   writeFileSync(join(folder, "main.mjs"), PRELUDE + source);
   return folder;
 }
@@ -35,7 +36,11 @@ export function writeProgram(source) {
 /** Starts a program. It is killed with its workers when the test ends. */
 export function startProgram(t, source, env = {}) {
   const folder = writeProgram(source);
-  const child = spawn(process.execPath, ["main.mjs"], { cwd: folder, env: { TMPDIR: folder, NODE_OPTIONS: process.env.NODE_OPTIONS, ...env }, detached: true });
+  const child = spawn(process.execPath, ["main.mjs"], {
+    cwd: folder,
+    env: { TMPDIR: folder, NODE_OPTIONS: process.env.NODE_OPTIONS, ...env },
+    detached: true,
+  });
   let isOver = false;
   const program = {
     stdout: "",
@@ -43,7 +48,11 @@ export function startProgram(t, source, env = {}) {
     /** Resolves with the exit code or signal, once the workers have ended, too. */
     ended: once(child, "close").then(([code, signal]) => ((isOver = true), code ?? signal)),
     lines: () => program.stdout.split("\n").slice(0, -1),
-    prints: (line, times = 1) => until(`the program prints ${line}`, () => program.lines().filter((each) => each === line).length >= times),
+    prints: (line, times = 1) =>
+      until(
+        `the program prints ${line}`,
+        () => program.lines().filter((each) => each === line).length >= times,
+      ),
     cue: () => child.stdin.write("\n"),
     signal: (signal) => child.kill(signal),
     signalGroup: (signal) => process.kill(-child.pid, signal),

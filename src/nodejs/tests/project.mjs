@@ -18,7 +18,10 @@ export function makeProject() {
   // `rmSync` would take ten times as long.
   after(() => rm(folder, { recursive: true }));
   const { devDependencies } = readJson(join(PACKAGE, "package.json"));
-  writeFileSync(join(folder, "package.json"), JSON.stringify({ type: "module", dependencies: devDependencies }));
+  writeFileSync(
+    join(folder, "package.json"),
+    JSON.stringify({ type: "module", dependencies: devDependencies }),
+  );
   cpSync(join(PACKAGE, "node_modules"), join(folder, "node_modules"), { recursive: true });
   return folder;
 }
@@ -31,14 +34,20 @@ export function install(project, ...paths) {
 /** Packs a folder as it is, without its scripts: they would build the addon. Returns the path of the tarball. */
 export function pack(folder, to) {
   // npm 12 prints an object, and older versions an array.
-  const [{ filename }] = Object.values(JSON.parse(run("npm", ["pack", "--ignore-scripts", "--json", "--pack-destination", to], folder)));
+  const [{ filename }] = Object.values(
+    JSON.parse(run("npm", ["pack", "--ignore-scripts", "--json", "--pack-destination", to], folder)),
+  );
   return join(to, filename);
 }
 
 /** Runs a program, asserts that it succeeds, and returns its standard output. */
 export function run(command, args, cwd) {
   const { error, status, stdout, stderr } = end(command, args, cwd);
-  assert.deepEqual({ error, status }, { error: undefined, status: 0 }, `${command} ${args.join(" ")}\n${stdout}${stderr}`);
+  assert.deepEqual(
+    { error, status },
+    { error: undefined, status: 0 },
+    `${command} ${args.join(" ")}\n${stdout}${stderr}`,
+  );
   return stdout;
 }
 

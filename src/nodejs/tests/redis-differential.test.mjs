@@ -12,7 +12,9 @@ import { programOf } from "./differential/program.mjs";
 import { startRedis } from "./redis.mjs";
 
 const { REDIS_SEED, ROOMCAST_SLOW } = process.env;
-const SEEDS = REDIS_SEED ? [Number(REDIS_SEED)] : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
+const SEEDS = REDIS_SEED
+  ? [Number(REDIS_SEED)]
+  : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
 /** Ten seeds in a row have the same settings, so the quick run starts only one pair of clusters. */
 const SETTINGS = [{}, { parser: msgpack }, { keepMissed: true }];
 
@@ -42,7 +44,10 @@ for (const seed of SEEDS) {
         assert.deepEqual(actual.takeLog(), expected.takeLog());
         assert.ok(isRouted, "a broadcast arrived only with a later command");
       } catch (cause) {
-        throw new Error(`the results differ for ${inspect(step, { depth: 6, breakLength: 300, compact: 6, maxStringLength: 40 })}`, { cause });
+        throw new Error(
+          `the results differ for ${inspect(step, { depth: 6, breakLength: 300, compact: 6, maxStringLength: 40 })}`,
+          { cause },
+        );
       }
       await Promise.all([expected.connect(), actual.connect()]);
     }
@@ -71,7 +76,10 @@ test("the intended differences", { skip }, async (t) => {
 
 /** Connects new clients to the Redis cluster and to the roomcast cluster with these settings. */
 async function startPlays(t, settings, path) {
-  pairs[settings] ??= await Promise.all([startRedisCluster(redis.port, `key-${settings}`, SETTINGS[settings]), startRoomcastCluster(SETTINGS[settings])]);
+  pairs[settings] ??= await Promise.all([
+    startRedisCluster(redis.port, `key-${settings}`, SETTINGS[settings]),
+    startRoomcastCluster(SETTINGS[settings]),
+  ]);
   const plays = pairs[settings].map((cluster) => new Play(cluster, path));
   t.after(() => plays.forEach((play) => play.close()));
   await Promise.all(plays.map((play) => play.connect()));

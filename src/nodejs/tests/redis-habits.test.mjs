@@ -52,6 +52,9 @@ test("an emitter warns once about callbacks, and still sends the events", async 
   emitter.emit("said", 2, assert.fail);
   emitter.emit("end");
   await once(client, "end");
-  assert.deepEqual(received, [[1, null], [2, null]]);
+  assert.deepEqual(received, [
+    [1, null],
+    [2, null],
+  ]);
   assert.equal(warnings.filter((text) => text.includes('the callback for "said" is never called')).length, 1);
 });

@@ -26,7 +26,10 @@ export async function startRedis(port) {
   const redis = spawn("redis-server", options, { stdio: "ignore" });
   await until("Redis has started", async () => {
     const socket = connect(port, "127.0.0.1");
-    const isThere = await Promise.race([once(socket, "connect").then(() => true), once(socket, "error").then(() => false)]).catch(() => false);
+    const isThere = await Promise.race([
+      once(socket, "connect").then(() => true),
+      once(socket, "error").then(() => false),
+    ]).catch(() => false);
     socket.destroy();
     return isThere;
   });

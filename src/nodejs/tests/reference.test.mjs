@@ -44,14 +44,18 @@ before(async () => {
   first = new Node({ listen: "127.0.0.1:0", secret: SECRET });
   second = new Node({ listen: "127.0.0.1:0", secret: SECRET, seeds: [first.address] });
   status = second.serveStatus("127.0.0.1:0");
-  await until("the link is up", async () => /^roomcast_link_state\{.*state="up"\} 1$/m.test(await metrics(status)));
+  await until("the link is up", async () =>
+    /^roomcast_link_state\{.*state="up"\} 1$/m.test(await metrics(status)),
+  );
 });
 
 after(() => Promise.all([first?.drain(), second?.drain()]));
 
 test("the reference lists exactly the declared options", () => {
   const names = (type) => checker.getPropertiesOfType(type).map(({ name }) => name);
-  const declared = OPTIONS.flatMap(([prefix, type]) => names(checker.getTypeAtLocation(declaration(type))).map((name) => prefix + name));
+  const declared = OPTIONS.flatMap(([prefix, type]) =>
+    names(checker.getTypeAtLocation(declaration(type))).map((name) => prefix + name),
+  );
   const [parameter] = declaration("Emitter").members.find(ts.isConstructorDeclaration).parameters;
   const ofEmitter = names(checker.getTypeAtLocation(parameter)).filter((name) => !declared.includes(name));
   assertSame([...options().keys()], [...declared, ...ofEmitter.map((name) => `Emitter.${name}`)]);
@@ -61,19 +65,29 @@ test("the remaining options have doc comments, with the defaults of the code", (
   const properties = (type) => checker.getPropertiesOfType(checker.getTypeAtLocation(declaration(type)));
   for (const type of API_OPTIONS) {
     for (const property of properties(type)) {
-      assert.notEqual(ts.displayPartsToString(property.getDocumentationComment(checker)), "", `the doc comment of ${type}.${property.name}`);
+      assert.notEqual(
+        ts.displayPartsToString(property.getDocumentationComment(checker)),
+        "",
+        `the doc comment of ${type}.${property.name}`,
+      );
     }
   }
   const defaults = new Map(constantDefaults("dist/testing/index.js"));
   for (const property of properties("ClusterOptions")) {
     const tag = property.getJsDocTags(checker).find(({ name }) => name === "default");
-    assert.equal(ts.displayPartsToString(tag?.text), String(defaults.get(property.name) ?? ""), `the default of ${property.name}`);
+    assert.equal(
+      ts.displayPartsToString(tag?.text),
+      String(defaults.get(property.name) ?? ""),
+      `the default of ${property.name}`,
+    );
   }
 });
 
 test("the documented defaults of options are those of the code", async () => {
   const { cluster, memory } = await (await fetch(`http://${status}/status`)).json();
-  const actual = new Map(Object.entries({ cluster, memoryBytes: memory.limit, clientMemoryBytes: memory.clients_limit }));
+  const actual = new Map(
+    Object.entries({ cluster, memoryBytes: memory.limit, clientMemoryBytes: memory.clients_limit }),
+  );
   actual.set("queueBytes", first.options.queueBytes);
   for (const [prefix, , file] of OPTIONS.filter(([, , file]) => file)) {
     for (const [name, value] of constantDefaults(file)) {
@@ -89,7 +103,11 @@ test("the documented defaults of options are those of the code", async () => {
       assert.equal(parseValue(row.default), actual.get(name), `the default of ${name}`);
     } else if (name !== "maxNamespaces" && name !== "maxFrameBytes") {
       // These keep the defaults of their `Config` fields, which the Rust test compares with the same rows.
-      assert.equal(typeof parseValue(row.default), "string", `the code has no default for ${name}, but the reference has ${row.default}`);
+      assert.equal(
+        typeof parseValue(row.default),
+        "string",
+        `the code has no default for ${name}, but the reference has ${row.default}`,
+      );
     }
   }
 });
@@ -99,9 +117,16 @@ test("the reference lists exactly the events and their arguments", () => {
   // The engine creates the events of `Node` as JSON.
   const [, variants] = /enum ClusterEvent<'a> \{(.*?)\n\}/s.exec(read("../bridge/messages.rs"));
   for (const [, event, fields] of variants.matchAll(/(\w+) \{([^}]*)\}/g)) {
-    actual.push(`Node ${event.toLowerCase()}({ ${[...fields.matchAll(/(\w+): /g)].map(([, field]) => field).join(", ")} })`);
+    actual.push(
+      `Node ${event.toLowerCase()}({ ${[...fields.matchAll(/(\w+): /g)].map(([, field]) => field).join(", ")} })`,
+    );
   }
-  for (const [source, type] of [["Emitter"], ["PresenceList"], ["PresenceCount"], ["keepUp", "RejoinedEvents"]]) {
+  for (const [source, type] of [
+    ["Emitter"],
+    ["PresenceList"],
+    ["PresenceCount"],
+    ["keepUp", "RejoinedEvents"],
+  ]) {
     for (const method of declaration(type ?? source).members.filter(({ name }) => name?.text === "on")) {
       const [event, listener] = method.parameters.map((parameter) => checker.getTypeAtLocation(parameter));
       const { value } = checker.getBaseConstraintOfType(event) ?? event;
@@ -110,7 +135,9 @@ test("the reference lists exactly the events and their arguments", () => {
       }
     }
   }
-  const documented = rows("source", "event").map((row) => `${spans(row.source)} ${spans(row.event)}(${spans(row.arguments)})`);
+  const documented = rows("source", "event").map(
+    (row) => `${spans(row.source)} ${spans(row.event)}(${spans(row.arguments)})`,
+  );
   assertSame(documented, [...new Set(actual)]);
 });
 
@@ -157,13 +184,20 @@ test("the reference lists exactly the routes of the status port, with their meth
       }
     }
   }
-  assertSame(rows("route").flatMap((row) => spans(row.methods).map((method) => `${method} ${spans(row.route)}`)), actual);
+  assertSame(
+    rows("route").flatMap((row) => spans(row.methods).map((method) => `${method} ${spans(row.route)}`)),
+    actual,
+  );
 });
 
 test("the reference lists exactly the commands and their options", async () => {
-  const help = async (...command) => (await promisify(execFile)(process.execPath, [join(PACKAGE, "dist/cli.js"), ...command, "--help"])).stdout;
+  const help = async (...command) =>
+    (await promisify(execFile)(process.execPath, [join(PACKAGE, "dist/cli.js"), ...command, "--help"]))
+      .stdout;
   const [, list] = /^Commands:\n(.*?)\n\n/ms.exec(await help());
-  const commands = [...list.matchAll(/^ {2}(\w+)/gm)].map(([, command]) => command).filter((command) => command !== "help");
+  const commands = [...list.matchAll(/^ {2}(\w+)/gm)]
+    .map(([, command]) => command)
+    .filter((command) => command !== "help");
   const usages = [];
   const flags = [];
   const texts = await Promise.all(commands.map((command) => help(command)));
@@ -173,8 +207,16 @@ test("the reference lists exactly the commands and their options", async () => {
     const found = [...text.matchAll(/^ +(?:-\w, )?(--[\w-]+)/gm)].map(([, flag]) => flag);
     flags.push(...found.filter((flag) => flag !== "--help").map((flag) => `${command} ${flag}`));
   }
-  assertSame(rows("command").flatMap((row) => spans(row.command)), usages);
-  assertSame(rows("option", "commands").flatMap((row) => spans(row.commands).map((command) => `${command} ${spans(row.option)}`)), flags);
+  assertSame(
+    rows("command").flatMap((row) => spans(row.command)),
+    usages,
+  );
+  assertSame(
+    rows("option", "commands").flatMap((row) =>
+      spans(row.commands).map((command) => `${command} ${spans(row.option)}`),
+    ),
+    flags,
+  );
 });
 
 function read(file) {
@@ -183,11 +225,17 @@ function read(file) {
 
 /** The rows of all tables that have these columns, as objects keyed by column name. */
 function rows(...columns) {
-  const cells = (line) => line.split("|").slice(1, -1).map((cell) => cell.trim());
+  const cells = (line) =>
+    line
+      .split("|")
+      .slice(1, -1)
+      .map((cell) => cell.trim());
   const found = PAGE.match(/(?:^\|.*\n)+/gm).flatMap((table) => {
     const [header, , ...body] = table.trimEnd().split("\n").map(cells);
     const isWanted = columns.every((column) => header.includes(column));
-    return isWanted ? body.map((row) => Object.fromEntries(header.map((column, index) => [column, row[index]]))) : [];
+    return isWanted
+      ? body.map((row) => Object.fromEntries(header.map((column, index) => [column, row[index]])))
+      : [];
   });
   assert.ok(found.length > 0, `the reference has no table with the columns ${columns}`);
   return found;
@@ -200,7 +248,9 @@ function spans(text) {
 
 /** The row of each documented option. */
 function options() {
-  return new Map(rows("Node.js", "default").flatMap((row) => spans(row["Node.js"]).map((name) => [name, row])));
+  return new Map(
+    rows("Node.js", "default").flatMap((row) => spans(row["Node.js"]).map((name) => [name, row])),
+  );
 }
 
 /** Parses a default such as "64 MiB", "5 s" or "`false`". Other text stays a string. */
@@ -215,7 +265,9 @@ function parseValue(cell) {
 
 /** The declaration of a class or an interface in the type definitions of the package. */
 function declaration(name) {
-  const statements = program.getSourceFiles().flatMap((file) => (/node_modules/.test(file.fileName) ? [] : file.statements));
+  const statements = program
+    .getSourceFiles()
+    .flatMap((file) => (/node_modules/.test(file.fileName) ? [] : file.statements));
   const found = statements.find((statement) => statement.name?.text === name);
   assert.ok(found, `the package does not declare ${name}`);
   return found;
@@ -240,5 +292,9 @@ function assertSame(documented, actual, what = "docs/reference.md differs from t
     undocumented: actual.filter((item) => !documented.includes(item)),
     notInTheCode: documented.filter((item) => !actual.includes(item)),
   };
-  assert.deepEqual(difference, { undocumented: [], notInTheCode: [] }, `${what}: ${JSON.stringify(difference)}`);
+  assert.deepEqual(
+    difference,
+    { undocumented: [], notInTheCode: [] },
+    `${what}: ${JSON.stringify(difference)}`,
+  );
 }

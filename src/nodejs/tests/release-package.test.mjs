@@ -24,9 +24,15 @@ const manifest = readJson(join(folder, "node_modules/roomcast/package.json"));
 test("each platform loads its own addon, with and without /proc", () => {
   for (const platform of PLATFORMS) {
     assert.equal(loadOn(platform), platform);
-    assert.equal(loadOn(platform, platform.endsWith("-musl") ? "/lib/ld-musl.so.1" : "/lib/libc.so.6"), platform);
+    assert.equal(
+      loadOn(platform, platform.endsWith("-musl") ? "/lib/ld-musl.so.1" : "/lib/libc.so.6"),
+      platform,
+    );
   }
-  assert.throws(() => loadOn("win32-x64"), /install the package roomcast-win32-x64 .* `npm install --save-optional URL`/);
+  assert.throws(
+    () => loadOn("win32-x64"),
+    /install the package roomcast-win32-x64 .* `npm install --save-optional URL`/,
+  );
 });
 
 test("the package runs no script, and takes no addon from a registry", () => {
@@ -35,7 +41,13 @@ test("the package runs no script, and takes no addon from a registry", () => {
 });
 
 test("the manual's download URLs have the current version", () => {
-  for (const page of ["README.md", "docs/install.md", "docs/tutorial.md", "src/nodejs/README.md", "src/python/README.md"]) {
+  for (const page of [
+    "README.md",
+    "docs/install.md",
+    "docs/tutorial.md",
+    "src/nodejs/README.md",
+    "src/python/README.md",
+  ]) {
     const urls = readFileSync(join(REPOSITORY, page), "utf8").match(/\/releases\/download\/\S+/g);
     assert.deepEqual([...new Set(urls.join().match(/\d+\.\d+\.\d+/g))], [manifest.version], page);
   }
@@ -54,7 +66,11 @@ function loadOn(name, maps) {
   const context = {
     exports: {},
     __dirname: dirname(file),
-    process: { platform, arch, report: { getReport: () => ({ header: musl ? {} : { glibcVersionRuntime: "2.17" } }) } },
+    process: {
+      platform,
+      arch,
+      report: { getReport: () => ({ header: musl ? {} : { glibcVersionRuntime: "2.17" } }) },
+    },
     require: (id) => modules[id] ?? readFileSync(require.resolve(id), "utf8"),
   };
   runInNewContext(readFileSync(file, "utf8"), context);

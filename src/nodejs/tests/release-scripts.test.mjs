@@ -42,7 +42,10 @@ test("the repository's URL is filled in, and follows a move and a new version", 
   setRepository(clone, `${first}.git`);
   assert.deepEqual(grep(clone, PLACEHOLDER), []);
   const filled = grep(clone, first);
-  assert.deepEqual([...pages, ...MANIFESTS].filter((file) => !filled.includes(file)), []);
+  assert.deepEqual(
+    [...pages, ...MANIFESTS].filter((file) => !filled.includes(file)),
+    [],
+  );
   assert.equal(setRepository(clone, `${first}/`), "");
 
   writeFileSync(join(clone, "others.md"), `${first}-demo ${first}.js ${first}.`);
@@ -60,7 +63,13 @@ test("the repository's URL is filled in, and follows a move and a new version", 
 
 test("only the URL of a repository is accepted", () => {
   const clone = makeClone();
-  for (const url of ["", "git@git.example:ann/room.git", "https://git.example/ann", "https://git.example/ann/room/tree/main", 'https://git.example/a/b"']) {
+  for (const url of [
+    "",
+    "git@git.example:ann/room.git",
+    "https://git.example/ann",
+    "https://git.example/ann/room/tree/main",
+    'https://git.example/a/b"',
+  ]) {
     assert.throws(() => setRepository(clone, url), /expected one URL of the form/);
   }
   assert.equal(run("git", ["diff"], clone), "");
@@ -112,7 +121,10 @@ function makeClone() {
 }
 
 function withChecksums(files) {
-  const sums = Object.entries(files).map(([name, text]) => [`${name}.sha256`, `${createHash("sha256").update(text).digest("hex")}  ${name}\n`]);
+  const sums = Object.entries(files).map(([name, text]) => [
+    `${name}.sha256`,
+    `${createHash("sha256").update(text).digest("hex")}  ${name}\n`,
+  ]);
   return { ...files, ...Object.fromEntries(sums) };
 }
 

@@ -33,13 +33,24 @@ export function loadRenamed(member, { isBundled = false } = {}) {
   const library = FILES[owner].split("/")[0];
   // The base class of roomcast's adapter, or its parser, has the name too.
   const isShared = library.startsWith("socket.io-") || name === "notifyOutgoingListeners";
-  const packages = ["socket.io", library, ...(library === "ws" ? ["engine.io"] : []), ...(isShared ? ["socket.io-adapter"] : [])];
+  const packages = [
+    "socket.io",
+    library,
+    ...(library === "ws" ? ["engine.io"] : []),
+    ...(isShared ? ["socket.io-adapter"] : []),
+  ];
   const isAffected = (file) => packages.some((each) => isIn(file, `${each}/`));
   const isReloaded = (file) => isAffected(file) || (isShared && file.startsWith(DIST));
-  const forget = () => Object.keys(require.cache).filter(isReloaded).forEach((file) => delete require.cache[file]);
+  const forget = () =>
+    Object.keys(require.cache)
+      .filter(isReloaded)
+      .forEach((file) => delete require.cache[file]);
   // A common word is renamed only in its own class.
   const isUnique = /[_A-Z]|discard/.test(name);
-  const pattern = new RegExp(isUnique ? `\\b${name}\\b` : `(?<=this\\.)${name}\\b|(?<=^ {4})${name}(?=\\()`, "gm");
+  const pattern = new RegExp(
+    isUnique ? `\\b${name}\\b` : `(?<=this\\.)${name}\\b|(?<=^ {4})${name}(?=\\()`,
+    "gm",
+  );
 
   const cached = { ...require.cache };
   const compile = Module.prototype._compile;

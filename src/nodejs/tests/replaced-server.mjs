@@ -10,11 +10,13 @@ import { alongside, createAdapter } from "../dist/index.js";
 import { SECRET, until } from "./cluster.mjs";
 
 const { isNew, redis, seeds, others } = JSON.parse(process.argv[2]);
-const clients = await Promise.all([0, 1].map(async () => {
-  const client = createClient({ url: `redis://127.0.0.1:${redis}` });
-  client.on("error", () => {});
-  return client.connect();
-}));
+const clients = await Promise.all(
+  [0, 1].map(async () => {
+    const client = createClient({ url: `redis://127.0.0.1:${redis}` });
+    client.on("error", () => {});
+    return client.connect();
+  }),
+);
 const old = redisAdapter(...clients);
 const http = createServer();
 const io = new Server(http, {

@@ -49,7 +49,9 @@ class Cluster {
 
   /** Waits until every client has a message from each of these servers. Otherwise `missed` could count all their messages as `away`. */
   async heard(servers) {
-    await until("every client hears them", () => this.clients.every(({ got }) => servers.every(({ child }) => got.has(child.pid))));
+    await until("every client hears them", () =>
+      this.clients.every(({ got }) => servers.every(({ child }) => got.has(child.pid))),
+    );
   }
 
   async end(server) {
@@ -116,7 +118,10 @@ class Cluster {
 
 const skip = !redis && "redis-server";
 const OLD = { "old servers": [false, false] };
-for (const [title, kinds] of Object.entries({ ...(COMPARE && OLD), "new servers, and back": [true, false] })) {
+for (const [title, kinds] of Object.entries({
+  ...(COMPARE && OLD),
+  "new servers, and back": [true, false],
+})) {
   test(`old servers are replaced by ${title}`, { skip, timeout: 250_000 }, async (t) => {
     const cluster = new Cluster();
     while (cluster.servers.length < SERVERS) {
@@ -143,43 +148,53 @@ for (const [title, kinds] of Object.entries({ ...(COMPARE && OLD), "new servers,
   });
 }
 
-test("the cluster survives a Redis outage, followed by the shutdown of the last old server", { skip, timeout: 250_000 }, async () => {
-  const cluster = new Cluster();
-  for (const isNew of [false, true, true]) {
-    await cluster.start(isNew);
-  }
-  for (const server of cluster.servers) {
-    await cluster.connect(server);
-  }
-  cluster.servers.forEach((server) => cluster.emit(server));
-  const [old, ...others] = cluster.servers;
-  /** Waits until clients have received 50 more messages from each of these servers. */
-  const hear = async (what, clients, servers) => {
-    const counts = () => clients.flatMap(({ got }) => servers.map(({ child }) => got.get(child.pid)?.size ?? 0));
-    const before = counts();
-    await until(what, () => counts().every((count, index) => count >= before[index] + 50));
-  };
-  await hear("all hear all", cluster.clients, cluster.servers);
-  redis.kill("SIGKILL");
-  await once(redis, "exit");
-  await hear("new servers hear each other without Redis", cluster.clients.slice(1), others);
-  const [{ child }] = others;
-  child.send("sockets");
-  const [{ message, answers }] = await once(child, "message");
-  assert.match(message, /old cluster did not answer/);
-  assert.deepEqual(answers, others.map(() => "here"));
-  redis = await startRedis(redis.port);
-  await hear("all hear all again", cluster.clients, cluster.servers);
+test(
+  "the cluster survives a Redis outage, followed by the shutdown of the last old server",
+  { skip, timeout: 250_000 },
+  async () => {
+    const cluster = new Cluster();
+    for (const isNew of [false, true, true]) {
+      await cluster.start(isNew);
+    }
+    for (const server of cluster.servers) {
+      await cluster.connect(server);
+    }
+    cluster.servers.forEach((server) => cluster.emit(server));
+    const [old, ...others] = cluster.servers;
+    /** Waits until clients have received 50 more messages from each of these servers. */
+    const hear = async (what, clients, servers) => {
+      const counts = () =>
+        clients.flatMap(({ got }) => servers.map(({ child }) => got.get(child.pid)?.size ?? 0));
+      const before = counts();
+      await until(what, () => counts().every((count, index) => count >= before[index] + 50));
+    };
+    await hear("all hear all", cluster.clients, cluster.servers);
+    redis.kill("SIGKILL");
+    await once(redis, "exit");
+    await hear("new servers hear each other without Redis", cluster.clients.slice(1), others);
+    const [{ child }] = others;
+    child.send("sockets");
+    const [{ message, answers }] = await once(child, "message");
+    assert.match(message, /old cluster did not answer/);
+    assert.deepEqual(
+      answers,
+      others.map(() => "here"),
+    );
+    redis = await startRedis(redis.port);
+    await hear("all hear all again", cluster.clients, cluster.servers);
 
-  // The old server's client has missed messages during the outage.
-  cluster.clients.shift().client.disconnect();
-  await cluster.end(old);
-  for (const { log } of others) {
-    await until("the log says that no old server is left", () => log.join("").includes("`alongside` can be removed"));
-  }
-  await cluster.end(others[0]);
-  cluster.last.delete(old.child.pid);
-  const { away, connected, twice } = cluster.missed();
-  assert.deepEqual({ away, connected, twice }, { away: 0, connected: 0, twice: 0 });
-  await cluster.close();
-});
+    // The old server's client has missed messages during the outage.
+    cluster.clients.shift().client.disconnect();
+    await cluster.end(old);
+    for (const { log } of others) {
+      await until("the log says that no old server is left", () =>
+        log.join("").includes("`alongside` can be removed"),
+      );
+    }
+    await cluster.end(others[0]);
+    cluster.last.delete(old.child.pid);
+    const { away, connected, twice } = cluster.missed();
+    assert.deepEqual({ away, connected, twice }, { away: 0, connected: 0, twice: 0 });
+    await cluster.close();
+  },
+);

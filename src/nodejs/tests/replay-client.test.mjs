@@ -23,14 +23,31 @@ import { OneMessagePerTick, StallsBeforeThirdMessage } from "./ws-engines.mjs";
 
 const ORIGIN = "AAAAAAAA";
 const POSITION = `${ORIGIN}.1000`;
-const OPTIONS = { transports: ["websocket"], forceNew: true, reconnectionDelay: 10, reconnectionDelayMax: 10 };
+const OPTIONS = {
+  transports: ["websocket"],
+  forceNew: true,
+  reconnectionDelay: 10,
+  reconnectionDelayMax: 10,
+};
 /** Builds of the client. The `client-dist` bundles run in a browser-like context. */
 const CLIENTS = [
   { name: "socket.io-client", load: () => officialClient },
-  { name: "socket.io-client with msgpack", load: () => (url, options) => officialClient(url, { ...options, parser: msgpack }), parser: msgpack },
+  {
+    name: "socket.io-client with msgpack",
+    load: () => (url, options) => officialClient(url, { ...options, parser: msgpack }),
+    parser: msgpack,
+  },
   { name: "socket.io.min.js", load: () => makePage("socket.io/client-dist/socket.io.min.js").io },
-  { name: "socket.io.msgpack.min.js", load: () => makePage("socket.io/client-dist/socket.io.msgpack.min.js").io, parser: msgpack },
-  { name: "socket.io.min.js 4.4.0", load: () => makePage("socket.io-oldest/client-dist/socket.io.min.js").io, isOldest: true },
+  {
+    name: "socket.io.msgpack.min.js",
+    load: () => makePage("socket.io/client-dist/socket.io.msgpack.min.js").io,
+    parser: msgpack,
+  },
+  {
+    name: "socket.io.min.js 4.4.0",
+    load: () => makePage("socket.io-oldest/client-dist/socket.io.min.js").io,
+    isOldest: true,
+  },
 ];
 
 /** @typedef {import("node:test").TestContext} TestContext */
@@ -195,7 +212,10 @@ describe("test vectors", () => {
       for (const step of steps) {
         if (step.connect) {
           const field = page.connect();
-          assert.deepEqual([field.v, field.was, roomsOf(field)], [step.connect.v, step.connect.was, roomsOf(step.connect)]);
+          assert.deepEqual(
+            [field.v, field.was, roomsOf(field)],
+            [step.connect.v, step.connect.was, roomsOf(step.connect)],
+          );
         } else if (step.id) {
           page.socket.onconnect(step.id);
         } else if (step.refuse) {
@@ -226,14 +246,23 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const next = await reconnect(client, sockets);
       const { away, ...field } = next.handshake.auth.roomcast;
       const seen = { [ORIGIN]: 1 };
-      assert.deepEqual(field, { v: 2, was: [sockets[0].id], tickets: [["a", "ticket-a"]], groups: [{ rooms: 1, position: POSITION, seen }], seen });
+      assert.deepEqual(field, {
+        v: 2,
+        was: [sockets[0].id],
+        tickets: [["a", "ticket-a"]],
+        groups: [{ rooms: 1, position: POSITION, seen }],
+        seen,
+      });
       assert.ok(Number.isInteger(away));
       next.emit("~rc", `${ORIGIN}.1`, "said", 1);
       next.emit("~rc", `${ORIGIN}.2`, "said", 2);
       next.emit("~rc", { rejoined: [["a", "lost"]] });
       next.emit("rejoined", "a", null, true);
       await flush(client, next);
-      const verdicts = [["rejoined", "a", "ticket-a", false, "lost"], ["rejoined", "a", null, true]];
+      const verdicts = [
+        ["rejoined", "a", "ticket-a", false, "lost"],
+        ["rejoined", "a", null, true],
+      ];
       assert.deepEqual(events, [["rejoined", "a", "ticket-a", true], ["said", 1], ["said", 2], ...verdicts]);
       assert.equal((await reconnect(client, sockets)).handshake.auth.roomcast.tickets.length, 1);
     });
@@ -276,11 +305,15 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       await until(() => first.connected);
       const client = keepUp(first.io.socket("/second")).emit("hello");
       const events = record(t, client);
-      client.on("connect", () => events.push(["connect"])).on("disconnect", () => events.push(["disconnect"]));
+      client
+        .on("connect", () => events.push(["connect"]))
+        .on("disconnect", () => events.push(["disconnect"]));
       await until(() => received.length > 0 && events.length >= 3);
       assert.deepEqual(events, [["connect"], ["rejoined", "a", "ticket-a", true], ["welcome"]]);
       assert.deepEqual([received, io.of("/second").sockets.size], [[client.id], 1]);
-      assert.deepEqual((await reconnect(client, sockets)).handshake.auth.roomcast.tickets, [["a", "ticket-a"]]);
+      assert.deepEqual((await reconnect(client, sockets)).handshake.auth.roomcast.tickets, [
+        ["a", "ticket-a"],
+      ]);
     });
 
     test("such a namespace gets the field after a reconnect if the server reads DISCONNECT and CONNECT at once", async (t) => {
@@ -315,10 +348,17 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       for (const ending of endings) {
         sockets.at(-1).emit(...ending);
         const next = await reconnect(client, sockets);
-        assert.deepEqual([next.recovered, next.handshake.auth.offset], [true, io.sockets.adapter.packets.at(-1).id]);
+        assert.deepEqual(
+          [next.recovered, next.handshake.auth.offset],
+          [true, io.sockets.adapter.packets.at(-1).id],
+        );
       }
       const offsets = io.sockets.adapter.packets.map(({ id }) => id);
-      assert.deepEqual(events, [["said", 0, offsets[0]], ["rejoined", "a", "ticket-a", false, "lost"], ["said", 1, offsets[2]]]);
+      assert.deepEqual(events, [
+        ["said", 0, offsets[0]],
+        ["rejoined", "a", "ticket-a", false, "lost"],
+        ["said", 1, offsets[2]],
+      ]);
     });
   });
 }
@@ -353,7 +393,9 @@ test("an event is retried after a reconnect with the option retries", async (t) 
   const { io, url, sockets } = await serve(t);
   io.on("connection", (socket) => {
     socket.emit("~rc", joined(["a"]));
-    socket.on("ask", (done) => (sockets.length === 1 ? socket.conn.close() : done(socket.handshake.auth.roomcast.tickets)));
+    socket.on("ask", (done) =>
+      sockets.length === 1 ? socket.conn.close() : done(socket.handshake.auth.roomcast.tickets),
+    );
   });
   const client = keepUp(officialClient(url, { ...OPTIONS, retries: 3, ackTimeout: 10_000 }));
   record(t, client);
@@ -386,7 +428,14 @@ test("a socket that connected without the handshake field reports the first gap 
   last.emit("~rc", { live: ["a"], rejoined: [["a", null]] });
   last.emit("~rc", joined(["b"]));
   await flush(client, last);
-  assert.deepEqual(events.map(([, room, , , reason]) => [room, reason]), [["a", "invalid"], ["a", undefined], ["b", "invalid"]]);
+  assert.deepEqual(
+    events.map(([, room, , , reason]) => [room, reason]),
+    [
+      ["a", "invalid"],
+      ["a", undefined],
+      ["b", "invalid"],
+    ],
+  );
   assert.equal(warn.mock.callCount(), 1);
 });
 
@@ -407,11 +456,29 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
 
 test("events for a connection's previous socket do not move the cursor, end a ticket or give the verdict `complete`", () => {
   const state = new ReplayState();
-  const receive = (control, mayBeStale) => state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
+  const receive = (control, mayBeStale) =>
+    state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
   state.handshake(1000, 0);
-  receive({ tickets: [["a", "t"], ["b", "t"]] }, false);
+  receive(
+    {
+      tickets: [
+        ["a", "t"],
+        ["b", "t"],
+      ],
+    },
+    false,
+  );
   const before = state.handshake(1000, 0);
-  const control = { tickets: [["a", null]], progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }], live: ["a"], position: POSITION, rejoined: [["a", null], ["b", "lost"]] };
+  const control = {
+    tickets: [["a", null]],
+    progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }],
+    live: ["a"],
+    position: POSITION,
+    rejoined: [
+      ["a", null],
+      ["b", "lost"],
+    ],
+  };
   assert.deepEqual(receive(control, true), [["rejoined", "b", "t", false, "lost"]]);
   assert.deepEqual(state.handshake(1000, 0), before);
 });
@@ -428,16 +495,23 @@ test("the oldest tickets are omitted first, and only their rooms are incomplete"
   const field = page.open();
   assert.deepEqual([field.more, field.tickets[0][0], roomsOf(field).has("old-199")], [true, "recent", false]);
   const verdicts = page.receive("~rc", joined(["old-199", "new"], "invalid"));
-  assert.deepEqual(verdicts, [["rejoined", "old-199", "ticket-old-199", false, "invalid"], ["rejoined", "new", "ticket-new", true]]);
+  assert.deepEqual(verdicts, [
+    ["rejoined", "old-199", "ticket-old-199", false, "invalid"],
+    ["rejoined", "new", "ticket-new", true],
+  ]);
 
   // The gap is remembered if the connection breaks between the new ticket and the verdict.
   page.receive("~rc", { tickets: [["old-198", "t"]], live: ["old-198"] });
   page.open();
-  assert.deepEqual(page.receive("~rc", { rejoined: [["old-198", null]] }), [["rejoined", "old-198", "t", false, "invalid"]]);
+  assert.deepEqual(page.receive("~rc", { rejoined: [["old-198", null]] }), [
+    ["rejoined", "old-198", "t", false, "invalid"],
+  ]);
 
   // A 0.2.0 server treats a missing ticket as a first join.
   page.open();
-  assert.deepEqual(page.receive("rejoined", "old-197", "t", true), [["rejoined", "old-197", "t", false, "invalid"]]);
+  assert.deepEqual(page.receive("rejoined", "old-197", "t", true), [
+    ["rejoined", "old-197", "t", false, "invalid"],
+  ]);
 });
 
 test("the handshake field stays within the server's limits for groups and origins", () => {
@@ -445,8 +519,11 @@ test("the handshake field stays within the server's limits for groups and origin
   const rooms = Array.from({ length: 1100 }, (_, index) => `${index}`);
   page.open();
   page.receive("~rc", joined([null, ...rooms]));
-  page.receive("~rc", { progress: rooms.map((room, index) => ({ rooms: [room], seen: { [ORIGIN]: index } })) });
-  for (let origin = 0; origin < 5000; origin += 1) page.receive("~rc", `${String(origin).padStart(8, "0")}.1`, "said");
+  page.receive("~rc", {
+    progress: rooms.map((room, index) => ({ rooms: [room], seen: { [ORIGIN]: index } })),
+  });
+  for (let origin = 0; origin < 5000; origin += 1)
+    page.receive("~rc", `${String(origin).padStart(8, "0")}.1`, "said");
   const { groups, more } = page.connect();
   assert.deepEqual([groups.length, Object.keys(groups[0].seen).length, more], [1024, 4096, true]);
 });
@@ -523,7 +600,14 @@ test("a listener that throws does not hide the verdicts for other rooms", () => 
 test("malformed control messages are ignored", () => {
   const page = offline();
   page.open();
-  const malformed = { tickets: [1, ["a"]], renewed: 1, progress: [null, { rooms: 1, seen: 1 }], live: {}, position: 1, rejoined: "a" };
+  const malformed = {
+    tickets: [1, ["a"]],
+    renewed: 1,
+    progress: [null, { rooms: 1, seen: 1 }],
+    live: {},
+    position: 1,
+    rejoined: "a",
+  };
   for (const control of [undefined, null, 1, "text", malformed]) {
     assert.deepEqual(page.receive("~rc", control), []);
   }
@@ -539,7 +623,9 @@ test("with 0.2.0 servers, marks are offsets, and a room that seen and away do no
   page.receive("rejoined", "b", "tb", true);
   assert.deepEqual(page.receive("said", 1, { "~": `${ORIGIN}.1` }), [["said", 1]]);
   assert.deepEqual(page.receive("said", 1, { "~": `${ORIGIN}.1` }), []);
-  assert.deepEqual(page.receive("said", { "~": `${ORIGIN}.9` }, { "~": "" }), [["said", { "~": `${ORIGIN}.9` }]]);
+  assert.deepEqual(page.receive("said", { "~": `${ORIGIN}.9` }, { "~": "" }), [
+    ["said", { "~": `${ORIGIN}.9` }],
+  ]);
   assert.deepEqual(page.receive("rejoined", { own: true }), [["rejoined", { own: true }]]);
   nowMs += 2000;
   assert.deepEqual(page.open().groups, [{ rooms: 2, position: null, seen: { [ORIGIN]: 1 }, away: 2000 }]);
@@ -572,12 +658,18 @@ test("the client loads with require, as an ES module without imports, and from a
     const module = new vm.SourceTextModule(fs.readFileSync("client.mjs", "utf8"), { context: vm.createContext() });
     module.link(assert.fail).then(() => module.evaluate()).then(() => console.log([module.namespace, module.namespace.default].map(Object.keys).join()));
   `;
-  assert.equal(run(process.execPath, ["--experimental-vm-modules", "-e", program], folder).trim(), ["default", ...names, ...names].join());
+  assert.equal(
+    run(process.execPath, ["--experimental-vm-modules", "-e", program], folder).trim(),
+    ["default", ...names, ...names].join(),
+  );
 
   const page = makePage("socket.io/client-dist/socket.io.min.js");
   const globals = Object.keys(page);
   runInContext(readFileSync(join(folder, "client.global.js"), "utf8"), page);
-  assert.deepEqual([Object.keys(page).filter((name) => !globals.includes(name)), Object.keys(page.roomcast)], [["roomcast"], names]);
+  assert.deepEqual(
+    [Object.keys(page).filter((name) => !globals.includes(name)), Object.keys(page.roomcast)],
+    [["roomcast"], names],
+  );
   const { io, url } = await serve(t);
   io.on("connection", (socket) => socket.emit("~rc", joined([`v${socket.handshake.auth.roomcast.v}`])));
   const events = record(t, keepUp(page.roomcast.keepUp(page.io(url, OPTIONS))));

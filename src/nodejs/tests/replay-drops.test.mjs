@@ -39,20 +39,30 @@ describe("unreadable messages", { timeout: 200_000, concurrency: true }, () => {
       server.io.to("a").emit("said", "readable");
       await flush(sender.io, { timeout: 60_000 });
       const verdicts = new Set();
-      page.client.on("rejoined", (room, _ticket, isComplete, reason) => room === "a" && verdicts.add(isComplete || reason));
+      page.client.on(
+        "rejoined",
+        (room, _ticket, isComplete, reason) => room === "a" && verdicts.add(isComplete || reason),
+      );
       await page.connect(server, ["a"]);
       const socket = server.io.of("/").sockets.get(page.client.id);
       await until("`rejoin` has ended", () => socket.data.verdict);
-      assert.deepEqual([await page.receives(1), [...verdicts], socket.data.verdict], [["readable"], ["lost"], "lost"]);
+      assert.deepEqual(
+        [await page.receives(1), [...verdicts], socket.data.verdict],
+        [["readable"], ["lost"], "lost"],
+      );
     });
 
-    test(`a Rust server tells its client of a message in ${format}`, { skip: !CHAT && "CHAT is not set" }, async (t) => {
-      const rust = await startChat(t);
-      const sender = await startSender(t, parser, rust.address);
-      const page = await Page.open(t, rust, []);
-      sender.io.emit("said", 1);
-      await until("the page is told", () => page.verdicts.get(null) === "lost");
-    });
+    test(
+      `a Rust server tells its client of a message in ${format}`,
+      { skip: !CHAT && "CHAT is not set" },
+      async (t) => {
+        const rust = await startChat(t);
+        const sender = await startSender(t, parser, rust.address);
+        const page = await Page.open(t, rust, []);
+        sender.io.emit("said", 1);
+        await until("the page is told", () => page.verdicts.get(null) === "lost");
+      },
+    );
   }
 
   test("a client keeps the broadcasts to the whole namespace after `leaveAll`", async (t) => {

@@ -34,8 +34,14 @@ async function add(t, others) {
   const server = await startServer([others[0].node.address], { roomcast: { keepMissed: true } });
   t.after(() => server.io.close());
   server.io.on("connection", rejoinRooms);
-  const isLive = ({ node }, id) => node.members().some((member) => member.id === id && member.state === "live");
-  await until("the server is linked", () => !server.node.whyNotReady() && others.every((other) => isLive(server, other.node.id) && isLive(other, server.node.id)));
+  const isLive = ({ node }, id) =>
+    node.members().some((member) => member.id === id && member.state === "live");
+  await until(
+    "the server is linked",
+    () =>
+      !server.node.whyNotReady() &&
+      others.every((other) => isLive(server, other.node.id) && isLive(other, server.node.id)),
+  );
   return server;
 }
 
@@ -112,7 +118,10 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
         close: () => socket.close(),
         send: (data) => (data.includes("dropped") ? 2 : (socket.send(data), 1)),
       };
-      transport.send = (packets) => packets.forEach((packet) => transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)));
+      transport.send = (packets) =>
+        packets.forEach((packet) =>
+          transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)),
+        );
     });
     const page = await Page.open(t, server, ["talk"], { transports: ["websocket"] });
     const closed = once(page.client, "disconnect");
@@ -148,7 +157,10 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     old.forEach(({ io }, from) => rooms.forEach((to, index) => io.to(to).emit("said", from * 10 + index)));
     await Promise.all(old.map(({ io }) => io.close()));
     assert.deepEqual(await page.connect(fresh, ["talk"]), [true]);
-    assert.deepEqual(page.texts.toSorted((a, b) => a - b), [...Array(20).keys()]);
+    assert.deepEqual(
+      page.texts.toSorted((a, b) => a - b),
+      [...Array(20).keys()],
+    );
   });
 
   test("in rooms that it has joined without `rejoin`", async (t) => {
@@ -225,7 +237,13 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     server.node.outgoing.flush();
     void rejoin(socketOf(server, page), "b");
     block(100);
-    assert.deepEqual([await page.verdictsOf(["a", "b"]), page.texts.sort()], [[true, true], ["to both", "to one"]]);
+    assert.deepEqual(
+      [await page.verdictsOf(["a", "b"]), page.texts.sort()],
+      [
+        [true, true],
+        ["to both", "to one"],
+      ],
+    );
   });
 
   test("to two rooms, although it leaves one of them while the message waits for the event loop", async (t) => {
@@ -248,7 +266,9 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     const emitter = new Emitter({ seeds: [server.node.address], secret: SECRET, keepMissed: true });
     t.after(() => emitter.close());
     const third = await add(t, [server, other]);
-    const [page, ...witnesses] = await Promise.all([server, other, third].map((at) => Page.open(t, at, ["news"])));
+    const [page, ...witnesses] = await Promise.all(
+      [server, other, third].map((at) => Page.open(t, at, ["news"])),
+    );
     emitter.to("news").emit("said", 1);
     await page.receives(1);
     await page.drop(server);
@@ -261,7 +281,17 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     const [server] = await start(t, 1);
     const [page, witness] = [await Page.open(t, server, ["news"]), await Page.open(t, server, ["news"])];
     await page.drop(server);
-    const args = [join(PACKAGE, "dist/cli.js"), "emit", "--keep-missed", "--seed", server.node.address, "--room", "news", "said", "1"];
+    const args = [
+      join(PACKAGE, "dist/cli.js"),
+      "emit",
+      "--keep-missed",
+      "--seed",
+      server.node.address,
+      "--room",
+      "news",
+      "said",
+      "1",
+    ];
     await promisify(execFile)(process.execPath, args, { env: { ...process.env, ROOMCAST_SECRET: SECRET } });
     await witness.receives(1);
     assert.deepEqual([await page.connect(server, ["news"]), page.texts], [[true], [1]]);
@@ -275,7 +305,10 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
       const { io, node, url } = await startServer([], { roomcast: { keepMissed: true } });
       io.on("connection", rejoinRooms);
       console.log(JSON.stringify({ url, address: node.address }));`;
-    const child = spawn(process.execPath, ["--input-type=module", "--eval", program], { cwd: new URL(".", import.meta.url), stdio: ["ignore", "pipe", "inherit"] });
+    const child = spawn(process.execPath, ["--input-type=module", "--eval", program], {
+      cwd: new URL(".", import.meta.url),
+      stdio: ["ignore", "pipe", "inherit"],
+    });
     t.after(() => child.kill("SIGKILL"));
     const old = JSON.parse((await once(child.stdout, "data"))[0]);
     const [page, witness] = [await Page.open(t, old, ["news"]), await Page.open(t, old, ["news"])];
@@ -288,9 +321,13 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
     const fresh = await startServer([old.address], { roomcast: { keepMissed: true } });
     t.after(() => fresh.io.close());
     fresh.io.on("connection", rejoinRooms);
-    await until("the emitter knows the new server", () => emitter.node.members().some(({ id, state }) => id === fresh.node.id && state === "live"));
+    await until("the emitter knows the new server", () =>
+      emitter.node.members().some(({ id, state }) => id === fresh.node.id && state === "live"),
+    );
     emitter.to("news").emit("said", "late");
-    await until("the new server has an entry in its log", async () => /^roomcast_missed_bytes [1-9]/m.test(await metrics(fresh.node.serveStatus("127.0.0.1:0"))));
+    await until("the new server has an entry in its log", async () =>
+      /^roomcast_missed_bytes [1-9]/m.test(await metrics(fresh.node.serveStatus("127.0.0.1:0"))),
+    );
     child.kill("SIGSTOP");
     // The server stops waiting for the backfill responses, and then delivers its own message.
     fresh.io.to("news").emit("said", "own");
@@ -304,7 +341,11 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
     await Promise.all([emitter.close(), fresh.io.close()]);
   });
 
-  for (const [count, apart] of [[1, 1], [1, 2], [40, 1]]) {
+  for (const [count, apart] of [
+    [1, 1],
+    [1, 2],
+    [40, 1],
+  ]) {
     test(`from an emitter that sent ${count} while ${apart} of the servers were partitioned`, async (t) => {
       const [[alone], [server]] = [await start(t, apart), await start(t, 1)];
       const page = await Page.open(t, server, ["news"]);
@@ -347,7 +388,12 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
     const servers = await startReplayCluster(t, 2, { cleanupEmptyChildNamespaces: true });
     servers.forEach(({ io }) => io.of(/^\/tenant-\d+$/).on("connection", rejoinRooms));
     const [a, b] = servers;
-    const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [a.node.address], secret: SECRET, keepMissed: true });
+    const emitter = new Emitter({
+      listen: "127.0.0.1:0",
+      seeds: [a.node.address],
+      secret: SECRET,
+      keepMissed: true,
+    });
     const page = await Page.open(t, a, ["news"], { path: "/tenant-1" });
     emitter.of("/tenant-1").to("news").emit("said", "before");
     await page.receives(1);
@@ -361,9 +407,15 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
   test("although its dynamic namespace is removed while it is in a middleware", async (t) => {
     const [server, other] = await start(t, 2, { cleanupEmptyChildNamespaces: true });
     let admit = (next) => next();
-    server.io.of(/^\/team-\d$/).use((_, next) => admit(next)).on("connection", rejoinRooms);
+    server.io
+      .of(/^\/team-\d$/)
+      .use((_, next) => admit(next))
+      .on("connection", rejoinRooms);
     const options = { path: "/team-1" };
-    const [page, neighbour] = [await Page.open(t, server, ["room"], options), await Page.open(t, server, ["room"], options)];
+    const [page, neighbour] = [
+      await Page.open(t, server, ["room"], options),
+      await Page.open(t, server, ["room"], options),
+    ];
     await page.drop(server);
     other.io.of("/team-1").to("room").emit("said", "in the gap");
     await neighbour.receives(1);
@@ -429,7 +481,10 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
     assert.deepEqual(page.texts, ["in the gap"]);
   });
 
-  for (const [name, options] of Object.entries({ "the newest Socket.IO": {}, "the oldest Socket.IO": { Server: Oldest } })) {
+  for (const [name, options] of Object.entries({
+    "the newest Socket.IO": {},
+    "the oldest Socket.IO": { Server: Oldest },
+  })) {
     test(`that is emitted during a middleware of ${name}`, async (t) => {
       const [a, b] = await startReplayCluster(t, 2, options);
       const verdicts = [];
@@ -448,7 +503,10 @@ import { OneMessagePerTick } from "./ws-engines.mjs";
       await page.drop(a);
       await once(page.client.connect(), "connect_error");
       assert.deepEqual(await page.connect(a, ["early"]), [true]);
-      assert.deepEqual(page.texts.toSorted(), [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`)));
+      assert.deepEqual(
+        page.texts.toSorted(),
+        [0, 1].flatMap((from) => [1, 2, 3].map((round) => `${from} in middleware ${round}`)),
+      );
       assert.deepEqual(verdicts, [true, true, true]);
     });
   }
@@ -479,36 +537,43 @@ describe("a client gets the verdict `lost`", LIMIT, () => {
   });
 });
 
-test("a slow client that got the verdict `evicted` gets it again when it loses later messages", LIMIT, async (t) => {
-  const [server] = await start(t, 1, { roomcast: { recoveryBytes: 24 << 20 } });
-  const page = await Page.open(t, server, ["ticker"]);
-  await page.drop(server);
-  const padding = "x".repeat(20_000);
-  let sent = 0;
-  async function overfillLog() {
-    for (const end = sent + 1500; sent < end; ) {
-      server.io.to("ticker").emit("said", sent++, padding);
-      if (sent % 50 === 0) await sleep(1);
+test(
+  "a slow client that got the verdict `evicted` gets it again when it loses later messages",
+  LIMIT,
+  async (t) => {
+    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 24 << 20 } });
+    const page = await Page.open(t, server, ["ticker"]);
+    await page.drop(server);
+    const padding = "x".repeat(20_000);
+    let sent = 0;
+    async function overfillLog() {
+      for (const end = sent + 1500; sent < end;) {
+        server.io.to("ticker").emit("said", sent++, padding);
+        if (sent % 50 === 0) await sleep(1);
+      }
     }
-  }
-  await overfillLog();
-  // The application reloads from its database after each verdict, so it has every message that was sent before the last verdict.
-  let loaded;
-  page.client.on("rejoined", (room) => {
-    if (room !== "ticker") return;
-    if (loaded === undefined) page.client.io.engine.transport.ws.pause();
-    loaded = sent;
-  });
-  // The verdict for the namespace may not be read before the client pauses.
-  page.verdicts.clear();
-  page.client.connect();
-  assert.deepEqual(await page.verdictsOf(["ticker"]), ["evicted"]);
-  await overfillLog();
-  page.client.io.engine.transport.ws.resume();
-  await until("the page has the last message", () => page.texts.at(-1) === sent - 1);
-  const got = new Set(page.texts);
-  assert.deepEqual([...Array(sent).keys()].filter((number) => number >= loaded && !got.has(number)), []);
-});
+    await overfillLog();
+    // The application reloads from its database after each verdict, so it has every message that was sent before the last verdict.
+    let loaded;
+    page.client.on("rejoined", (room) => {
+      if (room !== "ticker") return;
+      if (loaded === undefined) page.client.io.engine.transport.ws.pause();
+      loaded = sent;
+    });
+    // The verdict for the namespace may not be read before the client pauses.
+    page.verdicts.clear();
+    page.client.connect();
+    assert.deepEqual(await page.verdictsOf(["ticker"]), ["evicted"]);
+    await overfillLog();
+    page.client.io.engine.transport.ws.resume();
+    await until("the page has the last message", () => page.texts.at(-1) === sent - 1);
+    const got = new Set(page.texts);
+    assert.deepEqual(
+      [...Array(sent).keys()].filter((number) => number >= loaded && !got.has(number)),
+      [],
+    );
+  },
+);
 
 test("a `rejoin` after the gap was abandoned gets the verdict `expired`", LIMIT, async (t) => {
   const [server] = await start(t, 1);
@@ -554,7 +619,10 @@ describe("a client that has lost nothing gets the verdict `complete`", LIMIT, ()
       await page.receives(count + 30);
     }
     clearInterval(timer);
-    assert.deepEqual([await page.receives(count), page.verdicts.get("news")], [Array.from({ length: count }, (_, number) => number), true]);
+    assert.deepEqual(
+      [await page.receives(count), page.verdicts.get("news")],
+      [Array.from({ length: count }, (_, number) => number), true],
+    );
   });
 
   test("however long it was disconnected by its own clock", async (t) => {
@@ -621,7 +689,10 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     server.io.to("board").emit("said", "after the new admission");
     page.client.auth = {};
     await page.connect(server);
-    await assert.rejects(rejoin(socketOf(server, page), "board", { since: new Date("never") }), /invalid since/);
+    await assert.rejects(
+      rejoin(socketOf(server, page), "board", { since: new Date("never") }),
+      /invalid since/,
+    );
     assert.equal(await rejoin(socketOf(server, page), "board", { since }), true);
     await page.verdictsOf(["board"]);
     assert.deepEqual(page.texts, ["after the new admission"]);
@@ -720,45 +791,76 @@ describe("replay is transparent to the application", LIMIT, () => {
       await once(plain.client.connect(), "connect");
       const pages = [page, tutorial, plain];
       const outgoing = pages.map(() => []);
-      pages.forEach((each, index) => socketOf(a, each).onAnyOutgoing((_, ...args) => outgoing[index].push(args)));
-      pages.forEach(({ client }) => client.on("said", (...args) => typeof args.at(-1) === "function" && args.at(-1)("ok")));
+      pages.forEach((each, index) =>
+        socketOf(a, each).onAnyOutgoing((_, ...args) => outgoing[index].push(args)),
+      );
+      pages.forEach(({ client }) =>
+        client.on("said", (...args) => typeof args.at(-1) === "function" && args.at(-1)("ok")),
+      );
 
       /** Emits to all three clients, and returns the extra arguments that the tutorial client receives. */
       const check = async (args, emit) => {
         const result = emit();
         await Promise.all([result, ...pages.map((each) => each.receives(1))]);
-        const received = pages.map(({ got }) => got.splice(0).map((data) => data.filter((value) => typeof value !== "function")));
-        const normal = (data) => data.map((value) => (value?.byteLength === undefined ? value : Buffer.from(value)));
+        const received = pages.map(({ got }) =>
+          got.splice(0).map((data) => data.filter((value) => typeof value !== "function")),
+        );
+        const normal = (data) =>
+          data.map((value) => (value?.byteLength === undefined ? value : Buffer.from(value)));
         assert.deepEqual([received[0].map(normal), received[2].map(normal)], [[args], [args]]);
-        assert.deepEqual(outgoing.map((list) => list.splice(0).map(normal)), [[args], [args], [args]]);
+        assert.deepEqual(
+          outgoing.map((list) => list.splice(0).map(normal)),
+          [[args], [args], [args]],
+        );
         assert.deepEqual(normal(received[1][0].slice(0, args.length)), args);
         return received[1][0].slice(args.length);
       };
       for (const { io } of [a, b]) {
-        for (const args of [[], ["text"], [Buffer.from("bytes"), 1], [mark], Array.from({ length: 20 }, (_, index) => index)]) {
+        for (const args of [
+          [],
+          ["text"],
+          [Buffer.from("bytes"), 1],
+          [mark],
+          Array.from({ length: 20 }, (_, index) => index),
+        ]) {
           const [offset, ...more] = await check(args, () => io.to("room").emit("said", ...args));
           assert.match(offset["~"], OFFSET);
           assert.deepEqual(more, []);
         }
         assert.deepEqual(await check([1], () => io.volatile.emit("said", 1)), []);
         assert.deepEqual(await check([mark], () => io.volatile.emit("said", mark)), [{ "~": "" }]);
-        const ask = async () => assert.deepEqual(await io.timeout(20_000).emitWithAck("said", mark), ["ok", "ok", "ok"]);
+        const ask = async () =>
+          assert.deepEqual(await io.timeout(20_000).emitWithAck("said", mark), ["ok", "ok", "ok"]);
         assert.deepEqual(await check([mark], ask), [{ "~": "" }]);
       }
       assert.deepEqual(await check([mark], () => a.io.local.emit("said", mark)), [{ "~": "" }]);
-      assert.deepEqual(await check([mark], () => pages.forEach((each) => socketOf(a, each).emit("said", mark))), [{ "~": "" }]);
+      assert.deepEqual(
+        await check([mark], () => pages.forEach((each) => socketOf(a, each).emit("said", mark))),
+        [{ "~": "" }],
+      );
       assert.deepEqual([...new Set(events)], ["said"]);
 
       await Promise.all([page.drop(a), tutorial.drop(a)]);
       a.io.to("room").emit("said", "in the gap", Buffer.from("bytes"));
       const replayed = [];
-      b.io.use((socket, next) => (socket.onAnyOutgoing((event, text, ...more) => replayed.push([event, text, more.length])), next()));
+      b.io.use(
+        (socket, next) => (
+          socket.onAnyOutgoing((event, text, ...more) => replayed.push([event, text, more.length])),
+          next()
+        ),
+      );
       for (const each of [page, tutorial]) {
         assert.deepEqual(await each.connect(b, ["room"]), [true]);
-        assert.deepEqual(each.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]), [["in the gap", "bytes"]]);
+        assert.deepEqual(
+          each.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]),
+          [["in the gap", "bytes"]],
+        );
       }
       // If a room was not live yet, its replay also has earlier messages, which the client drops.
-      assert.deepEqual(replayed.filter(([event, text]) => event !== "said" || text === "in the gap"), Array(2).fill(["said", "in the gap", 1]));
+      assert.deepEqual(
+        replayed.filter(([event, text]) => event !== "said" || text === "in the gap"),
+        Array(2).fill(["said", "in the gap", 1]),
+      );
     });
   }
 
@@ -766,15 +868,26 @@ describe("replay is transparent to the application", LIMIT, () => {
     const [a, b] = await start(t, 2, { connectionStateRecovery: {} });
     const require = createRequire(import.meta.url);
     Object.assign(globalThis, { self: globalThis, WebSocket });
-    const minified = require(join(dirname(require.resolve("socket.io/package.json")), "client-dist/socket.io.min.js"));
-    const create = (url, options) => minified(url, { transports: ["websocket"], forceNew: true, reconnection: false, ...options });
-    const pages = [await Page.open(t, a, ["room"]), await Page.open(t, a, ["room"], { create }), await Page.open(t, a, ["room"], { transports: ["polling"] })];
+    const minified = require(
+      join(dirname(require.resolve("socket.io/package.json")), "client-dist/socket.io.min.js"),
+    );
+    const create = (url, options) =>
+      minified(url, { transports: ["websocket"], forceNew: true, reconnection: false, ...options });
+    const pages = [
+      await Page.open(t, a, ["room"]),
+      await Page.open(t, a, ["room"], { create }),
+      await Page.open(t, a, ["room"], { transports: ["polling"] }),
+    ];
     const plain = new Page(t, a, ["room"], { prepare: (client) => client });
     await once(plain.client.connect(), "connect");
     const all = [...pages, plain];
     const expected = ["first"];
     a.io.to("room").emit("said", "first");
-    for (const [from, to] of [[a, b], [b, b], [b, a]]) {
+    for (const [from, to] of [
+      [a, b],
+      [b, b],
+      [b, a],
+    ]) {
       await Promise.all(all.map((each) => each.receives(expected.length)));
       await Promise.all(all.map((each) => each.drop(from)));
       const missed = [`text ${expected.length}`, mark];
@@ -786,12 +899,19 @@ describe("replay is transparent to the application", LIMIT, () => {
       for (const page of pages) {
         assert.deepEqual(await page.connect(to, ["room"]), [true]);
       }
-      assert.deepEqual(all.map(({ client }) => client.recovered), [true, true, true, true]);
+      assert.deepEqual(
+        all.map(({ client }) => client.recovered),
+        [true, true, true, true],
+      );
     }
     for (const each of all) {
       await settle(a, each);
       assert.deepEqual(each.texts, expected);
-      assert.deepEqual([...new Set(each.got.map((args) => args.length))], [2], "only recovery adds an argument");
+      assert.deepEqual(
+        [...new Set(each.got.map((args) => args.length))],
+        [2],
+        "only recovery adds an argument",
+      );
     }
   });
 
@@ -855,7 +975,10 @@ describe("replay is transparent to the application", LIMIT, () => {
     await page.drop(server);
     rooms.forEach((room) => server.io.to(room).emit("said", room));
     const verdicts = await page.connect(server, rooms);
-    assert.deepEqual(verdicts, rooms.map((room) => page.texts.includes(room) || "invalid"));
+    assert.deepEqual(
+      verdicts,
+      rooms.map((room) => page.texts.includes(room) || "invalid"),
+    );
     assert.ok(verdicts.includes(true));
   });
 });

@@ -53,7 +53,10 @@ describe("rejoin in a loop", { timeout: 200_000, concurrency: true }, () => {
       assert.deepEqual(decided(await comeBack()), []);
       for (const { io } of [server, sender]) {
         assert.equal((await io.of("/").adapter.allRooms()).has("revoked"), false);
-        assert.deepEqual([await countSockets(io.in("revoked")), await io.in("revoked").fetchSockets()], [0, []]);
+        assert.deepEqual(
+          [await countSockets(io.in("revoked")), await io.in("revoked").fetchSockets()],
+          [0, []],
+        );
       }
       sender.io.to("revoked").emit("said", "live");
       sender.io.emit("end");
@@ -70,8 +73,14 @@ describe("rejoin in a loop", { timeout: 200_000, concurrency: true }, () => {
       emitter.to(lossy).emit("said", "unkept");
       await emitter.flush();
       const reasons = await comeBack();
-      assert.deepEqual(await page.verdictsOf(ROOMS), ROOMS.map((room) => !lossy.includes(room) || "unkept"));
-      assert.deepEqual(lossy.filter((room) => room in reasons), lossy);
+      assert.deepEqual(
+        await page.verdictsOf(ROOMS),
+        ROOMS.map((room) => !lossy.includes(room) || "unkept"),
+      );
+      assert.deepEqual(
+        lossy.filter((room) => room in reasons),
+        lossy,
+      );
     });
   }
 });

@@ -20,7 +20,12 @@ import { PACKAGE } from "./project.mjs";
 /** @typedef {import("node:test").TestContext} TestContext */
 
 /** A replay can go back to 50 ms before a join, so a quicker reconnect could meet the same message again. */
-const RECONNECTS = { reconnection: true, reconnectionDelay: 100, reconnectionDelayMax: 100, randomizationFactor: 0 };
+const RECONNECTS = {
+  reconnection: true,
+  reconnectionDelay: 100,
+  reconnectionDelayMax: 100,
+  randomizationFactor: 0,
+};
 const BUFFERS = Array.from({ length: 11 }, () => Buffer.from("x"));
 /** The argument that the decoders of `refusing` do not accept. */
 const POISON = "poison";
@@ -53,8 +58,12 @@ function refusing(parser) {
 function minified(name) {
   const window = createContext({ WebSocket, ArrayBuffer, Uint8Array, setTimeout, clearTimeout, console });
   runInContext("globalThis.self = globalThis.window = globalThis", window);
-  runInContext(readFileSync(join(PACKAGE, "node_modules", name, "client-dist/socket.io.min.js"), "utf8"), window);
-  return (url, options) => window.io(url, { transports: ["websocket"], forceNew: true, reconnection: false, ...options });
+  runInContext(
+    readFileSync(join(PACKAGE, "node_modules", name, "client-dist/socket.io.min.js"), "utf8"),
+    window,
+  );
+  return (url, options) =>
+    window.io(url, { transports: ["websocket"], forceNew: true, reconnection: false, ...options });
 }
 
 /**
@@ -66,7 +75,10 @@ function minified(name) {
 function watch(page) {
   Object.assign(page, { ends: [], gaps: [] });
   page.client.on("disconnect", (reason) => page.ends.push(reason));
-  page.client.on("rejoined", (room, _, isComplete, reason) => isComplete || page.gaps.push(`${room} ${reason}`));
+  page.client.on(
+    "rejoined",
+    (room, _, isComplete, reason) => isComplete || page.gaps.push(`${room} ${reason}`),
+  );
   return page;
 }
 
@@ -112,8 +124,14 @@ async function allIncomplete(page) {
 const LEGIBLE = {
   "too many binary values": { bad: [BUFFERS] },
   "too many arguments": { bad: Array(200).fill(0) },
-  "a binary value that is nested too deeply": { bad: [Array(200).fill(0).reduce((inner) => [inner], BUFFERS[0])] },
-  "MessagePack": { bad: [POISON], server: { parser: msgpack }, client: { parser: refusing(msgpack) } },
+  "a binary value that is nested too deeply": {
+    bad: [
+      Array(200)
+        .fill(0)
+        .reduce((inner) => [inner], BUFFERS[0]),
+    ],
+  },
+  MessagePack: { bad: [POISON], server: { parser: msgpack }, client: { parser: refusing(msgpack) } },
   "connection state recovery": { bad: [BUFFERS], server: { connectionStateRecovery: {} } },
 };
 
@@ -121,7 +139,11 @@ for (const transport of ["websocket", "polling"]) {
   describe(transport, { concurrency: true }, () => {
     for (const [name, { bad, server: serverOptions, client }] of Object.entries(LEGIBLE)) {
       test(`only the refused messages are missing, live and in a replay: ${name}`, async (t) => {
-        const { server, io, page } = await start(t, { count: 2, server: serverOptions, client: { ...client, transports: [transport] } });
+        const { server, io, page } = await start(t, {
+          count: 2,
+          server: serverOptions,
+          client: { ...client, transports: [transport] },
+        });
         const emit = (first) => {
           io.to("a").emit("said", first);
           [io.to("a"), io.to(["a", "b"]), io].forEach((target) => target.emit("said", ...bad));
@@ -144,8 +166,14 @@ for (const transport of ["websocket", "polling"]) {
       });
     }
 
-    for (const [name, parser] of Object.entries({ "the default parser": undefined, "a custom parser": OPAQUE })) {
-      const options = { server: { parser }, client: { parser: parser && refusing(parser), transports: [transport] } };
+    for (const [name, parser] of Object.entries({
+      "the default parser": undefined,
+      "a custom parser": OPAQUE,
+    })) {
+      const options = {
+        server: { parser },
+        client: { parser: parser && refusing(parser), transports: [transport] },
+      };
 
       test(`each refused socket.emit costs one reconnect and no verdict, with ${name}`, async (t) => {
         const { io, page } = await start(t, options);
@@ -155,7 +183,10 @@ for (const transport of ["websocket", "polling"]) {
           io.to("a").emit("said", number);
           await page.verdictsOf([null, "a", "b"]);
         }
-        assert.deepEqual([await page.receives(3), page.ends, page.gaps], [[1, 2, 3], Array(3).fill("parse error"), []]);
+        assert.deepEqual(
+          [await page.receives(3), page.ends, page.gaps],
+          [[1, 2, 3], Array(3).fill("parse error"), []],
+        );
       });
 
       test(`a refused packet directly behind the CONNECT packet does not stop the reconnect, with ${name}`, async (t) => {
@@ -170,10 +201,22 @@ for (const transport of ["websocket", "polling"]) {
 
 const ILLEGIBLE = {
   "a custom parser": { bad: POISON, server: { parser: OPAQUE }, client: { parser: refusing(OPAQUE) } },
-  "a custom parser on long-polling": { bad: POISON, server: { parser: OPAQUE }, client: { parser: refusing(OPAQUE), transports: ["polling"] } },
-  "client 4.4.0": { bad: POISON, server: { parser: OPAQUE }, client: { parser: refusing(OPAQUE), create: minified("socket.io-oldest") } },
+  "a custom parser on long-polling": {
+    bad: POISON,
+    server: { parser: OPAQUE },
+    client: { parser: refusing(OPAQUE), transports: ["polling"] },
+  },
+  "client 4.4.0": {
+    bad: POISON,
+    server: { parser: OPAQUE },
+    client: { parser: refusing(OPAQUE), create: minified("socket.io-oldest") },
+  },
   "the client's size limit": { bad: "x".repeat(20_000), client: { maxPayload: 10_000 } },
-  "the size limit with recovery": { bad: "x".repeat(20_000), server: { connectionStateRecovery: {} }, client: { maxPayload: 10_000 } },
+  "the size limit with recovery": {
+    bad: "x".repeat(20_000),
+    server: { connectionStateRecovery: {} },
+    client: { maxPayload: 10_000 },
+  },
 };
 
 for (const [name, { bad, ...options }] of Object.entries(ILLEGIBLE)) {
@@ -201,7 +244,10 @@ test("connection state recovery does not repeat a refused socket.emit forever", 
 
 test("a reserved event name is no obstacle, because the decoder only sees the name of the wrapper", async (t) => {
   const { io, page } = await start(t);
-  io.of("/").adapter.broadcast({ type: 2, data: ["disconnecting"] }, { rooms: new Set(["a"]), except: new Set() });
+  io.of("/").adapter.broadcast(
+    { type: 2, data: ["disconnecting"] },
+    { rooms: new Set(["a"]), except: new Set() },
+  );
   io.to("a").emit("said", 1);
   assert.deepEqual([await page.receives(1), page.ends, page.gaps], [[1], [], []]);
 });
@@ -219,13 +265,21 @@ test("a refused message from an emitter is skipped, with a warning", async (t) =
 
 for (const [name, parser] of Object.entries({ "the default parser": undefined, MessagePack: msgpack })) {
   test(`other namespaces on the connection are not affected, with ${name}`, async (t) => {
-    const { server, io, page } = await start(t, { server: { parser }, client: { parser: parser && refusing(parser) } });
+    const { server, io, page } = await start(t, {
+      server: { parser },
+      client: { parser: parser && refusing(parser) },
+    });
     const other = io.of("/other").on("connection", (socket) => rejoin(socket, ["a", "b"]));
-    const second = watch(await Page.open(t, server, ["a", "b"], { create: () => page.client.io.socket("/other") }));
+    const second = watch(
+      await Page.open(t, server, ["a", "b"], { create: () => page.client.io.socket("/other") }),
+    );
     other.to("a").emit("said", POISON, BUFFERS);
     [other, io].forEach((target) => target.to("a").emit("said", 1));
     await allIncomplete(second);
-    assert.deepEqual([await second.receives(1), await page.receives(1), page.gaps, page.ends], [[1], [1], [], []]);
+    assert.deepEqual(
+      [await second.receives(1), await page.receives(1), page.gaps, page.ends],
+      [[1], [1], [], []],
+    );
   });
 }
 
@@ -244,7 +298,13 @@ for (const script of ["socket.io", "socket.io-oldest"]) {
     ];
     packets.forEach((packet) => socket.conn.write(packet));
     await until("the last message has arrived", () => events.includes("said,4"));
-    assert.deepEqual(events, ["rejoined,a,t,true", "rejoined,a,t,false,lost", "said,2", "rejoined,a,t,false,lost", "said,4"]);
+    assert.deepEqual(events, [
+      "rejoined,a,t,true",
+      "rejoined,a,t,false,lost",
+      "said,2",
+      "rejoined,a,t,false,lost",
+      "said,4",
+    ]);
   });
 }
 

@@ -87,7 +87,10 @@ for (const [name, options] of Object.entries(parsers)) {
         server.io.to("elsewhere").emit("said", "not for this client");
         server.io.to("lobby").except("other").emit("said", "not for this client");
       }
-      const talk = setInterval(() => servers.forEach((server, turn) => say(server, turn ? "lobby" : "all")), 1);
+      const talk = setInterval(
+        () => servers.forEach((server, turn) => say(server, turn ? "lobby" : "all")),
+        1,
+      );
       assert.equal(await reconnect(client, b), true);
       await sleep(50);
       clearInterval(talk);
@@ -99,12 +102,21 @@ for (const [name, options] of Object.entries(parsers)) {
         // Order is guaranteed per origin: messages from a server that responds late arrive after those from the others.
         for (const server of servers) {
           const own = numbers.filter((number) => senders[to][number] === server);
-          assert.deepEqual(own, own.toSorted((a, b) => a - b));
+          assert.deepEqual(
+            own,
+            own.toSorted((a, b) => a - b),
+          );
         }
-        assert.deepEqual(numbers.toSorted((a, b) => a - b), [...Array(count).keys()]);
+        assert.deepEqual(
+          numbers.toSorted((a, b) => a - b),
+          [...Array(count).keys()],
+        );
       }
       for (const [, number, first, second, ...more] of got) {
-        assert.deepEqual([Buffer.from(first), second.byteLength ?? second.length, more], [Buffer.from([number % 7]), number % 3, []]);
+        assert.deepEqual(
+          [Buffer.from(first), second.byteLength ?? second.length, more],
+          [Buffer.from([number % 7]), number % 3, []],
+        );
       }
     });
 
@@ -150,13 +162,30 @@ for (const [name, options] of Object.entries(parsers)) {
         return got.length;
       };
       assert.equal(await spy([]), 0);
-      assert.equal(await spy([["secret", all], [null, ticket]]), 0);
+      assert.equal(
+        await spy([
+          ["secret", all],
+          [null, ticket],
+        ]),
+        0,
+      );
       assert.equal(await spy([["secret", "A".repeat(32)]]), 0);
       assert.equal(await spy([["secret", ticket]]), 1, "a ticket is what counts");
       // A malformed handshake field must not crash the server.
-      for (const roomcast of [1, "x", [], { seen: [] }, { tickets: 5 }, JSON.parse("[".repeat(500) + "]".repeat(500))]) {
+      for (const roomcast of [
+        1,
+        "x",
+        [],
+        { seen: [] },
+        { tickets: 5 },
+        JSON.parse("[".repeat(500) + "]".repeat(500)),
+      ]) {
         const client = startConnecting(b.url, { ...options, auth: { rooms: [], roomcast } });
-        await Promise.race([once(client, "joined"), once(client, "disconnect"), once(client, "connect_error")]);
+        await Promise.race([
+          once(client, "joined"),
+          once(client, "disconnect"),
+          once(client, "connect_error"),
+        ]);
         client.disconnect();
       }
       await leave(ann.client);
@@ -215,52 +244,73 @@ for (const [name, options] of Object.entries(parsers)) {
   });
 }
 
-test("replay works together with connection state recovery, and reports missing messages", { timeout: 120_000 }, async (t) => {
-  const connectionStateRecovery = { maxDisconnectionDuration: 60_000 };
-  const servers = await startCluster(2, { connectionStateRecovery, roomcast: { keepMissed: true, recoveryBytes: 20_000 } });
-  t.after(() => Promise.all(servers.map(({ io }) => io.close())));
-  const [a, b] = servers;
-  const returns = [];
-  servers.forEach(({ io }) => io.on("connection", async (socket) => returns.push([socket.recovered, await rejoin(socket, "lobby")])));
-  const client = keepUp(startConnecting(a.url));
-  t.after(() => client.disconnect());
-  const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
-  const numbers = () => got.map(([number]) => number);
-  await until("it is there", () => returns.length === 1);
-  a.io.to("lobby").emit("said", 0);
-  await until("it has the first message", () => got.length === 1);
-  const move = async (to) => {
-    client.io.uri = to.url;
-    client.connect();
-    const [verdicts, connections] = [rejoined.length, returns.length];
-    // One verdict is for broadcasts to the whole namespace. The client can have both before `rejoin` resolves.
-    await until("it is back", () => rejoined.length === verdicts + 2 && returns.length === connections + 1);
-  };
+test(
+  "replay works together with connection state recovery, and reports missing messages",
+  { timeout: 120_000 },
+  async (t) => {
+    const connectionStateRecovery = { maxDisconnectionDuration: 60_000 };
+    const servers = await startCluster(2, {
+      connectionStateRecovery,
+      roomcast: { keepMissed: true, recoveryBytes: 20_000 },
+    });
+    t.after(() => Promise.all(servers.map(({ io }) => io.close())));
+    const [a, b] = servers;
+    const returns = [];
+    servers.forEach(({ io }) =>
+      io.on("connection", async (socket) => returns.push([socket.recovered, await rejoin(socket, "lobby")])),
+    );
+    const client = keepUp(startConnecting(a.url));
+    t.after(() => client.disconnect());
+    const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
+    const numbers = () => got.map(([number]) => number);
+    await until("it is there", () => returns.length === 1);
+    a.io.to("lobby").emit("said", 0);
+    await until("it has the first message", () => got.length === 1);
+    const move = async (to) => {
+      client.io.uri = to.url;
+      client.connect();
+      const [verdicts, connections] = [rejoined.length, returns.length];
+      // One verdict is for broadcasts to the whole namespace. The client can have both before `rejoin` resolves.
+      await until("it is back", () => rejoined.length === verdicts + 2 && returns.length === connections + 1);
+    };
 
-  const leave = async () => {
-    const gone = once(client, "disconnect");
-    client.io.engine.close();
-    await gone;
-  };
-  await leave();
-  a.io.to("lobby").emit("said", 1);
-  b.io.to("lobby").emit("said", 2);
-  await move(b);
-  assert.deepEqual([numbers().sort(), returns.at(-1)], [[0, 1, 2], [true, true]]);
+    const leave = async () => {
+      const gone = once(client, "disconnect");
+      client.io.engine.close();
+      await gone;
+    };
+    await leave();
+    a.io.to("lobby").emit("said", 1);
+    b.io.to("lobby").emit("said", 2);
+    await move(b);
+    assert.deepEqual(
+      [numbers().sort(), returns.at(-1)],
+      [
+        [0, 1, 2],
+        [true, true],
+      ],
+    );
 
-  await leave();
-  for (let number = 3; number < 103; number++) {
-    a.io.to("lobby").emit("said", number, "x".repeat(1000));
-  }
-  await move(b);
-  assert.deepEqual(returns.at(-1), [false, false]);
-  assert.deepEqual(rejoined.findLast(([room]) => room === "lobby").slice(2), [false, "evicted"], "the page knows");
-  assert.equal(new Set(numbers()).size, got.length, "nothing comes twice");
-});
+    await leave();
+    for (let number = 3; number < 103; number++) {
+      a.io.to("lobby").emit("said", number, "x".repeat(1000));
+    }
+    await move(b);
+    assert.deepEqual(returns.at(-1), [false, false]);
+    assert.deepEqual(
+      rejoined.findLast(([room]) => room === "lobby").slice(2),
+      [false, "evicted"],
+      "the page knows",
+    );
+    assert.equal(new Set(numbers()).size, got.length, "nothing comes twice");
+  },
+);
 
 /** Starts a server in a separate process, which emits every `pauseUs` microseconds, mostly to `room0`. */
 async function startProcess(t, id, { node }, pauseUs = 1e12) {
-  const own = Object.fromEntries(["HTTP", "ADMIN", "LISTEN"].map((name) => [`ROOMCAST_${name}`, "127.0.0.1:0"]));
+  const own = Object.fromEntries(
+    ["HTTP", "ADMIN", "LISTEN"].map((name) => [`ROOMCAST_${name}`, "127.0.0.1:0"]),
+  );
   const cluster = { ROOMCAST_ID: id, ROOMCAST_SEEDS: node.address, ROOMCAST_SECRET: SECRET };
   const program = fileURLToPath(new URL("returns-server.mjs", import.meta.url));
   const env = { ...process.env, ...own, ...cluster, ROOMS: "1", PAUSE_US: pauseUs };
@@ -293,7 +343,10 @@ test("a client that has left a room gets no late messages there", { timeout: 120
   [got.length, rejoined.length] = [0, 0];
   stops.server.kill("SIGCONT");
   await until("it has messages to everybody again", () => got.filter(([room]) => room === "all").length > 2);
-  assert.deepEqual([...got, ...rejoined].filter(([room]) => room === "room0"), []);
+  assert.deepEqual(
+    [...got, ...rejoined].filter(([room]) => room === "room0"),
+    [],
+  );
 });
 
 test("after a crash, a client catches up on a newly started server", { timeout: 120_000 }, async (t) => {
@@ -319,48 +372,62 @@ test("after a crash, a client catches up on a newly started server", { timeout: 
   await gone;
   stays.io.to("lobby").emit("other", 2);
   assert.equal(await connect(await start("new")), true);
-  assert.deepEqual(got.map(([number]) => number), [1, 2]);
+  assert.deepEqual(
+    got.map(([number]) => number),
+    [1, 2],
+  );
 });
 
-test("a connected client receives the messages of an emitter that exited while the client's server was stalled", { timeout: 120_000 }, async (t) => {
-  const stays = await startServer([], { roomcast: { keepMissed: true } });
-  t.after(() => stays.io.close());
-  const stalls = await startProcess(t, "stalls", stays);
-  const client = keepUp(startConnecting(stalls.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
-  t.after(() => client.disconnect());
-  const got = listen(client, "other");
-  await once(client.connect(), "joined");
-  await until("the servers are linked", () => stays.node.members().length === 2);
-  stalls.server.kill("SIGSTOP");
-  const emitter = new Emitter({ seeds: [stays.node.address], secret: SECRET, keepMissed: true });
-  emitter.to("lobby").emit("other", 1);
-  // `close` may reject because of the unreachable server. The stall lasts at least 2.5 s.
-  await Promise.allSettled([emitter.close(), sleep(2500)]);
-  stalls.server.kill("SIGCONT");
-  await until("it has the message", () => got.length > 0);
-  assert.deepEqual(got, [[1]]);
-});
+test(
+  "a connected client receives the messages of an emitter that exited while the client's server was stalled",
+  { timeout: 120_000 },
+  async (t) => {
+    const stays = await startServer([], { roomcast: { keepMissed: true } });
+    t.after(() => stays.io.close());
+    const stalls = await startProcess(t, "stalls", stays);
+    const client = keepUp(startConnecting(stalls.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
+    t.after(() => client.disconnect());
+    const got = listen(client, "other");
+    await once(client.connect(), "joined");
+    await until("the servers are linked", () => stays.node.members().length === 2);
+    stalls.server.kill("SIGSTOP");
+    const emitter = new Emitter({ seeds: [stays.node.address], secret: SECRET, keepMissed: true });
+    emitter.to("lobby").emit("other", 1);
+    // `close` may reject because of the unreachable server. The stall lasts at least 2.5 s.
+    await Promise.allSettled([emitter.close(), sleep(2500)]);
+    stalls.server.kill("SIGCONT");
+    await until("it has the message", () => got.length > 0);
+    assert.deepEqual(got, [[1]]);
+  },
+);
 
-test("a client is notified if the only server with an emitter's message crashes", { timeout: 120_000 }, async (t) => {
-  const alone = await startProcess(t, "alone", { node: { address: "" } });
-  const client = keepUp(startConnecting(alone.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
-  t.after(() => client.disconnect());
-  await once(client.connect(), "joined");
-  client.disconnect();
-  const emitter = new Emitter({ seeds: [alone.address], secret: SECRET, keepMissed: true });
-  emitter.to("lobby").emit("other", 1);
-  await emitter.close();
-  const next = await startProcess(t, "next", { node: alone });
-  // Once a room is live there, the new server has the old server's ledger.
-  const witness = await Page.open(t, next, ["other"]);
-  await until("the room is live", () => witness.live.has("other"));
-  alone.server.kill("SIGKILL");
-  const verdicts = listen(client, "rejoined");
-  client.io.uri = next.url;
-  client.connect();
-  await until("it has its verdicts", () => verdicts.length === 2);
-  assert.deepEqual(verdicts.map(([, , , reason]) => reason), ["lost", "lost"]);
-});
+test(
+  "a client is notified if the only server with an emitter's message crashes",
+  { timeout: 120_000 },
+  async (t) => {
+    const alone = await startProcess(t, "alone", { node: { address: "" } });
+    const client = keepUp(startConnecting(alone.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
+    t.after(() => client.disconnect());
+    await once(client.connect(), "joined");
+    client.disconnect();
+    const emitter = new Emitter({ seeds: [alone.address], secret: SECRET, keepMissed: true });
+    emitter.to("lobby").emit("other", 1);
+    await emitter.close();
+    const next = await startProcess(t, "next", { node: alone });
+    // Once a room is live there, the new server has the old server's ledger.
+    const witness = await Page.open(t, next, ["other"]);
+    await until("the room is live", () => witness.live.has("other"));
+    alone.server.kill("SIGKILL");
+    const verdicts = listen(client, "rejoined");
+    client.io.uri = next.url;
+    client.connect();
+    await until("it has its verdicts", () => verdicts.length === 2);
+    assert.deepEqual(
+      verdicts.map(([, , , reason]) => reason),
+      ["lost", "lost"],
+    );
+  },
+);
 
 test("a client moves between two Socket.IO servers of one process", { timeout: 120_000 }, async (t) => {
   const adapter = createAdapter({ listen: "127.0.0.1:0", secret: SECRET, keepMissed: true });
@@ -380,7 +447,10 @@ test("a client moves between two Socket.IO servers of one process", { timeout: 1
   const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
   await until("it has its tickets", () => rejoined.length === 3);
   let count = 0;
-  const talk = setInterval(() => servers.forEach(({ io }, from) => io.to("lobby").emit("said", from, count)) ?? count++, 1);
+  const talk = setInterval(
+    () => servers.forEach(({ io }, from) => io.to("lobby").emit("said", from, count)) ?? count++,
+    1,
+  );
   for (let turn = 1; turn <= 10; turn++) {
     await sleep(20);
     const gone = once(client, "disconnect");
@@ -394,7 +464,10 @@ test("a client moves between two Socket.IO servers of one process", { timeout: 1
   clearInterval(talk);
   await until("it has everything", () => got.length >= 2 * count);
   for (const server of [0, 1]) {
-    assert.deepEqual(got.filter(([from]) => from === server).map(([, number]) => number), [...Array(count).keys()]);
+    assert.deepEqual(
+      got.filter(([from]) => from === server).map(([, number]) => number),
+      [...Array(count).keys()],
+    );
   }
 });
 
@@ -424,18 +497,22 @@ test("an emitter's messages are replayed to a reconnecting client", { timeout: 1
   assert.ok(rejoined.every(([, , isComplete]) => isComplete));
 });
 
-test("without `keepMissed`, messages have no offset, and `rejoin` only joins", { timeout: 120_000 }, async (t) => {
-  const server = await startServer();
-  t.after(() => server.io.close());
-  server.io.on("connection", async (socket) => {
-    assert.equal(await rejoin(socket, ["a", 5]), true);
-    server.io.to(5).emit("said", 1);
-  });
-  const client = keepUp(startConnecting(server.url));
-  t.after(() => client.disconnect());
-  const seen = [];
-  client.onAny((...data) => seen.push(data));
-  await until("it has the message", () => seen.length === 1);
-  assert.deepEqual(seen, [["said", 1]]);
-  await assert.rejects(rejoin(undefined, "a"), /expected a socket of Socket.IO/);
-});
+test(
+  "without `keepMissed`, messages have no offset, and `rejoin` only joins",
+  { timeout: 120_000 },
+  async (t) => {
+    const server = await startServer();
+    t.after(() => server.io.close());
+    server.io.on("connection", async (socket) => {
+      assert.equal(await rejoin(socket, ["a", 5]), true);
+      server.io.to(5).emit("said", 1);
+    });
+    const client = keepUp(startConnecting(server.url));
+    t.after(() => client.disconnect());
+    const seen = [];
+    client.onAny((...data) => seen.push(data));
+    await until("it has the message", () => seen.length === 1);
+    assert.deepEqual(seen, [["said", 1]]);
+    await assert.rejects(rejoin(undefined, "a"), /expected a socket of Socket.IO/);
+  },
+);

@@ -45,7 +45,8 @@ export default async function* report(events) {
     }
   }
   for (const [path, { failures, output }] of files) {
-    if (failures.length > 0 && output) yield `\n--- ${path} printed last:\n${output.split("\n").slice(-SHOWN_LINES).join("\n")}`;
+    if (failures.length > 0 && output)
+      yield `\n--- ${path} printed last:\n${output.split("\n").slice(-SHOWN_LINES).join("\n")}`;
     for (const failure of failures) yield `\nFAILED ${path} > ${failure}\n`;
   }
   yield* totals;

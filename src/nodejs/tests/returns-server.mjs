@@ -6,13 +6,26 @@ import { Server } from "socket.io";
 import msgpack from "socket.io-msgpack-parser";
 import { closeInSlices, createAdapter, rejoin } from "../dist/index.js";
 
-const { ROOMS, PAUSE_US, PARSER, PING_INTERVAL_MS, PING_TIMEOUT_MS, ROOMCAST_HTTP, ROOMCAST_ADMIN, ROOMCAST_ID } = process.env;
+const {
+  ROOMS,
+  PAUSE_US,
+  PARSER,
+  PING_INTERVAL_MS,
+  PING_TIMEOUT_MS,
+  ROOMCAST_HTTP,
+  ROOMCAST_ADMIN,
+  ROOMCAST_ID,
+} = process.env;
 /** One in this many messages is broadcast to the whole namespace. */
 const TO_ALL = 10;
 
-const http = createServer((request, response) => request.resume().on("end", () => response.writeHead(404).end()));
+const http = createServer((request, response) =>
+  request.resume().on("end", () => response.writeHead(404).end()),
+);
 const adapter = createAdapter({ keepMissed: true });
-const pings = PING_INTERVAL_MS ? { pingInterval: Number(PING_INTERVAL_MS), pingTimeout: Number(PING_TIMEOUT_MS) } : {};
+const pings = PING_INTERVAL_MS
+  ? { pingInterval: Number(PING_INTERVAL_MS), pingTimeout: Number(PING_TIMEOUT_MS) }
+  : {};
 const io = new Server(http, { adapter, ...pings, ...(PARSER === "msgpack" ? { parser: msgpack } : {}) });
 const { node } = io.of("/").adapter;
 io.on("connection", async (socket) => {
@@ -27,7 +40,9 @@ io.on("connection", async (socket) => {
 
 const [host, port] = ROOMCAST_HTTP.split(":");
 http.listen(Number(port), host, () => {
-  console.log(`ready http=${host}:${http.address().port} admin=${node.serveStatus(ROOMCAST_ADMIN)} listen=${node.address}`);
+  console.log(
+    `ready http=${host}:${http.address().port} admin=${node.serveStatus(ROOMCAST_ADMIN)} listen=${node.address}`,
+  );
 });
 
 // Each incarnation has its own name, because its sequence numbers start at 0.

@@ -9,7 +9,12 @@ import { startProgram } from "./program.mjs";
 import { REPOSITORY } from "./project.mjs";
 
 const DOCS = readdirSync(join(REPOSITORY, "docs")).filter((name) => name.endsWith(".md"));
-const FILES = [...DOCS.map((name) => `docs/${name}`), "README.md", "src/nodejs/README.md", "examples/nodejs/server.js"];
+const FILES = [
+  ...DOCS.map((name) => `docs/${name}`),
+  "README.md",
+  "src/nodejs/README.md",
+  "examples/nodejs/server.js",
+];
 /** A function with the variables before it, and the line that makes it a signal handler. */
 const HANDLER = /^(?: *let .*\n)*( *)async function \w+\(\) \{\n(?:\1 .*\n)+\1\}\n *process\.\w+\("SIG.*/gm;
 /** Stands in for the frameworks. The shutdown lasts until the cue. */

@@ -37,15 +37,19 @@ test("a server is not ready until the seed function returns, and is linked once 
   assert.deepEqual(ids(second), [second.id, first.id]);
 });
 
-test("a server whose function lists no other server starts the cluster, and discovers seeds listed later", LIMIT, async (t) => {
-  const listed = [];
-  const node = start(t, () => [node.address, ...listed]);
-  await node.ready();
-  const other = start(t, async () => []);
-  await other.ready();
-  listed.push(other.address);
-  await until("they have met", () => ids(node).includes(other.id) && ids(other).includes(node.id));
-});
+test(
+  "a server whose function lists no other server starts the cluster, and discovers seeds listed later",
+  LIMIT,
+  async (t) => {
+    const listed = [];
+    const node = start(t, () => [node.address, ...listed]);
+    await node.ready();
+    const other = start(t, async () => []);
+    await other.ready();
+    listed.push(other.address);
+    await until("they have met", () => ids(node).includes(other.id) && ids(other).includes(node.id));
+  },
+);
 
 test("errors are reported like DNS errors, and the function is retried", LIMIT, async (t) => {
   const first = start(t, []);

@@ -71,20 +71,32 @@ describe("io.close()", { timeout: 250_000, concurrency: true }, () => {
 });
 
 // Alone, because the start of another test would block the event loop, and with it the clients.
-test("a response that its client reads steadily outlasts the timeout, with HTTP and HTTPS", { timeout: 250_000 }, async (t) => {
-  const downloads = [];
-  for (const isSecure of [false, true]) {
-    const { httpServer, request } = await startDownloads(t, isSecure);
-    downloads.push({ io: new Server(httpServer, { adapter: adapterWithTimeout("100ms") }), response: await request() });
-  }
-  const closed = Promise.all(downloads.map(({ io }) => io.close()));
-  assert.deepEqual(await Promise.all(downloads.map(({ response }) => countBytes(response, 3 * CHECK_MS))), [DOWNLOAD_BYTES, DOWNLOAD_BYTES]);
-  await closed;
-});
+test(
+  "a response that its client reads steadily outlasts the timeout, with HTTP and HTTPS",
+  { timeout: 250_000 },
+  async (t) => {
+    const downloads = [];
+    for (const isSecure of [false, true]) {
+      const { httpServer, request } = await startDownloads(t, isSecure);
+      downloads.push({
+        io: new Server(httpServer, { adapter: adapterWithTimeout("100ms") }),
+        response: await request(),
+      });
+    }
+    const closed = Promise.all(downloads.map(({ io }) => io.close()));
+    assert.deepEqual(await Promise.all(downloads.map(({ response }) => countBytes(response, 3 * CHECK_MS))), [
+      DOWNLOAD_BYTES,
+      DOWNLOAD_BYTES,
+    ]);
+    await closed;
+  },
+);
 
 /** The adapter of a server without a cluster. */
 function adapterWithTimeout(drainTimeout) {
-  return withVariables({ ROOMCAST_DRAIN_TIMEOUT: drainTimeout }, () => createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [] }));
+  return withVariables({ ROOMCAST_DRAIN_TIMEOUT: drainTimeout }, () =>
+    createAdapter({ listen: "127.0.0.1:0", secret: SECRET, seeds: [] }),
+  );
 }
 
 /** An HTTP server that writes each response at once. `request` resolves with an unread response, on a keep-alive connection. */
@@ -94,7 +106,13 @@ async function startDownloads(t, isSecure, bytes = DOWNLOAD_BYTES) {
   await once(httpServer.listen(0, "127.0.0.1"), "listening");
   t.after(() => httpServer.closeAllConnections());
   const agent = new (isSecure ? SecureAgent : Agent)({ keepAlive: true, rejectUnauthorized: false });
-  const request = async () => (await once((isSecure ? getSecurely : get)({ host: "127.0.0.1", port: httpServer.address().port, agent }), "response"))[0];
+  const request = async () =>
+    (
+      await once(
+        (isSecure ? getSecurely : get)({ host: "127.0.0.1", port: httpServer.address().port, agent }),
+        "response",
+      )
+    )[0];
   return { httpServer, request };
 }
 

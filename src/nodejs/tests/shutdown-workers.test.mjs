@@ -12,7 +12,9 @@ describe("a worker behind @socket.io/sticky", { ...OPTIONS, concurrency: 2 }, ()
   /** Two workers. At each cue, worker 1 runs the next action, and the primary prints "done" when it has all earlier messages of that worker. */
   async function startSticky(t, actions, { method = "least-connection", others = 0 } = {}) {
     const port = await stablePort();
-    const program = startProgram(t, `
+    const program = startProgram(
+      t,
+      `
       if (cluster.isPrimary) {
         const http = createServer();
         sticky.setupPrimary(http, { loadBalancingMethod: "${method}" });
@@ -36,7 +38,8 @@ describe("a worker behind @socket.io/sticky", { ...OPTIONS, concurrency: 2 }, ()
         process.on("message", onMessage);
         const io = serve();
         process.send({ type: "up" });
-      }`);
+      }`,
+    );
     await program.prints("up");
     let acted = 0;
     const act = () => (program.cue(), program.prints("done", ++acted));
@@ -82,15 +85,22 @@ describe("a worker behind @socket.io/sticky", { ...OPTIONS, concurrency: 2 }, ()
   }
 
   test("keeps getting clients when another of its servers closes", async (t) => {
-    const { act, attempt } = await startSticky(t, ["await closeInSlices(new Server(createServer(), { adapter: createAdapter() }));"]);
+    const { act, attempt } = await startSticky(t, [
+      "await closeInSlices(new Server(createServer(), { adapter: createAdapter() }));",
+    ]);
     await act();
     assert.equal(await attempt(), 1);
   });
 
   test("warns if the balancing method ignores the counts", async (t) => {
-    const { program, act, attempt } = await startSticky(t, ["await closeInSlices(io);"], { method: "round-robin" });
+    const { program, act, attempt } = await startSticky(t, ["await closeInSlices(io);"], {
+      method: "round-robin",
+    });
     await act();
-    await until("the worker warns", async () => (await attempt()) && program.stderr.includes('use loadBalancingMethod "least-connection"'));
+    await until(
+      "the worker warns",
+      async () => (await attempt()) && program.stderr.includes('use loadBalancingMethod "least-connection"'),
+    );
   });
 });
 
@@ -114,7 +124,10 @@ describe("a running request behind @socket.io/sticky", { ...OPTIONS, concurrency
       }`;
     const program = startProgram(t, source, { ROOMCAST_DRAIN_TIMEOUT: drainTimeout });
     await program.prints("up");
-    return { program, request: (init) => fetch(`http://127.0.0.1:${port}`, init).then((response) => response.text(), String) };
+    return {
+      program,
+      request: (init) => fetch(`http://127.0.0.1:${port}`, init).then((response) => response.text(), String),
+    };
   }
 
   for (const init of [{ method: "GET" }, { method: "POST", body: "text" }]) {
@@ -130,14 +143,21 @@ describe("a running request behind @socket.io/sticky", { ...OPTIONS, concurrency
     const { program, request } = await startSticky(t, "", "1s");
     void request();
     await program.prints("exit 0");
-    await until("the worker warns", () => program.stderr.includes("no longer waits for running HTTP requests"));
+    await until("the worker warns", () =>
+      program.stderr.includes("no longer waits for running HTTP requests"),
+    );
   });
 });
 
-test("a worker keeps its port until a client that is between two polls has fetched the end of its session", OPTIONS, async (t) => {
-  const port = await stablePort();
-  // After the emit, the client has no pending poll. The worker's clock stands still, so that a busy machine cannot use up the wait.
-  const program = startProgram(t, `
+test(
+  "a worker keeps its port until a client that is between two polls has fetched the end of its session",
+  OPTIONS,
+  async (t) => {
+    const port = await stablePort();
+    // After the emit, the client has no pending poll. The worker's clock stands still, so that a busy machine cannot use up the wait.
+    const program = startProgram(
+      t,
+      `
     if (cluster.isPrimary) {
       cluster.fork().on("listening", () => console.log("up"));
     } else {
@@ -151,15 +171,17 @@ test("a worker keeps its port until a client that is between two polls has fetch
       console.log(io.engine.clientsCount, "sessions");
       await io.close();
       process.exit();
-    }`);
-  await program.prints("up");
-  const client = startConnecting(`http://127.0.0.1:${port}`, { transports: ["polling"], timeout: 60_000 });
-  t.after(() => client.close());
-  const events = [];
-  client.on("connect", () => client.emit("close now"));
-  client.on("last", () => events.push("last")).on("disconnect", (reason) => events.push(reason));
-  assert.equal(await program.ended, 0);
-  assert.deepEqual(program.lines(), ["up", "0 sessions"]);
-  await until("the client is disconnected", () => events.length === 2);
-  assert.deepEqual(events, ["last", "transport close"]);
-});
+    }`,
+    );
+    await program.prints("up");
+    const client = startConnecting(`http://127.0.0.1:${port}`, { transports: ["polling"], timeout: 60_000 });
+    t.after(() => client.close());
+    const events = [];
+    client.on("connect", () => client.emit("close now"));
+    client.on("last", () => events.push("last")).on("disconnect", (reason) => events.push(reason));
+    assert.equal(await program.ended, 0);
+    assert.deepEqual(program.lines(), ["up", "0 sessions"]);
+    await until("the client is disconnected", () => events.length === 2);
+    assert.deepEqual(events, ["last", "transport close"]);
+  },
+);

@@ -35,11 +35,15 @@ describe("shutdown", { timeout: 250_000, concurrency: true }, () => {
     const io = new Server(await startHttp(), { adapter: patientAdapter(options), pingTimeout: 600_000 });
     const finish = await startRequest(t, io);
     const { port } = io.httpServer.address();
-    const open = async () => [connect(port, "127.0.0.1").on("error", () => {}), ...(await once(io.httpServer, "connection"))];
+    const open = async () => [
+      connect(port, "127.0.0.1").on("error", () => {}),
+      ...(await once(io.httpServer, "connection")),
+    ];
     const [unused, unusedHere] = await open();
     const [silent, silentHere] = await open();
     t.after(() => [unused, silent].forEach((socket) => socket.destroy()));
-    const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
+    const upgrade =
+      "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
     silent.write(`GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: a\r\n${upgrade}\r\n\r\n`);
     const [session] = await once(io.engine, "connection");
     // Otherwise `ws` gives up after 30 s.
@@ -82,14 +86,18 @@ describe("shutdown", { timeout: 250_000, concurrency: true }, () => {
   for (const isOwn of [false, true]) {
     test(`a request that outlasts the drain of ${isOwn ? "the application's" : "the adapter's"} node still emits, with replay`, async (t) => {
       const { stays, options, orders, page, verdicts } = await startRemaining(t);
-      const io = new Server(await startHttp(), { adapter: createAdapter(isOwn ? new Node(options) : options) });
+      const io = new Server(await startHttp(), {
+        adapter: createAdapter(isOwn ? new Node(options) : options),
+      });
       const { node } = io.of("/").adapter;
       const finish = await startRequest(t, io);
       const closed = io.close();
       if (isOwn) {
         await node.drain();
       }
-      await until("the server has left", () => stays.node.members().every(({ id, state }) => id !== node.id || state === "dead"));
+      await until("the server has left", () =>
+        stays.node.members().every(({ id, state }) => id !== node.id || state === "dead"),
+      );
       const events = listen(stays.io, "invalidate");
       page.disconnect();
       io.to("orders").emit("order", 1, Buffer.from("bytes"));
@@ -141,7 +149,13 @@ async function startRemaining(t) {
   const verdicts = [];
   page.on("rejoined", (room, _ticket, isComplete) => room && verdicts.push(isComplete));
   await until("the page has joined", () => verdicts.length === 1);
-  const options = { listen: "127.0.0.1:0", secret: SECRET, seeds: [stays.node.address], keepMissed: true, requestsTimeout: 60_000 };
+  const options = {
+    listen: "127.0.0.1:0",
+    secret: SECRET,
+    seeds: [stays.node.address],
+    keepMissed: true,
+    requestsTimeout: 60_000,
+  };
   return { stays, options, page, verdicts, orders: listen(page, "order") };
 }
 

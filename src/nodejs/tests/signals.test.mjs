@@ -45,7 +45,9 @@ describe("closeOnSignal in one process", OPTIONS, () => {
   }
 
   test("the process exits when all its servers have closed, also one that is added late", async (t) => {
-    const program = startProgram(t, `
+    const program = startProgram(
+      t,
+      `
       const serve = (name, options, adapter = { adapter: createAdapter() }) => {
         const io = new Server(createServer().listen(0, "127.0.0.1"), adapter);
         io.httpServer.on("close", () => console.log(name));
@@ -53,7 +55,8 @@ describe("closeOnSignal in one process", OPTIONS, () => {
       };
       serve("first", { afterClose: () => console.log("after") });
       serve("second", { beforeClose: () => new Promise((resolve) => setTimeout(resolve, 300)).then(() => serve("late")) }, {});
-      console.log("up");`);
+      console.log("up");`,
+    );
     assert.equal(await stop(program), 0);
     assert.deepEqual(program.lines().slice(1, 3).sort(), ["first", "second"]);
     assert.deepEqual(program.lines().slice(3), ["after", "late"]);
@@ -65,18 +68,24 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     ["is closed already", `${IO} await io.close();`],
   ]) {
     test(`a server that ${state} shuts down`, async (t) => {
-      const program = startProgram(t, `${source} closeOnSignal(io); setInterval(() => {}, 1000); console.log("up");`);
+      const program = startProgram(
+        t,
+        `${source} closeOnSignal(io); setInterval(() => {}, 1000); console.log("up");`,
+      );
       assert.equal(await stop(program), 0);
       assert.doesNotMatch(program.stderr, COMPLAINT);
     });
   }
 
   test("the application's own node is drained, and its exit code is kept", async (t) => {
-    const program = startProgram(t, `
+    const program = startProgram(
+      t,
+      `
       const node = new Node();
       const io = new Server(createServer().listen(0, "127.0.0.1"), { adapter: createAdapter(node) });
       closeOnSignal(io, { afterClose: () => { console.log(node.members().length); process.exitCode = 7; } });
-      console.log("up");`);
+      console.log("up");`,
+    );
     assert.equal(await stop(program), 7);
     assert.deepEqual(program.lines(), ["up", "0"]);
   });
@@ -98,35 +107,47 @@ describe("closeOnSignal in one process", OPTIONS, () => {
   });
 
   test("a step that throws is reported, the later steps run, and the exit code is 1", async (t) => {
-    const program = startProgram(t, `${IO}
+    const program = startProgram(
+      t,
+      `${IO}
       closeOnSignal(io, { beforeClose: () => { throw new Error("on purpose"); }, afterClose: () => console.log("after") });
       cue();
-      console.log("up");`);
+      console.log("up");`,
+    );
     assert.equal(await stop(program), 1);
     assert.deepEqual(program.lines(), ["up", "after"]);
     assert.match(program.stderr, /beforeClose failed during the graceful shutdown: Error: on purpose/);
   });
 
   test("the last output arrives, although it does not fit into its pipe", async (t) => {
-    const program = startProgram(t, `${IO}
+    const program = startProgram(
+      t,
+      `${IO}
       closeOnSignal(io, { afterClose: () => console.log("x".repeat(1e6) + "\\nlast") });
       cue();
-      console.log("up");`);
+      console.log("up");`,
+    );
     assert.equal(await stop(program), 0);
     assert.equal(program.lines().at(-1), "last");
   });
 
   test("a step that hangs is named at the deadline, although nothing else keeps the process running", async (t) => {
-    const program = startProgram(t, `
+    const program = startProgram(
+      t,
+      `
       const timer = setInterval(() => {}, 1000);
       closeOnSignal(cluster, { deadlineMs: 200, afterClose: () => (clearInterval(timer), never()) });
-      console.log("up");`);
+      console.log("up");`,
+    );
     assert.equal(await stop(program), 1);
     assert.match(program.stderr, /still waiting for afterClose after 200 ms: .* raise deadlineMs/);
   });
 
   test("a second signal ends the process", async (t) => {
-    const program = startProgram(t, `${IO} closeOnSignal(io, { beforeClose: () => (console.log("before"), never()) }); cue(); console.log("up");`);
+    const program = startProgram(
+      t,
+      `${IO} closeOnSignal(io, { beforeClose: () => (console.log("before"), never()) }); cue(); console.log("up");`,
+    );
     void stop(program);
     await program.prints("before");
     await sleep(LATER_MS);
@@ -137,15 +158,24 @@ describe("closeOnSignal in one process", OPTIONS, () => {
 
   test("a copy of the first signal is ignored", async (t) => {
     // Both are emitted in one tick, because a busy machine could delay a real copy for any time.
-    const program = startProgram(t, `${IO} closeOnSignal(io); process.emit("SIGINT"); process.emit("SIGINT");`);
+    const program = startProgram(
+      t,
+      `${IO} closeOnSignal(io); process.emit("SIGINT"); process.emit("SIGINT");`,
+    );
     assert.equal(await program.ended, 0);
     assert.doesNotMatch(program.stderr, COMPLAINT);
   });
 
   test("another handler that exits early is reported", async (t) => {
-    const program = startProgram(t, `${IO} closeOnSignal(io); process.on("SIGTERM", () => process.exit()); cue(); console.log("up");`);
+    const program = startProgram(
+      t,
+      `${IO} closeOnSignal(io); process.on("SIGTERM", () => process.exit()); cue(); console.log("up");`,
+    );
     assert.equal(await stop(program), 0);
-    assert.match(program.stderr, /exited while the graceful shutdown was waiting for closeInSlices: .* afterClose/);
+    assert.match(
+      program.stderr,
+      /exited while the graceful shutdown was waiting for closeInSlices: .* afterClose/,
+    );
   });
 
   test("wrong arguments are refused at once", async (t) => {
@@ -153,12 +183,18 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     assert.throws(() => closeOnSignal(), /write `closeOnSignal\(io\)`, or `closeOnSignal\(cluster\)`/);
     assert.throws(() => closeOnSignal(io.of("/")), /expected a Socket.IO server/);
     assert.throws(() => closeOnSignal(io, () => {}), /write `closeOnSignal\(io, { afterClose }\)`/);
-    assert.throws(() => closeOnSignal(io, { afterClose: Promise.resolve() }), /invalid afterClose: expected a function/);
+    assert.throws(
+      () => closeOnSignal(io, { afterClose: Promise.resolve() }),
+      /invalid afterClose: expected a function/,
+    );
     assert.throws(() => closeOnSignal(io, { deadlineMs: "5s" }), /invalid deadlineMs: expected a number/);
     assert.throws(() => closeOnSignal(io, { timeout: 1 }), /unknown option timeout/);
-    const program = startProgram(t, `
+    const program = startProgram(
+      t,
+      `
       import { Worker, isMainThread } from "node:worker_threads";
-      if (isMainThread) new Worker("./main.mjs"); else closeOnSignal(cluster);`);
+      if (isMainThread) new Worker("./main.mjs"); else closeOnSignal(cluster);`,
+    );
     assert.equal(await program.ended, 1);
     assert.match(program.stderr, /a worker thread receives no signals/);
   });
@@ -196,7 +232,10 @@ describe("closeOnSignal with node:cluster", OPTIONS, () => {
 
   test("a worker ignores a second signal", async (t) => {
     const again = `new Promise((resolve) => setTimeout(resolve, ${LATER_MS})).then(() => process.kill(process.pid))`;
-    const program = startProgram(t, clustered({ worker: `closeOnSignal(io, { beforeClose: () => ${again}, afterClose });` }));
+    const program = startProgram(
+      t,
+      clustered({ worker: `closeOnSignal(io, { beforeClose: () => ${again}, afterClose });` }),
+    );
     assert.equal(await stop(program, 2), 0);
     assert.deepEqual(program.lines(), IN_ORDER);
   });
@@ -217,15 +256,19 @@ describe("closeOnSignal with node:cluster", OPTIONS, () => {
   }
 
   test("a primary with a server of its own also stops its workers", async (t) => {
-    const program = startProgram(t, `${IO}
+    const program = startProgram(
+      t,
+      `${IO}
       closeOnSignal(io, { afterClose: () => console.log(cluster.isPrimary ? "primary" : "worker") });
-      if (cluster.isPrimary) cluster.fork(); else console.log("up");`);
+      if (cluster.isPrimary) cluster.fork(); else console.log("up");`,
+    );
     assert.equal(await stop(program), 0);
     assert.deepEqual(program.lines(), ["up", "worker", "primary"]);
   });
 
   test("workers with a handler of their own are stopped", async (t) => {
-    const worker = 'process.on("SIGTERM", () => closeInSlices(io).then(() => io.close()).then(afterClose).then(() => process.exit(143)));';
+    const worker =
+      'process.on("SIGTERM", () => closeInSlices(io).then(() => io.close()).then(afterClose).then(() => process.exit(143)));';
     const program = startProgram(t, clustered({ worker }));
     assert.equal(await stop(program, 2), 0);
     assert.deepEqual(program.lines(), IN_ORDER);
@@ -234,7 +277,10 @@ describe("closeOnSignal with node:cluster", OPTIONS, () => {
   test("on Windows, workers are stopped by a message", async (t) => {
     const pretend = 'Object.defineProperty(process, "platform", { value: "win32" });';
     const worker = `${pretend} closeOnSignal(io, { afterClose }); process.removeAllListeners("SIGTERM");`;
-    const program = startProgram(t, clustered({ primary: `process.once("SIGTERM", () => { ${pretend} });`, worker }));
+    const program = startProgram(
+      t,
+      clustered({ primary: `process.once("SIGTERM", () => { ${pretend} });`, worker }),
+    );
     assert.equal(await stop(program, 2), 0);
     assert.deepEqual(program.lines(), IN_ORDER);
   });
@@ -246,20 +292,27 @@ describe("closeOnSignal with node:cluster", OPTIONS, () => {
   });
 
   test("a primary without a handler is reported", async (t) => {
-    const program = startProgram(t, `if (cluster.isPrimary) cluster.fork(); else { ${IO} closeOnSignal(io); console.log("up"); }`);
+    const program = startProgram(
+      t,
+      `if (cluster.isPrimary) cluster.fork(); else { ${IO} closeOnSignal(io); console.log("up"); }`,
+    );
     assert.equal(await stop(program), "SIGTERM");
     assert.match(program.stderr, /its primary has ended: call `closeOnSignal\(cluster\)` there/);
   });
 
   test("a worker's failure makes the primary's exit code 1", async (t) => {
-    const program = startProgram(t, clustered({ worker: "closeOnSignal(io, { afterClose: () => process.exit(3) });" }));
+    const program = startProgram(
+      t,
+      clustered({ worker: "closeOnSignal(io, { afterClose: () => process.exit(3) });" }),
+    );
     assert.equal(await stop(program, 2), 1);
     assert.equal(program.stderr.match(/ended with code 3 during the graceful shutdown/g).length, 1);
     assert.doesNotMatch(program.stderr, /another signal handler/);
   });
 
   test("the primary kills blocked workers at its deadline", async (t) => {
-    const worker = 'process.on("SIGTERM", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0));';
+    const worker =
+      'process.on("SIGTERM", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0));';
     const program = startProgram(t, clustered({ options: "deadlineMs: 100", worker }));
     assert.equal(await stop(program, 2), 1);
     assert.match(program.stderr, /still waiting for the workers after 100 ms/);
@@ -281,13 +334,22 @@ async function startRemaining(t) {
     bob.close();
     return remaining.io.close();
   });
-  const env = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: "127.0.0.1:0", ROOMCAST_SEEDS: remaining.node.address, ROOMCAST_DRAIN_TIMEOUT: "60s" };
+  const env = {
+    ROOMCAST_SECRET: SECRET,
+    ROOMCAST_LISTEN: "127.0.0.1:0",
+    ROOMCAST_SEEDS: remaining.node.address,
+    ROOMCAST_DRAIN_TIMEOUT: "60s",
+  };
   return { bob, env };
 }
 
 /** Retries until the server listens. */
 async function connect(t, port) {
-  const client = startConnecting(`http://127.0.0.1:${port}`, { reconnection: true, reconnectionDelay: 50, timeout: 60_000 });
+  const client = startConnecting(`http://127.0.0.1:${port}`, {
+    reconnection: true,
+    reconnectionDelay: 50,
+    timeout: 60_000,
+  });
   t.after(() => client.close());
   await until("the client is connected", () => client.connected);
   return client;

@@ -11,30 +11,41 @@ import { CHAT, startChat } from "./chat.mjs";
 import { SECRET, startClient, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
 import { startWithRedisPort } from "./redis.mjs";
 
-const VECTORS = JSON.parse(readFileSync(new URL("../../../cluster-tests/vectors/command.json", import.meta.url), "utf8"));
+const VECTORS = JSON.parse(
+  readFileSync(new URL("../../../cluster-tests/vectors/command.json", import.meta.url), "utf8"),
+);
 const SELECTIONS = VECTORS.selections.map(({ rooms, except, selected }) => [rooms, except, selected]);
 const COMMANDS = ["emit", "join", "leave", "disconnect"];
 
-const through = (io) => async ({ op, rooms, except, name }) => {
-  const selection = io.to(rooms).except(except);
-  const operations = {
-    emit: () => selection.emit(name),
-    join: () => selection.socketsJoin(name),
-    leave: () => selection.socketsLeave(name),
-    disconnect: () => selection.disconnectSockets(),
-    fetch: async () => (await selection.timeout(60_000).fetchSockets()).map(({ id }) => id),
-    ask: () => selection.timeout(60_000).emitWithAck(name),
+const through =
+  (io) =>
+  async ({ op, rooms, except, name }) => {
+    const selection = io.to(rooms).except(except);
+    const operations = {
+      emit: () => selection.emit(name),
+      join: () => selection.socketsJoin(name),
+      leave: () => selection.socketsLeave(name),
+      disconnect: () => selection.disconnectSockets(),
+      fetch: async () => (await selection.timeout(60_000).fetchSockets()).map(({ id }) => id),
+      ask: () => selection.timeout(60_000).emitWithAck(name),
+    };
+    return operations[op]();
   };
-  return operations[op]();
-};
 
-const post = (status) => async ({ op, rooms, except, name }) => {
-  const action = { emit: { event: name }, join: { join: [name] }, leave: { leave: [name] }, disconnect: { disconnect: true } }[op];
-  const headers = { authorization: "Bearer change-me", "content-type": "application/json" };
-  const body = JSON.stringify({ ...(rooms.length > 0 && { rooms }), except, ...action });
-  const response = await fetch(`http://${status}/emit`, { method: "POST", headers, body });
-  assert.ok(response.ok, await response.text());
-};
+const post =
+  (status) =>
+  async ({ op, rooms, except, name }) => {
+    const action = {
+      emit: { event: name },
+      join: { join: [name] },
+      leave: { leave: [name] },
+      disconnect: { disconnect: true },
+    }[op];
+    const headers = { authorization: "Bearer change-me", "content-type": "application/json" };
+    const body = JSON.stringify({ ...(rooms.length > 0 && { rooms }), except, ...action });
+    const response = await fetch(`http://${status}/emit`, { method: "POST", headers, body });
+    assert.ok(response.ok, await response.text());
+  };
 
 async function connect(url, rooms) {
   const client = startConnecting(url, { auth: { rooms } });
@@ -46,10 +57,23 @@ async function connect(url, rooms) {
 
 /** Runs all operations with one selection, and returns whom each has reached. */
 async function reached(send, ops, url, [rooms, except]) {
-  const clients = { a: await connect(url, ["pair", "left"]), b: await connect(url, ["pair", "left"]), c: await connect(url, ["left"]) };
-  const who = (test) => Object.keys(clients).filter((name) => test(clients[name])).join("");
+  const clients = {
+    a: await connect(url, ["pair", "left"]),
+    b: await connect(url, ["pair", "left"]),
+    c: await connect(url, ["left"]),
+  };
+  const who = (test) =>
+    Object.keys(clients)
+      .filter((name) => test(clients[name]))
+      .join("");
   const resolve = (names) => names.map((name) => clients[name]?.id ?? name);
-  const run = (op, name) => send({ op, name, rooms: resolve(rooms), except: [...resolve(except), ...(rooms.length > 0 ? [] : ["control"])] });
+  const run = (op, name) =>
+    send({
+      op,
+      name,
+      rooms: resolve(rooms),
+      except: [...resolve(except), ...(rooms.length > 0 ? [] : ["control"])],
+    });
   const result = {};
   // The last messages of one selection may still be under way when the clients of the next one connect.
   const end = `end ${clients.a.id}`;
@@ -64,7 +88,10 @@ async function reached(send, ops, url, [rooms, except]) {
   for (const name of ["joined", "left"]) await send({ op: "emit", name, rooms: [name], except: [] });
   await run("disconnect", "");
   await send({ op: "emit", name: end, rooms: [], except: ["control"] });
-  await until("all is done", () => who((client) => client.disconnected || client.got.includes(end)) === "abc");
+  await until(
+    "all is done",
+    () => who((client) => client.disconnected || client.got.includes(end)) === "abc",
+  );
   result.emit = who(({ got }) => got.filter((name) => name === "said").length === 1);
   result.join = who(({ got }) => got.includes("joined"));
   result.leave = who(({ got }) => !got.includes("left"));
@@ -82,10 +109,17 @@ test("socket ids", { skip: !CHAT && "CHAT is not set", timeout: 400_000 }, async
   const redis = new Redis(source.redisUrl);
   const emitter = new Emitter({ listen: "127.0.0.1:0", seeds, secret: SECRET });
   t.after(() => Promise.all([redis.disconnect(), emitter.close(), source.io.close(), target.io.close()]));
-  const startRust = () => startChat(t, { ROOMCAST_SEEDS: seeds[0], ROOMCAST_EMIT_TOKEN: "change-me" }, CHAT.replace(/chat(?=[.\w]*$)/, "selects"));
+  const startRust = () =>
+    startChat(
+      t,
+      { ROOMCAST_SEEDS: seeds[0], ROOMCAST_EMIT_TOKEN: "change-me" },
+      CHAT.replace(/chat(?=[.\w]*$)/, "selects"),
+    );
   const rust = [await startRust(), await startRust()];
   const control = await connect(rust[0].url, ["control"]);
-  await until("a Rust server warns of large uploads", () => rust[0].log.some((line) => /max_payload.*ROOMCAST_MAX_FRAME_BYTES/.test(line)));
+  await until("a Rust server warns of large uploads", () =>
+    rust[0].log.some((line) => /max_payload.*ROOMCAST_MAX_FRAME_BYTES/.test(line)),
+  );
 
   const sources = {
     "a Node.js server": [through(source.io), "fetch", "ask"],
@@ -96,7 +130,11 @@ test("socket ids", { skip: !CHAT && "CHAT is not set", timeout: 400_000 }, async
     "a Redis emitter": [through(new RedisEmitter(redis))],
     "POST /emit": [post(rust[0].status)],
   };
-  const targets = { "Node.js": target.url, "the first Rust server": rust[0].url, "another Rust server": rust[1].url };
+  const targets = {
+    "Node.js": target.url,
+    "the first Rust server": rust[0].url,
+    "another Rust server": rust[1].url,
+  };
   for (const [from, [send, ...queries]] of Object.entries(sources)) {
     for (const [to, url] of Object.entries(targets)) {
       await t.test(`from ${from} to ${to}`, async () => {

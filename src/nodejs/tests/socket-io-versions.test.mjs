@@ -12,23 +12,37 @@ test("servers with the oldest and the newest Socket.IO form one cluster", { time
   const warning = once(process, "warning");
   const newest = await startServer();
   const oldest = await startServer([newest.node.address], { Server: Oldest, connectionStateRecovery: {} });
-  assert.match(String(await warning), /connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer/);
+  assert.match(
+    String(await warning),
+    /connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer/,
+  );
   const servers = [oldest, newest];
-  const started = await Promise.all(servers.flatMap((server) => ["/", "/shop"].map((path) => startClient(server, path))));
+  const started = await Promise.all(
+    servers.flatMap((server) => ["/", "/shop"].map((path) => startClient(server, path))),
+  );
   const clients = started.map(({ client }) => client);
   t.after(() => clients.forEach((client) => client.disconnect()));
-  const ids = started.filter(({ socket }) => socket.nsp.name === "/").map(({ socket }) => socket.id).sort();
+  const ids = started
+    .filter(({ socket }) => socket.nsp.name === "/")
+    .map(({ socket }) => socket.id)
+    .sort();
 
   for (const { io } of servers) {
     const got = clients.map((client) => listen(client, "said"));
     io.emit("said", "text", Buffer.from("bytes"));
     io.of("/shop").emit("said", "text", Buffer.from("bytes"));
     await until("all have it", () => got.every(({ length }) => length === 1));
-    assert.deepEqual(got, got.map(() => [["text", Buffer.from("bytes")]]));
+    assert.deepEqual(
+      got,
+      got.map(() => [["text", Buffer.from("bytes")]]),
+    );
     assert.deepEqual((await io.fetchSockets()).map(({ id }) => id).sort(), ids);
     const other = servers.find((server) => server.io !== io);
     other.io.once("ask", (question, answer) => answer(`${question}!`));
-    assert.deepEqual(await new Promise((resolve) => io.serverSideEmit("ask", "who", (...answers) => resolve(answers))), [null, ["who!"]]);
+    assert.deepEqual(
+      await new Promise((resolve) => io.serverSideEmit("ask", "who", (...answers) => resolve(answers))),
+      [null, ["who!"]],
+    );
     clients.forEach((client) => client.off());
   }
   clients.forEach((client) => client.on("ask", (answer) => answer("here")));
@@ -37,10 +51,17 @@ test("servers with the oldest and the newest Socket.IO form one cluster", { time
   // No server responds that fast. The error still includes the local sockets.
   const { adapter } = oldest.io.of("/");
   adapter.requestsTimeout = 0;
-  await assert.rejects(oldest.io.fetchSockets(), ({ missing, sockets }) => missing.length === 1 && ids.includes(sockets[0].id));
+  await assert.rejects(
+    oldest.io.fetchSockets(),
+    ({ missing, sockets }) => missing.length === 1 && ids.includes(sockets[0].id),
+  );
 
   await oldest.io.close();
-  assert.deepEqual([oldest.io.httpServer.listening, oldest.node.members()], [false, []], "it has left the cluster");
+  assert.deepEqual(
+    [oldest.io.httpServer.listening, oldest.node.members()],
+    [false, []],
+    "it has left the cluster",
+  );
   await newest.io.close();
 });
 
@@ -51,5 +72,8 @@ test("an unsupported Socket.IO version fails with a one-line error", async () =>
     }
   }
   const adapter = createAdapter({ listen: "127.0.0.1:0" });
-  assert.throws(() => new Older({ adapter }), /^Error: roomcast needs socket.io 4.4 or newer: run `npm install socket.io@4`$/);
+  assert.throws(
+    () => new Older({ adapter }),
+    /^Error: roomcast needs socket.io 4.4 or newer: run `npm install socket.io@4`$/,
+  );
 });

@@ -9,7 +9,9 @@ import { createAdapter } from "../dist/index.js";
 test("only a subclass with methods causes a warning, once, which names them", async () => {
   const warnings = [];
   const ignore = () => {};
-  const factory = createAdapter({ logger: { error: ignore, warn: (text) => warnings.push(text), info: ignore, debug: ignore } });
+  const factory = createAdapter({
+    logger: { error: ignore, warn: (text) => warnings.push(text), info: ignore, debug: ignore },
+  });
   class Empty extends factory {}
   class Audited extends Empty {
     broadcast() {}
@@ -20,5 +22,8 @@ test("only a subclass with methods causes a warning, once, which names them", as
   const servers = [factory, Empty, Counted].map((adapter) => new Server(createServer(), { adapter }));
   servers.forEach((io) => io.of("/other"));
   await Promise.all(servers.map((io) => io.close()));
-  assert.deepEqual(warnings.flatMap((text) => text.match(/methods of .*?\./) ?? []), ["methods of Counted are ignored: addAll, broadcast."]);
+  assert.deepEqual(
+    warnings.flatMap((text) => text.match(/methods of .*?\./) ?? []),
+    ["methods of Counted are ignored: addAll, broadcast."],
+  );
 });

@@ -33,7 +33,10 @@ test("broadcasts, presence and the shutdown do not depend on fake timers", OPTIO
 
 test("a closed server or emitter releases its handle in the addon", OPTIONS, async (t) => {
   const open = new Set();
-  const hook = createHook({ init: (id, type) => type.includes("threadsafe") && open.add(id), destroy: (id) => open.delete(id) }).enable();
+  const hook = createHook({
+    init: (id, type) => type.includes("threadsafe") && open.add(id),
+    destroy: (id) => open.delete(id),
+  }).enable();
   t.after(() => hook.disable());
   const [server] = await startCluster(1);
   const emitter = new Emitter({ listen: "127.0.0.1:0", seeds: [server.node.address], secret: SECRET });

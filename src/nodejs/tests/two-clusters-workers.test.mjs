@@ -17,7 +17,13 @@ const NAMES = ["public", "staff"];
 async function start(t) {
   const first = await stablePort(8);
   const range = `127.0.0.1:${first}-${first + 7}`;
-  const env = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: range, ROOMCAST_SEEDS: range, ROOMCAST_STATUS: range, CLUSTERS: NAMES.join() };
+  const env = {
+    ROOMCAST_SECRET: SECRET,
+    ROOMCAST_LISTEN: range,
+    ROOMCAST_SEEDS: range,
+    ROOMCAST_STATUS: range,
+    CLUSTERS: NAMES.join(),
+  };
   const get = (index, route) => fetch(`http://127.0.0.1:${first + index}/${route}`);
   return { application: new Machine(t).start(env, SCRIPT), get };
 }
@@ -27,9 +33,16 @@ test("the clusters stay apart and healthy through a reload that swaps their port
   const old = await application.fork();
   const kept = await application.fork();
   const clients = [...NAMES, ...NAMES].map((name) => {
-    const client = keepUp(connect(old.url, { path: `/${name}`, forceNew: true, reconnectionDelay: 50, timeout: 60_000 }));
+    const client = keepUp(
+      connect(old.url, { path: `/${name}`, forceNew: true, reconnectionDelay: 50, timeout: 60_000 }),
+    );
     t.after(() => client.close());
-    return { name, joined: once(client, "joined"), got: listen(client, "said"), verdicts: listen(client, "rejoined") };
+    return {
+      name,
+      joined: once(client, "joined"),
+      got: listen(client, "said"),
+      verdicts: listen(client, "rejoined"),
+    };
   });
   await Promise.all(clients.map(({ joined }) => joined));
   let rounds = 0;
@@ -45,23 +58,35 @@ test("the clusters stay apart and healthy through a reload that swaps their port
   await Promise.all([0, 1].map((index) => untilCluster([kept, successor], index)));
   await emit(successor);
   for (const { name, got, verdicts } of clients) {
-    assert.deepEqual(got.map(([text]) => text), [0, 1, 2].map((round) => `${name} ${round}`));
+    assert.deepEqual(
+      got.map(([text]) => text),
+      [0, 1, 2].map((round) => `${name} ${round}`),
+    );
     assert.deepEqual([...new Set(verdicts.map(([, , isComplete]) => isComplete))], [true]);
   }
   for (const [index, name] of ["staff", "public", "public", "staff"].entries()) {
     await until(`status port ${index} reports a healthy cluster ${name}`, async () => {
       const { cluster, problems, servers } = await (await get(index, "cluster")).json();
-      return cluster === name && problems.length === 0 && servers.filter(({ state }) => state === "ready").length === 2;
+      return (
+        cluster === name &&
+        problems.length === 0 &&
+        servers.filter(({ state }) => state === "ready").length === 2
+      );
     });
   }
-  for (const worker of [kept, successor]) assert.deepEqual((await worker.ask("warnings")).filter((text) => /cluster|link|alone/.test(text)), []);
+  for (const worker of [kept, successor])
+    assert.deepEqual(
+      (await worker.ask("warnings")).filter((text) => /cluster|link|alone/.test(text)),
+      [],
+    );
 });
 
 test("a misspelt name is reported on both sides, and its server is not ready", OPTIONS, async (t) => {
   const { application, get } = await start(t);
   const right = await application.fork();
   const wrong = await application.fork({ CLUSTERS: "public,staf" });
-  const warns = (worker, pattern) => until(`a warning: ${pattern}`, async () => pattern.test((await worker.ask("warnings")).join("\n")));
+  const warns = (worker, pattern) =>
+    until(`a warning: ${pattern}`, async () => pattern.test((await worker.ask("warnings")).join("\n")));
   await warns(wrong, /cannot join the cluster.*staff.*staf\b/);
   await warns(right, /rejected an incoming connection.*"staf", this one in "staff"/);
   assert.equal((await get(3, "readyz")).status, 503);

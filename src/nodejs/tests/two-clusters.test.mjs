@@ -41,7 +41,9 @@ test("named servers and their emitters share a range without a warning", async (
   const staff = await serve(t, "/staff", { ...shared, cluster: "staff" });
   const second = await serve(t, "/staff", { ...shared, cluster: "staff" });
   await Promise.all([staff.node.ready(), second.node.ready()]);
-  const clients = await Promise.all([open, staff].map((server) => startClient(server, "/", { path: server.io.path() })));
+  const clients = await Promise.all(
+    [open, staff].map((server) => startClient(server, "/", { path: server.io.path() })),
+  );
   const [ofPublic, ofStaff] = clients.map(({ client }) => listen(client, "said"));
   const emitter = new Emitter({ ...shared, listen: "127.0.0.1:0", cluster: "staff" });
   emitter.emit("said", "job");
@@ -51,9 +53,15 @@ test("named servers and their emitters share a range without a warning", async (
   open.io.emit("said", "last");
   await until("the public has its message", () => ofPublic.length > 0);
   assert.deepEqual(ofPublic, [["last"]]);
-  assert.deepEqual([open, staff].map(({ node }) => node.members().length), [1, 2]);
+  assert.deepEqual(
+    [open, staff].map(({ node }) => node.members().length),
+    [1, 2],
+  );
   for (const status of [open, staff].map(({ node }) => node.serveStatus("127.0.0.1:0"))) {
-    await until("the status has no problem", async () => (await (await fetch(`http://${status}/cluster`)).json()).problems.length === 0);
+    await until(
+      "the status has no problem",
+      async () => (await (await fetch(`http://${status}/cluster`)).json()).problems.length === 0,
+    );
   }
   assert.deepEqual(warningsOf(/cluster/), []);
 });
@@ -62,8 +70,14 @@ test("with a single port, the error asks for a range", async (t) => {
   const single = await settings(1);
   setVariables(t, { ROOMCAST_STATUS: single.listen });
   start(t, { ...single, cluster: "public" });
-  assert.throws(() => new Node({ ...single, cluster: "staff" }), /a range of ports.*ROOMCAST_LISTEN and ROOMCAST_SEEDS/);
-  assert.throws(() => new Node({ listen: "127.0.0.1:0", cluster: "staff" }), /ROOMCAST_STATUS.*a range of ports/);
+  assert.throws(
+    () => new Node({ ...single, cluster: "staff" }),
+    /a range of ports.*ROOMCAST_LISTEN and ROOMCAST_SEEDS/,
+  );
+  assert.throws(
+    () => new Node({ listen: "127.0.0.1:0", cluster: "staff" }),
+    /ROOMCAST_STATUS.*a range of ports/,
+  );
 });
 
 test("a range of ports for emits warns that it does not select a cluster", async (t) => {
@@ -77,7 +91,10 @@ test("servers with different paths in one cluster warn once, and so does a key",
   const shared = await settings(3);
   const servers = [];
   for (const key of ["public", "staff", "admin"]) servers.push(await serve(t, `/${key}`, { ...shared, key }));
-  await until("they are one cluster", () => servers.every(({ node }) => node.members().length === 3) && warningsOf(/paths/).length > 0);
+  await until(
+    "they are one cluster",
+    () => servers.every(({ node }) => node.members().length === 3) && warningsOf(/paths/).length > 0,
+  );
   assert.equal(warningsOf(/on the paths "\/\w+" and "\/\w+" are in one cluster.*cluster:/).length, 1);
   assert.equal(warningsOf(/ignores unknown options: key .*the option cluster/).length, 1);
 });

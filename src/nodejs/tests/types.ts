@@ -38,7 +38,8 @@ typed.serverSideEmit("reload", "prices");
 
 // Without types, any event is fine.
 const emitter = new Emitter({ seeds: ["chat:7946"] });
-const forward = (to: Emitter | BroadcastOperator, event: string, ...args: unknown[]): true => to.emit(event, ...args);
+const forward = (to: Emitter | BroadcastOperator, event: string, ...args: unknown[]): true =>
+  to.emit(event, ...args);
 forward(emitter.to("lobby"), "news", { text: "open" });
 emitter.serverSideEmit("anything", 1, "two");
 
@@ -48,25 +49,39 @@ io.adapter(createAdapter());
 export class Logging extends adapter {}
 void (io.of("/").adapter as RoomcastAdapter).allRooms();
 
-const leaves = (changes: PresenceChange[]) => changes.filter(({ type }) => type === "left").map(({ key }) => key);
-void watchPresence(io, "lobby").then((people) => people.on("change", leaves).on("close", () => people.missing.join()));
-void watchPresence(io.of("/shop"), "lobby", { key: ({ data }) => data.user?.id }).then((people) => people.list()[0].clients[0].node);
+const leaves = (changes: PresenceChange[]) =>
+  changes.filter(({ type }) => type === "left").map(({ key }) => key);
+void watchPresence(io, "lobby").then((people) =>
+  people.on("change", leaves).on("close", () => people.missing.join()),
+);
+void watchPresence(io.of("/shop"), "lobby", { key: ({ data }) => data.user?.id }).then(
+  (people) => people.list()[0].clients[0].node,
+);
 void watchPresenceCount(io, "lobby").then((players) => players.on("change", (count) => count.toFixed()));
-informPresence(io, "people", { rooms: "lobby", value: ({ key, clients }) => ({ key, devices: clients.length }) }).close();
+informPresence(io, "people", {
+  rooms: "lobby",
+  value: ({ key, clients }) => ({ key, devices: clients.length }),
+}).close();
 informPresence(io, "people", { rooms: ["lobby", "shop"], value: () => true });
 // @ts-expect-error: what clients see has to be chosen
 informPresence(io, "people", { rooms: (room) => room.startsWith("chat-") });
 // @ts-expect-error: so have the rooms
 informPresence(io, "people", { value: () => true });
 const show = (people: Map<string, number>, room: string) => console.log(room, people.get("ann")?.toFixed());
-const end: () => void = listPresence(null as unknown as Socket<{ people: (...list: any[]) => void }, { join: (room: string) => void }>, "people", show);
+const end: () => void = listPresence(
+  null as unknown as Socket<{ people: (...list: any[]) => void }, { join: (room: string) => void }>,
+  "people",
+  show,
+);
 end();
 createAdapter({ presenceData: ({ data }) => ({ user: data.user }) });
 
 // `keepUp` adds `rejoined` to typed events, and the result remains interchangeable with the socket.
 declare const typedPage: Socket<Events, ServerSideEvents>;
 let kept = keepUp(typedPage)
-  .on("rejoined", (room, ticket, isComplete, reason) => console.log(room?.length, ticket?.length, isComplete satisfies boolean, reason?.length))
+  .on("rejoined", (room, ticket, isComplete, reason) =>
+    console.log(room?.length, ticket?.length, isComplete satisfies boolean, reason?.length),
+  )
   .on("news", (text) => text.length)
   .once("rejoined", (room) => room satisfies string | null)
   .off("rejoined");

@@ -22,18 +22,37 @@ if (process.env.ROOMCAST_SLOW === "1") {
       symlinkSync(join(PACKAGE, "node_modules", name), join(project, "node_modules", name));
     }
     cpSync(join(PACKAGE, "tests/released"), project, { recursive: true });
-    const files = readdirSync(project).filter((name) => name.endsWith(".ts")).map((name) => join(project, name));
+    const files = readdirSync(project)
+      .filter((name) => name.endsWith(".ts"))
+      .map((name) => join(project, name));
 
     const ts = createRequire(join(project, "package.json"))("typescript");
-    const settings = { module: "esnext", moduleResolution: "node", target: "es2021", lib: ["es2021"], types: ["node"], esModuleInterop: true, strict: true };
+    const settings = {
+      module: "esnext",
+      moduleResolution: "node",
+      target: "es2021",
+      lib: ["es2021"],
+      types: ["node"],
+      esModuleInterop: true,
+      strict: true,
+    };
     const { options } = ts.convertCompilerOptionsFromJson(settings, project);
     const host = { ...ts.createCompilerHost(options), getCurrentDirectory: () => project };
     const program = ts.createProgram(files, options, host);
     // Other packages have their own requirements, and a project with this compiler has older versions of them.
     const own = program.getSourceFiles().filter(({ fileName }) => !fileName.includes("/node_modules/"));
     for (const entry of ["index", "client", "testing/index"]) {
-      assert.ok(own.some(({ fileName }) => fileName.endsWith(`dist/${entry}.d.ts`)), entry);
+      assert.ok(
+        own.some(({ fileName }) => fileName.endsWith(`dist/${entry}.d.ts`)),
+        entry,
+      );
     }
-    assert.equal(ts.formatDiagnostics(own.flatMap((file) => ts.getPreEmitDiagnostics(program, file)), host), "");
+    assert.equal(
+      ts.formatDiagnostics(
+        own.flatMap((file) => ts.getPreEmitDiagnostics(program, file)),
+        host,
+      ),
+      "",
+    );
   });
 }

@@ -30,7 +30,10 @@ test("a server that runs alone names the limits that are too low, once", OPTIONS
   await until("it warns", () => texts.length > 0);
   await startClient(server, "/other");
   assert.equal(texts.length, 1);
-  assert.match(texts[0], /raise ROOMCAST_MAX_FRAME_BYTES, ROOMCAST_CLIENT_MEMORY_BYTES, ROOMCAST_QUEUE_BYTES to at least 96MiB/);
+  assert.match(
+    texts[0],
+    /raise ROOMCAST_MAX_FRAME_BYTES, ROOMCAST_CLIENT_MEMORY_BYTES, ROOMCAST_QUEUE_BYTES to at least 96MiB/,
+  );
 });
 
 test("an upload above the limit reaches the local clients, and is reported as lost", OPTIONS, async (t) => {
@@ -44,7 +47,10 @@ test("an upload above the limit reaches the local clients, and is reported as lo
 test("so do several files in one event, each of which is within the limit", OPTIONS, async (t) => {
   warnings(t);
   const { node, sender } = await startRelay(t, {}, 1e7);
-  const [[files]] = await Promise.all([once(sender.emit("file", [FILE.subarray(0, 9e6), FILE.subarray(0, 9e6)]), "file"), once(node, "lost")]);
+  const [[files]] = await Promise.all([
+    once(sender.emit("file", [FILE.subarray(0, 9e6), FILE.subarray(0, 9e6)]), "file"),
+    once(node, "lost"),
+  ]);
   assert.equal(files.length, 2);
 });
 
@@ -57,5 +63,8 @@ test("with the limit that the warning asks for, an upload reaches the other serv
 });
 
 test("the message limit cannot be lowered", () => {
-  assert.throws(() => createAdapter({ maxFrameBytes: 1000 }), /maxFrameBytes: expected a size from 16MiB to 1GiB/);
+  assert.throws(
+    () => createAdapter({ maxFrameBytes: 1000 }),
+    /maxFrameBytes: expected a size from 16MiB to 1GiB/,
+  );
 });

@@ -26,31 +26,47 @@ test("the error for an invalid value names the variable and its format", () => {
 });
 
 test("ROOMCAST_QUEUE_BYTES limits the queue, unless queueBytes is set", async () => {
-  for (const [queueBytes, expected] of [[undefined, 1 << 20], ["2MiB", 2 << 20]]) {
-    const node = withVariables({ ROOMCAST_QUEUE_BYTES: "1MiB" }, () => new Node({ listen: "127.0.0.1:0", queueBytes }));
+  for (const [queueBytes, expected] of [
+    [undefined, 1 << 20],
+    ["2MiB", 2 << 20],
+  ]) {
+    const node = withVariables(
+      { ROOMCAST_QUEUE_BYTES: "1MiB" },
+      () => new Node({ listen: "127.0.0.1:0", queueBytes }),
+    );
     await node.drain();
     assert.equal(node.options.queueBytes, expected);
   }
 });
 
-test("ROOMCAST_MISSED_MEMORY_BYTES limits the replay log, unless recoveryBytes is set", { timeout: 250_000 }, async (t) => {
-  for (const [recoveryBytes, expected] of [[undefined, "evicted"], ["1MiB", "complete"]]) {
-    const start = () => startServer([], { roomcast: { keepMissed: true, recoveryBytes } });
-    const { io, url } = await withVariables({ ROOMCAST_MISSED_MEMORY_BYTES: "10KiB" }, start);
-    t.after(() => io.close());
-    io.on("connection", (socket) => rejoin(socket, "lobby"));
-    const verdicts = [];
-    const page = keepUp(startConnecting(url));
-    page.on("rejoined", (room, _ticket, _isComplete, reason) => room && verdicts.push(reason ?? "complete"));
-    await until("the page has joined", () => verdicts.length === 1);
-    page.disconnect();
-    await until("the page has gone", () => io.sockets.sockets.size === 0);
-    io.to("lobby").emit("said", "x".repeat(100_000));
-    page.connect();
-    await until("the page has a verdict", () => verdicts.length === 2);
-    assert.equal(verdicts[1], expected);
-  }
-});
+test(
+  "ROOMCAST_MISSED_MEMORY_BYTES limits the replay log, unless recoveryBytes is set",
+  { timeout: 250_000 },
+  async (t) => {
+    for (const [recoveryBytes, expected] of [
+      [undefined, "evicted"],
+      ["1MiB", "complete"],
+    ]) {
+      const start = () => startServer([], { roomcast: { keepMissed: true, recoveryBytes } });
+      const { io, url } = await withVariables({ ROOMCAST_MISSED_MEMORY_BYTES: "10KiB" }, start);
+      t.after(() => io.close());
+      io.on("connection", (socket) => rejoin(socket, "lobby"));
+      const verdicts = [];
+      const page = keepUp(startConnecting(url));
+      page.on(
+        "rejoined",
+        (room, _ticket, _isComplete, reason) => room && verdicts.push(reason ?? "complete"),
+      );
+      await until("the page has joined", () => verdicts.length === 1);
+      page.disconnect();
+      await until("the page has gone", () => io.sockets.sockets.size === 0);
+      io.to("lobby").emit("said", "x".repeat(100_000));
+      page.connect();
+      await until("the page has a verdict", () => verdicts.length === 2);
+      assert.equal(verdicts[1], expected);
+    }
+  },
+);
 
 test("ROOMCAST_MAX_FRAME_BYTES raises the size limit for messages", { timeout: 250_000 }, async (t) => {
   const start = (seeds) => withVariables({ ROOMCAST_MAX_FRAME_BYTES: "18MiB" }, () => startServer(seeds));
@@ -70,7 +86,12 @@ test("a worker thread's variables count, beside those of the process", { timeout
     const node = new Node();
     require("node:worker_threads").parentPort.postMessage([node.id, node.options.queueBytes]);
     setInterval(() => {}, 1000);`;
-  const env = { ROOMCAST_LISTEN: "127.0.0.1:0", ROOMCAST_SECRET: SECRET, ROOMCAST_SEEDS: seed.address, ROOMCAST_QUEUE_BYTES: "1MiB" };
+  const env = {
+    ROOMCAST_LISTEN: "127.0.0.1:0",
+    ROOMCAST_SECRET: SECRET,
+    ROOMCAST_SEEDS: seed.address,
+    ROOMCAST_QUEUE_BYTES: "1MiB",
+  };
   process.env.ROOMCAST_CLUSTER = "inherited";
   t.after(() => delete process.env.ROOMCAST_CLUSTER);
   const thread = new Worker(code, { eval: true, env });

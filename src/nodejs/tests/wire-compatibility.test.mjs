@@ -33,7 +33,16 @@ async function start(t, take) {
   const { adapter } = io.of("/");
   const [nothing, reader] = [() => {}, new Reader()];
   adapter.native = {
-    ...{ join: nothing, leave: nothing, hold: nothing, check: nothing, close: nothing, setClients: () => 0, servers: () => 2, now: () => 1 },
+    ...{
+      join: nothing,
+      leave: nothing,
+      hold: nothing,
+      check: nothing,
+      close: nothing,
+      setClients: () => 0,
+      servers: () => 2,
+      now: () => 1,
+    },
     send: (records) => {
       reader.refill((memory) => records.copy(memory));
       const answer = (id, answer) => {
@@ -53,7 +62,8 @@ async function start(t, take) {
       return [];
     },
   };
-  const deliver = ({ emit, payload }) => adapter.deliver({ ...emit, flags: 0, socket: null }, Buffer.from(payload), Infinity);
+  const deliver = ({ emit, payload }) =>
+    adapter.deliver({ ...emit, flags: 0, socket: null }, Buffer.from(payload), Infinity);
   return { io, adapter, deliver };
 }
 
@@ -80,7 +90,9 @@ function assertSame(text, recorded, [name] = [], had) {
   const [value, expected] = [text, recorded].map((text) => JSON.parse(text));
   if (had) {
     assert.equal(value.entries[0].offset, had);
-    [value, expected].forEach((parcel) => (parcel.entries = parcel.entries.filter(({ offset }) => offset !== had)));
+    [value, expected].forEach(
+      (parcel) => (parcel.entries = parcel.entries.filter(({ offset }) => offset !== had)),
+    );
   }
   assertReadable(value, expected);
 }
@@ -124,7 +136,10 @@ test("requests from the released version get the same responses", async (t) => {
     const to = { kind: "Native", flags: 2, rooms: [], except: [], socket: null, attachments: [] };
     const request = { op, names, timeout_ms: 5000, to };
     answer = undefined;
-    adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: "answer" in recorded }, Buffer.from(payload));
+    adapter.serve(
+      { reply: 1, request, beforeUs: Infinity, wanted: "answer" in recorded },
+      Buffer.from(payload),
+    );
     await ended;
     if (op === "Sockets") {
       [{ data: answer }] = JSON.parse(answer);
@@ -142,7 +157,11 @@ async function startRequester(t) {
   const matched = new Set();
   const server = await start(t, ({ emit, ask }, payload) => {
     const names = ask?.[3] ?? [];
-    const recorded = RECORDED.find((recorded) => (emit ? recorded.emit && recorded.payload === payload : recorded.ask === ask[2] && recorded.names[0] === names[0]));
+    const recorded = RECORDED.find((recorded) =>
+      emit
+        ? recorded.emit && recorded.payload === payload
+        : recorded.ask === ask[2] && recorded.names[0] === names[0],
+    );
     // The released version does not respond to unknown requests.
     if (recorded) {
       assertSame(payload, recorded.payload, names);
@@ -152,20 +171,32 @@ async function startRequester(t) {
     if (emit) {
       const [kind, , rooms, except, attachments] = emit;
       assert.match(except.pop(), /^\0[0-9a-z]+@[\w-]{16}$/);
-      assert.deepEqual({ kind, rooms, except, attachments }, { ...recorded.emit, except: recorded.emit.except.slice(0, -1) });
+      assert.deepEqual(
+        { kind, rooms, except, attachments },
+        { ...recorded.emit, except: recorded.emit.except.slice(0, -1) },
+      );
     }
-    return recorded?.ask === "Sockets" ? JSON.stringify([{ ...socket, server: "b", data: recorded.answer }]) : recorded?.answer;
+    return recorded?.ask === "Sockets"
+      ? JSON.stringify([{ ...socket, server: "b", data: recorded.answer }])
+      : recorded?.answer;
   });
   return { ...server, matched };
 }
 
 test("the released version is sent the same requests, and its responses are understood", async (t) => {
   const { io, adapter, matched } = await startRequester(t);
-  const ask = (...event) => new Promise((resolve) => io.serverSideEmit(...event, (error, answers) => resolve(error ?? answers)));
-  assert.deepEqual([await ask("greet", "Ann"), await ask("sum", 1, 2), await ask("nothing")], [["hello Ann"], [{ sum: 3 }], [null]]);
+  const ask = (...event) =>
+    new Promise((resolve) => io.serverSideEmit(...event, (error, answers) => resolve(error ?? answers)));
+  assert.deepEqual(
+    [await ask("greet", "Ann"), await ask("sum", 1, 2), await ask("nothing")],
+    [["hello Ann"], [{ sum: 3 }], [null]],
+  );
   const [{ id, rooms, data, handshake }] = await io.fetchSockets();
   assert.deepEqual({ id, rooms: [...rooms], data, handshake }, socket);
-  assert.deepEqual(await restore(adapter, ann, offsets[0]), { ...ann, missed: [["news", "two", Buffer.from("binary")]] });
+  assert.deepEqual(await restore(adapter, ann, offsets[0]), {
+    ...ann,
+    missed: [["news", "two", Buffer.from("binary")]],
+  });
   io.to("lobby").except("quiet").emit("news", "one");
   io.to("lobby").except("quiet").emit("news", "two", Buffer.from("binary"));
   io.serverSideEmit("tell", "all");
@@ -187,7 +218,10 @@ test("the packets of custom parsers travel in the envelopes of 0.4.0", () => {
     const { parser } = PARSERS[name];
     const packets = new ParserPackets(parser, new parser.Encoder(), "/chat");
     const written = packets.encode(data);
-    assert.deepEqual([packets.kind, written.attachments, written.body.toString("hex")], [kind, attachments, body]);
+    assert.deepEqual(
+      [packets.kind, written.attachments, written.body.toString("hex")],
+      [kind, attachments, body],
+    );
     assert.deepEqual(packets.decode({ body: Buffer.from(body, "hex"), attachments }), data);
   }
 });
@@ -204,7 +238,10 @@ test("a session is handed over with the offsets of emitters, as in 0.4.0", async
   deliver(ADDED.emitted);
   adapter.persistSession(bob);
   await io.close();
-  const offsetsOf = ({ entries, sessions }) => [entries.map(({ offset }) => offset), sessions.map(({ emitters }) => emitters)];
+  const offsetsOf = ({ entries, sessions }) => [
+    entries.map(({ offset }) => offset),
+    sessions.map(({ emitters }) => emitters),
+  ];
   assert.deepEqual(batches.map(offsetsOf), [offsetsOf(ADDED.inherit)]);
 });
 

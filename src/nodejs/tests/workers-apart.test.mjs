@@ -27,44 +27,66 @@ async function untilOneWarning(workers, pattern) {
   return warnings[0];
 }
 
-test("a reload that splits the workers causes a warning with the remedy", { ...OPTIONS, concurrency: true }, async (t) => {
-  const port = await stablePort();
-  const settings = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: `127.0.0.1:${port}`, ROOMCAST_SEEDS: `127.0.0.1:${port}` };
-  const secret = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: "127.0.0.1:0" };
-  const elsewhere = () => ({ TMPDIR: new Machine(t).folder });
-  const cases = [
-    ["the three variables are added", {}, settings, /Give all the same settings/],
-    ["the settings are removed", secret, {}, /Give all the same settings/],
-    ["the temporary folder changes", {}, elsewhere(), /Give all the same TMPDIR/],
-    ["the temporary folder changes for workers with a secret", secret, { ...secret, ...elsewhere() }, /Give all the same TMPDIR/],
-    ["the secret changes", secret, { ...secret, ROOMCAST_SECRET: "a7".repeat(32) }, /Give all the same ROOMCAST_SECRET/],
-  ];
-  await Promise.all(
-    cases.map(([name, before, after, remedy]) =>
-      t.test(name, async (t) => {
-        const application = new Machine(t).start(LOGGED);
-        const old = await application.fork(before);
-        const successor = await application.fork(after);
-        const warning = await untilOneWarning([old, successor], /separate clusters/);
-        assert.match(warning, remedy);
-        assert.ok(warning.includes(old.id), warning);
-      }),
-    ),
-  );
-});
+test(
+  "a reload that splits the workers causes a warning with the remedy",
+  { ...OPTIONS, concurrency: true },
+  async (t) => {
+    const port = await stablePort();
+    const settings = {
+      ROOMCAST_SECRET: SECRET,
+      ROOMCAST_LISTEN: `127.0.0.1:${port}`,
+      ROOMCAST_SEEDS: `127.0.0.1:${port}`,
+    };
+    const secret = { ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: "127.0.0.1:0" };
+    const elsewhere = () => ({ TMPDIR: new Machine(t).folder });
+    const cases = [
+      ["the three variables are added", {}, settings, /Give all the same settings/],
+      ["the settings are removed", secret, {}, /Give all the same settings/],
+      ["the temporary folder changes", {}, elsewhere(), /Give all the same TMPDIR/],
+      [
+        "the temporary folder changes for workers with a secret",
+        secret,
+        { ...secret, ...elsewhere() },
+        /Give all the same TMPDIR/,
+      ],
+      [
+        "the secret changes",
+        secret,
+        { ...secret, ROOMCAST_SECRET: "a7".repeat(32) },
+        /Give all the same ROOMCAST_SECRET/,
+      ],
+    ];
+    await Promise.all(
+      cases.map(([name, before, after, remedy]) =>
+        t.test(name, async (t) => {
+          const application = new Machine(t).start(LOGGED);
+          const old = await application.fork(before);
+          const successor = await application.fork(after);
+          const warning = await untilOneWarning([old, successor], /separate clusters/);
+          assert.match(warning, remedy);
+          assert.ok(warning.includes(old.id), warning);
+        }),
+      ),
+    );
+  },
+);
 
-test("workers stay together when their unusable folder is removed", { ...OPTIONS, skip: !existsSync("/dev/shm") && "/dev/shm" }, async (t) => {
-  const machine = new Machine(t);
-  const unusable = join(machine.folder, `roomcast-${process.geteuid()}`);
-  mkdirSync(unusable, 0o755);
-  const application = machine.start(LOGGED);
-  const first = await application.fork();
-  await untilOneWarning([first], /remove the unusable folder/);
-  rmSync(unusable, { recursive: true });
-  const second = await application.fork();
-  await untilCluster([first, second]);
-  assert.deepEqual(await second.ask("warnings"), []);
-});
+test(
+  "workers stay together when their unusable folder is removed",
+  { ...OPTIONS, skip: !existsSync("/dev/shm") && "/dev/shm" },
+  async (t) => {
+    const machine = new Machine(t);
+    const unusable = join(machine.folder, `roomcast-${process.geteuid()}`);
+    mkdirSync(unusable, 0o755);
+    const application = machine.start(LOGGED);
+    const first = await application.fork();
+    await untilOneWarning([first], /remove the unusable folder/);
+    rmSync(unusable, { recursive: true });
+    const second = await application.fork();
+    await untilCluster([first, second]);
+    assert.deepEqual(await second.ask("warnings"), []);
+  },
+);
 
 test("workers without settings on different ports warn once", OPTIONS, async (t) => {
   const machine = new Machine(t);
@@ -83,7 +105,10 @@ test("workers without settings on different ports warn once", OPTIONS, async (t)
   // Each worker looks once, a second after it listens.
   await sleep(1500);
   assert.match(await untilOneWarning(services, /different ports/), /ROOMCAST_CLUSTER.*findWorkers: true/);
-  assert.deepEqual(await warningsOf([...quiet, ...confirmed, ...named], /different ports|separate clusters/), []);
+  assert.deepEqual(
+    await warningsOf([...quiet, ...confirmed, ...named], /different ports|separate clusters/),
+    [],
+  );
 });
 
 test("instances that PM2 runs through another program warn that they are apart", OPTIONS, async (t) => {
@@ -103,7 +128,14 @@ test("after a restart of all workers, the verdict is lost", OPTIONS, async (t) =
   const env = { ADAPTERS: JSON.stringify([{ keepMissed: true }]), HTTP_PORT: await stablePort() };
   const application = new Machine(t).start(env);
   const first = await application.fork();
-  const client = keepUp(connect(first.url, { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200, timeout: 5000 }));
+  const client = keepUp(
+    connect(first.url, {
+      transports: ["websocket"],
+      reconnectionDelay: 50,
+      reconnectionDelayMax: 200,
+      timeout: 5000,
+    }),
+  );
   t.after(() => client.close());
   const verdicts = [];
   client.on("rejoined", (room, _ticket, _isComplete, reason) => room && verdicts.push(reason ?? "complete"));

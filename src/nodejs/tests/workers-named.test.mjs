@@ -31,7 +31,8 @@ async function launch(t, kind, options) {
 }
 
 const statesOf = (workers) => Promise.all(workers.map((ask) => ask()));
-const warningsOf = async (workers) => (await statesOf(workers)).flatMap(({ warnings }) => warnings).filter((text) => /findWorkers/.test(text));
+const warningsOf = async (workers) =>
+  (await statesOf(workers)).flatMap(({ warnings }) => warnings).filter((text) => /findWorkers/.test(text));
 
 describe("the workers of any launcher", { concurrency: true }, () => {
   test("processes, threads and emitters with one name join, also with one id", async (t) => {
@@ -41,8 +42,12 @@ describe("the workers of any launcher", { concurrency: true }, () => {
     const io = new Server({ adapter: createAdapter({ ...named, id: "host" }) });
     const other = new Server({ adapter: createAdapter({ ...named, cluster: "shop" }) });
     t.after(() => Promise.all([io.close(), other.close()]));
-    const workers = await Promise.all(["process", "thread", "thread"].map((kind) => launch(t, kind, { ...named, id: "host" })));
-    await until("all four have joined", async () => (await statesOf(workers)).every(({ members }) => members === 4));
+    const workers = await Promise.all(
+      ["process", "thread", "thread"].map((kind) => launch(t, kind, { ...named, id: "host" })),
+    );
+    await until("all four have joined", async () =>
+      (await statesOf(workers)).every(({ members }) => members === 4),
+    );
     const got = listen(io, "job");
     emitter.serverSideEmit("job");
     await emitter.close();
@@ -54,20 +59,35 @@ describe("the workers of any launcher", { concurrency: true }, () => {
   test("without the option, one of the siblings warns", async (t) => {
     const workers = await Promise.all([0, 1, 2].map(() => launch(t, "process", { cluster: "blog" })));
     await until("one warns", async () => (await warningsOf(workers)).length > 0);
-    const unrelated = await Promise.all([{ cluster: "wiki" }, { cluster: "wiki", findWorkers: false }].map((it) => launch(t, "process", it)));
+    const unrelated = await Promise.all(
+      [{ cluster: "wiki" }, { cluster: "wiki", findWorkers: false }].map((it) => launch(t, "process", it)),
+    );
     const warnings = await warningsOf([...workers, ...unrelated]);
     assert.equal(warnings.length, 1, warnings.join("\n"));
     assert.match(warnings[0], /a cluster name and findWorkers: "name"/);
-    assert.deepEqual((await statesOf(workers)).map(({ members }) => members), [1, 1, 1]);
+    assert.deepEqual(
+      (await statesOf(workers)).map(({ members }) => members),
+      [1, 1, 1],
+    );
   });
 
-  test("a reload that adds the option keeps the workers together", { skip: process.platform === "win32" && "a Unix system" }, async (t) => {
-    const application = new Machine(t).start({ ROOMCAST_CLUSTER: "chat" });
-    await untilCluster([await application.fork(), await application.fork({ ADAPTERS: JSON.stringify([{ findWorkers: "name" }]) })]);
-  });
+  test(
+    "a reload that adds the option keeps the workers together",
+    { skip: process.platform === "win32" && "a Unix system" },
+    async (t) => {
+      const application = new Machine(t).start({ ROOMCAST_CLUSTER: "chat" });
+      await untilCluster([
+        await application.fork(),
+        await application.fork({ ADAPTERS: JSON.stringify([{ findWorkers: "name" }]) }),
+      ]);
+    },
+  );
 
   test("the option needs a name", () => {
-    assert.throws(() => createAdapter({ findWorkers: "name" }), /set the option cluster, or ROOMCAST_CLUSTER/);
+    assert.throws(
+      () => createAdapter({ findWorkers: "name" }),
+      /set the option cluster, or ROOMCAST_CLUSTER/,
+    );
     assert.throws(() => createAdapter({ findWorkers: "forum" }), /expected a boolean or "name"/);
   });
 });

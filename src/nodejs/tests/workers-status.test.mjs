@@ -18,7 +18,9 @@ const freeAddress = async () => `127.0.0.1:${await stablePort()}`;
 
 /** The value of a metric without other labels, by worker. */
 async function byWorker(status, name) {
-  const samples = (await metrics(status)).matchAll(new RegExp(`^roomcast_${name}\\{worker="(.*)"\\} (.*)$`, "gm"));
+  const samples = (await metrics(status)).matchAll(
+    new RegExp(`^roomcast_${name}\\{worker="(.*)"\\} (.*)$`, "gm"),
+  );
   return Object.fromEntries(Array.from(samples, ([, id, value]) => [id, Number(value)]));
 }
 
@@ -30,7 +32,8 @@ async function probe(status, route) {
 /** Stops a process. Until all its threads have stopped, it can still accept a connection. */
 async function stall({ pid }) {
   process.kill(pid, "SIGSTOP");
-  const isStopped = (thread) => /^State:\s+T/m.test(readFileSync(`/proc/${pid}/task/${thread}/status`, "utf8"));
+  const isStopped = (thread) =>
+    /^State:\s+T/m.test(readFileSync(`/proc/${pid}/task/${thread}/status`, "utf8"));
   await until("all threads have stopped", () => readdirSync(`/proc/${pid}/task`).every(isStopped));
 }
 
@@ -42,7 +45,9 @@ function assertValid(page) {
     const name = help.split(" ")[2];
     names.push(name);
     assert.match(type, new RegExp(`^# TYPE ${name} (counter|gauge)$`));
-    samples.forEach((sample) => assert.match(sample, new RegExp(`^${name}\\{worker="[^"]+"(,\\w+="[^"]*")*\\} [\\d.]+$`)));
+    samples.forEach((sample) =>
+      assert.match(sample, new RegExp(`^${name}\\{worker="[^"]+"(,\\w+="[^"]*")*\\} [\\d.]+$`)),
+    );
     assert.equal(new Set(samples.map((sample) => sample.replace(/ \S+$/, ""))).size, samples.length, name);
   }
   assert.equal(new Set(names).size, names.length);
@@ -52,23 +57,31 @@ function assertValid(page) {
 test("workers share one status port and one Redis port", OPTIONS, async (t) => {
   const status = await freeAddress();
   const redisAddress = await freeAddress();
-  const application = new Machine(t).start({ ROOMCAST_STATUS: status, ROOMCAST_REDIS: redisAddress, ROOMCAST_EMIT_TOKEN: TOKEN });
+  const application = new Machine(t).start({
+    ROOMCAST_STATUS: status,
+    ROOMCAST_REDIS: redisAddress,
+    ROOMCAST_EMIT_TOKEN: TOKEN,
+  });
   const first = await application.fork();
   const alone = await metrics(status);
   assert.doesNotMatch(alone, /worker=/);
   const [second, third] = [await application.fork(), await application.fork()];
   const workers = [first, second, third];
   await untilCluster(workers);
-  const untilMetric = (name, values) => until(`${name} is ${values}`, async () => {
-    const found = await byWorker(status, name);
-    return workers.every(({ id }, index) => found[id] === values[index]);
-  });
+  const untilMetric = (name, values) =>
+    until(`${name} is ${values}`, async () => {
+      const found = await byWorker(status, name);
+      return workers.every(({ id }, index) => found[id] === values[index]);
+    });
   const cluster = async () => (await fetch(`http://${status}/cluster`)).json();
 
   await t.test("the metrics and /cluster have each worker", async () => {
     await untilMetric("ready", [1, 1, 1]);
     assert.deepEqual(assertValid(await metrics(status)), alone.match(/(?<=^# HELP )\S+/gm));
-    await until("all are listed", async () => String((await cluster()).servers.map(({ id }) => id)) === String(idsOf(workers)));
+    await until(
+      "all are listed",
+      async () => String((await cluster()).servers.map(({ id }) => id)) === String(idsOf(workers)),
+    );
   });
 
   await t.test("emits have one sender, which keeps their order", async () => {
@@ -77,14 +90,23 @@ test("workers share one status port and one Redis port", OPTIONS, async (t) => {
     const got = listen(client, "said");
     await client.emitWithAck("pid");
     const headers = { authorization: `Bearer ${TOKEN}` };
-    const post = (data) => fetch(`http://${status}/emit`, { method: "POST", headers, body: JSON.stringify({ event: "said", data }) });
+    const post = (data) =>
+      fetch(`http://${status}/emit`, {
+        method: "POST",
+        headers,
+        body: JSON.stringify({ event: "said", data }),
+      });
     const sent = Array.from({ length: 20 }, (_, number) => number);
     for (const number of sent) {
       assert.deepEqual((await (await post(number)).json()).missing, []);
     }
     await until("all have arrived", () => got.length === sent.length);
     assert.deepEqual(got.flat(), sent);
-    assert.deepEqual(await byWorker(status, "emits_total"), { [first.id]: sent.length, [second.id]: 0, [third.id]: 0 });
+    assert.deepEqual(await byWorker(status, "emits_total"), {
+      [first.id]: sent.length,
+      [second.id]: 0,
+      [third.id]: 0,
+    });
     client.close();
   });
 
@@ -130,16 +152,22 @@ test("workers share one status port and one Redis port", OPTIONS, async (t) => {
   });
 });
 
-test("serveStatus shares a single address, and a range gives each worker its own port", OPTIONS, async (t) => {
-  const first = await stablePort(9);
-  const workers = await new Machine(t).start().forkAll(2);
-  const serve = (address) => Promise.all(workers.map((worker) => worker.ask("serveStatus", address)));
-  const single = `127.0.0.1:${first}`;
-  assert.deepEqual(await serve(single), [single, single]);
-  assert.deepEqual(Object.keys(await byWorker(single, "live")), idsOf(workers));
-  const pages = await Promise.all((await serve(`127.0.0.1:${first + 1}-${first + 8}`)).map(metrics));
-  pages.forEach((page, index) => assert.match(page, new RegExp(`^roomcast_build_info\\{version=.*node="${workers[index].id}"`, "m")));
-});
+test(
+  "serveStatus shares a single address, and a range gives each worker its own port",
+  OPTIONS,
+  async (t) => {
+    const first = await stablePort(9);
+    const workers = await new Machine(t).start().forkAll(2);
+    const serve = (address) => Promise.all(workers.map((worker) => worker.ask("serveStatus", address)));
+    const single = `127.0.0.1:${first}`;
+    assert.deepEqual(await serve(single), [single, single]);
+    assert.deepEqual(Object.keys(await byWorker(single, "live")), idsOf(workers));
+    const pages = await Promise.all((await serve(`127.0.0.1:${first + 1}-${first + 8}`)).map(metrics));
+    pages.forEach((page, index) =>
+      assert.match(page, new RegExp(`^roomcast_build_info\\{version=.*node="${workers[index].id}"`, "m")),
+    );
+  },
+);
 
 test("a port of an unrelated process or of another application is an error", OPTIONS, async (t) => {
   const machine = new Machine(t);

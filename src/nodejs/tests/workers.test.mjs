@@ -2,7 +2,16 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { existsSync, readFileSync, readdirSync, realpathSync, rmSync, statSync, symlinkSync, unlinkSync } from "node:fs";
+import {
+  existsSync,
+  readFileSync,
+  readdirSync,
+  realpathSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  unlinkSync,
+} from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { io as connect } from "socket.io-client";
@@ -19,7 +28,9 @@ const portOf = ({ address }) => Number(address.split(":")[1]);
 
 /** Clients with the default transports. Each has the values that it has received in `got`. */
 async function connectAll(t, url, count, prepare = (client) => client) {
-  const clients = Array.from({ length: count }, () => prepare(connect(url, { forceNew: true, reconnectionDelay: 50, timeout: 60_000 })));
+  const clients = Array.from({ length: count }, () =>
+    prepare(connect(url, { forceNew: true, reconnectionDelay: 50, timeout: 60_000 })),
+  );
   t.after(() => clients.forEach((client) => client.close()));
   clients.forEach((client) => (client.got = listen(client, "said")));
   await Promise.all(clients.map((client) => once(client, "connect")));
@@ -46,7 +57,10 @@ test("workers without settings serve default clients as one cluster", OPTIONS, a
   const clients = await connectAll(t, workers[0].url, 12);
   await Promise.all(clients.map((client) => client.emitWithAck("pid")));
   await Promise.all(workers.map((worker) => worker.ask("emit", worker.id)));
-  await untilReceived(clients, workers.map(({ id }) => id));
+  await untilReceived(
+    clients,
+    workers.map(({ id }) => id),
+  );
 
   await t.test("requests are forwarded between them", async () => {
     const statuses = await Promise.all(workers.map((worker) => worker.ask("serveStatus", "127.0.0.1:0")));
@@ -54,7 +68,9 @@ test("workers without settings serve default clients as one cluster", OPTIONS, a
   });
 
   const folder = join(machine.folder, `roomcast-${process.geteuid()}`);
-  await t.test("only this user can read their secret", () => assert.equal(statSync(folder).mode & 0o777, 0o700));
+  await t.test("only this user can read their secret", () =>
+    assert.equal(statSync(folder).mode & 0o777, 0o700),
+  );
 
   await t.test("a new worker joins them after a cleaner has removed their folder", async () => {
     await until("the folder is removed", () => {
@@ -67,7 +83,10 @@ test("workers without settings serve default clients as one cluster", OPTIONS, a
         return false;
       }
     });
-    await until("one is listed again", () => existsSync(folder) && readdirSync(folder).some((name) => name.endsWith(".worker")));
+    await until(
+      "one is listed again",
+      () => existsSync(folder) && readdirSync(folder).some((name) => name.endsWith(".worker")),
+    );
     workers.push(await application.fork());
     await untilCluster(workers);
     assert.equal(statSync(folder).mode & 0o777, 0o700);
@@ -88,18 +107,28 @@ test("clients miss nothing while all workers are replaced", OPTIONS, async (t) =
   // As in a deploy, new workers find another package behind the same path.
   const current = join(machine.folder, "current");
   symlinkSync(RELOAD_FROM ?? PACKAGE, current);
-  const application = machine.start(adapters({ keepMissed: true }), join(current, "tests/fixtures/worker.mjs"));
+  const application = machine.start(
+    adapters({ keepMissed: true }),
+    join(current, "tests/fixtures/worker.mjs"),
+  );
   const fork = async () => {
     const worker = await application.fork();
     // Both packages may have the same version number.
-    if (RELOAD_FROM) assert.ok(readFileSync(`/proc/${worker.pid}/maps`, "utf8").includes(realpathSync(join(current, "roomcast.node"))));
+    if (RELOAD_FROM)
+      assert.ok(
+        readFileSync(`/proc/${worker.pid}/maps`, "utf8").includes(
+          realpathSync(join(current, "roomcast.node")),
+        ),
+      );
     return worker;
   };
   const workers = await Promise.all([fork(), fork()]);
   const verdicts = [];
   const clients = await connectAll(t, workers[0].url, 6, keepUp);
   await Promise.all(clients.map((client) => client.emitWithAck("pid")));
-  clients.forEach((client) => client.on("rejoined", (_room, _ticket, isComplete, reason) => verdicts.push(isComplete || reason)));
+  clients.forEach((client) =>
+    client.on("rejoined", (_room, _ticket, isComplete, reason) => verdicts.push(isComplete || reason)),
+  );
   const said = [];
   for (const next of RELOAD_FROM ? [PACKAGE, RELOAD_FROM] : [PACKAGE]) {
     unlinkSync(current);
@@ -157,12 +186,22 @@ test("the variables of one server are enough for several workers on each machine
   // The second worker of a machine takes the next port, which must not be that of the other machine.
   const addresses = [`127.0.0.1:${await stablePort(2)}`, `127.0.0.1:${await stablePort(2)}`];
   const starting = addresses.map((address, index) => {
-    const env = { ROOMCAST_ID: `host-${index}`, ROOMCAST_LISTEN: address, ROOMCAST_SEEDS: addresses.join(), ROOMCAST_SECRET: SECRET };
+    const env = {
+      ROOMCAST_ID: `host-${index}`,
+      ROOMCAST_LISTEN: address,
+      ROOMCAST_SEEDS: addresses.join(),
+      ROOMCAST_SECRET: SECRET,
+    };
     return new Machine(t).start(env).forkAll(2);
   });
   const workers = (await Promise.all(starting)).flat();
   await untilCluster(workers);
-  assert.deepEqual(workers.map(({ id }) => id.replace(/\.\d+$/, ".pid")).sort(), ["host-0", "host-0.pid", "host-1", "host-1.pid"]);
+  assert.deepEqual(workers.map(({ id }) => id.replace(/\.\d+$/, ".pid")).sort(), [
+    "host-0",
+    "host-0.pid",
+    "host-1",
+    "host-1.pid",
+  ]);
 });
 
 test("workers with their own settings keep them", OPTIONS, async (t) => {
@@ -170,13 +209,18 @@ test("workers with their own settings keep them", OPTIONS, async (t) => {
   const first = await stablePort(8);
   const range = `127.0.0.1:${first}-${first + 7}`;
   const [ranged, ...apart] = await Promise.all([
-    application.forkAll(2, { POD_NAME: "chat", ...adapters({ listen: range, seeds: [range], secret: SECRET }) }),
+    application.forkAll(2, {
+      POD_NAME: "chat",
+      ...adapters({ listen: range, seeds: [range], secret: SECRET }),
+    }),
     application.fork(adapters({ listen: "127.0.0.1:0", secret: SECRET })),
     application.fork(adapters({ listen: "127.0.0.1:0", secret: "a7".repeat(32) })),
     application.fork(adapters({ listen: "127.0.0.1:0" })),
   ]);
   await untilCluster(ranged);
-  ranged.forEach((worker) => assert.equal(worker.id, portOf(worker) === first ? "chat" : `chat.${portOf(worker)}`));
+  ranged.forEach((worker) =>
+    assert.equal(worker.id, portOf(worker) === first ? "chat" : `chat.${portOf(worker)}`),
+  );
   for (const worker of apart) {
     await untilCluster([worker]);
     const status = await worker.ask("serveStatus", "127.0.0.1:0");

@@ -9,7 +9,9 @@ const { io } = require("socket.io-client");
 const sockets = new Map();
 
 function encodeBytes(key, value) {
-  return Buffer.isBuffer(this[key]) || this[key] instanceof ArrayBuffer ? { $: Buffer.from(this[key]).toString("base64") } : value;
+  return Buffer.isBuffer(this[key]) || this[key] instanceof ArrayBuffer
+    ? { $: Buffer.from(this[key]).toString("base64") }
+    : value;
 }
 
 function decodeBytes(_, value) {
@@ -25,9 +27,14 @@ const commands = {
     const parser = msgpack && { parser: require("socket.io-msgpack-parser") };
     const socket = io(url, { forceNew: true, reconnection: false, timeout: 60_000, ...parser, ...options });
     sockets.set(client, replay ? keepUp(socket) : socket);
-    if (presence) listPresence(socket, presence, (list, room) => report(client, "event", { event: "list", args: [[room, Object.fromEntries(list)]] }));
+    if (presence)
+      listPresence(socket, presence, (list, room) =>
+        report(client, "event", { event: "list", args: [[room, Object.fromEntries(list)]] }),
+      );
     socket.io.on("open", () => socket.io.engine.once("upgrade", () => report(client, "upgrade")));
-    socket.on("connect", () => report(client, "connect", { sid: socket.id, transport: socket.io.engine.transport.name }));
+    socket.on("connect", () =>
+      report(client, "connect", { sid: socket.id, transport: socket.io.engine.transport.name }),
+    );
     socket.on("connect_error", (error) => report(client, "error", { reason: error.message }));
     socket.on("disconnect", (reason) => report(client, "disconnect", { reason }));
     socket.onAny((event, ...args) => {

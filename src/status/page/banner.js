@@ -5,7 +5,7 @@ const SHOWN_PROBLEMS = 3;
 const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "losses", "drops"];
 
 /** @param {Problem} problem @returns {Grade} */
-const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn";
+const gradeOf = (problem) => (SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn");
 
 /**
  * Shows a current report.
@@ -15,12 +15,12 @@ const gradeOf = problem => SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "war
 function showHealth(report, topology) {
   const { healthy, problems } = report;
   if (healthy && !problems.length) {
-    const crashes = topology.incidents.filter(incident => incident.kind === "crashed").length;
+    const crashes = topology.incidents.filter((incident) => incident.kind === "crashed").length;
     const past = crashes ? ` ${count(crashes, "crash", "crashes")} in the last 10 minutes.` : "";
     showBanner("good", "Healthy", (rolloutSummary(topology.servers) || "No problems.") + past, null);
     return;
   }
-  const grade = problems.some(problem => gradeOf(problem) === "bad") ? "bad" : "warn";
+  const grade = problems.some((problem) => gradeOf(problem) === "bad") ? "bad" : "warn";
   showBanner(grade, headline(problems, topology), rolloutSummary(topology.servers), report);
 }
 
@@ -35,7 +35,8 @@ function showBanner(grade, title, detail, report) {
   write($("banner-sign"), SIGNS[grade]);
   write($("banner-title"), title);
   write($("banner-detail"), detail);
-  const problems = report?.problems ?? [], now = report?.time_unix_ms ?? 0;
+  const problems = report?.problems ?? [],
+    now = report?.time_unix_ms ?? 0;
   const collapsed = problems.slice(SHOWN_PROBLEMS);
   const names = abbreviations(report?.servers ?? []);
   listProblems($("problems"), problems.slice(0, SHOWN_PROBLEMS), now, names);
@@ -55,9 +56,10 @@ function headline(problems, { servers, links }) {
     const share = `${unreachable} of ${count(servers.filter(isRunning).length, "server")} unreachable`;
     return unreachable > 1 ? `Split or outage: ${share}` : share;
   }
-  const down = links.filter(link => link.state === "down").length;
-  if (down && problems.some(problem => problem.kind === "link_down")) return `Partial partition: ${count(down, "link")} down`;
-  const crashed = problems.find(problem => problem.kind === "crashed");
+  const down = links.filter((link) => link.state === "down").length;
+  if (down && problems.some((problem) => problem.kind === "link_down"))
+    return `Partial partition: ${count(down, "link")} down`;
+  const crashed = problems.find((problem) => problem.kind === "crashed");
   if (crashed) return `${count(crashed.servers.length, "server")} crashed`;
   return problems.length ? count(problems.length, "problem") : "Not healthy";
 }
@@ -68,10 +70,19 @@ function headline(problems, { servers, links }) {
  */
 function rolloutSummary(servers) {
   const versions = versionsOf(servers);
-  const states = tally(servers.filter(server => server.grade === "neutral" && server.label !== "crashed").map(server => server.state).sort());
+  const states = tally(
+    servers
+      .filter((server) => server.grade === "neutral" && server.label !== "crashed")
+      .map((server) => server.state)
+      .sort(),
+  );
   const mix = versions.map(([version, servers]) => `${version} on ${count(servers, "server")}`).join(", ");
-  const changes = states.map(([state, servers]) => `${servers} ${state === "too_old" ? "too old to report" : state}`).join(", ");
-  return [versions.length > 1 ? `Mixed versions: ${mix}.` : "", changes && `Servers: ${changes}.`].join(" ").trim();
+  const changes = states
+    .map(([state, servers]) => `${servers} ${state === "too_old" ? "too old to report" : state}`)
+    .join(", ");
+  return [versions.length > 1 ? `Mixed versions: ${mix}.` : "", changes && `Servers: ${changes}.`]
+    .join(" ")
+    .trim();
 }
 
 /**
@@ -83,12 +94,19 @@ function rolloutSummary(servers) {
  */
 function listProblems(list, problems, now, names) {
   while (list.children.length > problems.length) list.lastElementChild?.remove();
-  while (list.children.length < problems.length) list.append(element("li", {}, element("span"), " ", element("span", { className: "soft" })));
+  while (list.children.length < problems.length)
+    list.append(element("li", {}, element("span"), " ", element("span", { className: "soft" })));
   problems.forEach(({ kind, message, since_unix_ms }, at) => {
     const [text, age] = list.children[at].children;
-    write(text, message.replace(/[\w.-]*\w/g, word => names.get(word) ?? word));
+    write(
+      text,
+      message.replace(/[\w.-]*\w/g, (word) => names.get(word) ?? word),
+    );
     text.setAttribute("title", message);
-    write(age, kind === "crashed" ? timeAgo(since_unix_ms, now) : `for ${duration(Math.max(0, now - since_unix_ms))}`);
+    write(
+      age,
+      kind === "crashed" ? timeAgo(since_unix_ms, now) : `for ${duration(Math.max(0, now - since_unix_ms))}`,
+    );
   });
   list.hidden = !problems.length;
 }

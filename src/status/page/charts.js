@@ -4,7 +4,8 @@ const HISTORY_MS = 5 * 60_000;
 // The time axis grows from this length to `HISTORY_MS`.
 const SHORTEST_AXIS_MS = 60_000;
 // In the units of the `viewBox`, which is stretched to the available space.
-const CHART_WIDTH = 300, CHART_HEIGHT = 50;
+const CHART_WIDTH = 300,
+  CHART_HEIGHT = 50;
 
 /**
  * @typedef {object} Sample
@@ -47,15 +48,20 @@ class Charts {
 
   /** @param {boolean} isFresh Whether the last sample is the current value. */
   draw(isFresh) {
-    const now = Date.now(), samples = this.#recent(now), last = isFresh ? samples.at(-1) : undefined;
+    const now = Date.now(),
+      samples = this.#recent(now),
+      last = isFresh ? samples.at(-1) : undefined;
     const span = Math.max(SHORTEST_AXIS_MS, Math.ceil((now - (samples[0]?.at ?? now)) / 60_000) * 60_000);
     write($("charts-title"), span > 60_000 ? `Last ${span / 60_000} minutes` : "Last minute");
     for (const { id, series, format } of CHARTS) {
-      const peak = Math.max(0, ...samples.flatMap(sample => series.map(name => sample.values[name])));
-      const lines = series.map(name => {
+      const peak = Math.max(0, ...samples.flatMap((sample) => series.map((name) => sample.values[name])));
+      const lines = series.map((name) => {
         write($(`now-${name}`), last ? format(last.values[name]) : none);
         const steps = samples.map(({ at, followsGap, values }, index) => {
-          const point = coordinates({ x: CHART_WIDTH * (1 - (now - at) / span), y: CHART_HEIGHT * (1 - .9 * values[name] / (peak || 1)) });
+          const point = coordinates({
+            x: CHART_WIDTH * (1 - (now - at) / span),
+            y: CHART_HEIGHT * (1 - (0.9 * values[name]) / (peak || 1)),
+          });
           // A segment without length shows an isolated sample as a dot.
           return followsGap || index === 0 ? `M${point}h0` : `L${point}`;
         });

@@ -2,23 +2,32 @@
 
 /** @param {Topology} topology */
 function showDomains({ servers, notes }) {
-  write($("notes"), notes.map(note => `Note: ${note}.`).join(" "));
+  write($("notes"), notes.map((note) => `Note: ${note}.`).join(" "));
   $("notes").hidden = !notes.length;
   const running = servers.filter(isRunning);
-  const names = [...new Set(running.map(server => server.domain))].filter(Boolean);
+  const names = [...new Set(running.map((server) => server.domain))].filter(Boolean);
   const list = $("domains");
   $("domains-part").hidden = !names.length && !notes.length;
   list.hidden = !names.length;
   while (list.children.length > names.length) list.lastElementChild?.remove();
-  while (list.children.length < names.length) list.append(element("li", {}, element("strong"), element("p"), element("p", { className: "soft" })));
+  while (list.children.length < names.length)
+    list.append(element("li", {}, element("strong"), element("p"), element("p", { className: "soft" })));
   const shortened = abbreviations(servers);
   names.forEach((name, at) => {
-    const members = running.filter(server => server.domain === name);
-    const states = tally(members.flatMap(server => server.isFenced ? "fenced" : server.grade === "good" ? [] : server.label));
-    const counts = [count(members.length, "server"), ...states.map(([label, servers]) => `${servers} ${label}`), count(clientsOf(members), "client")];
+    const members = running.filter((server) => server.domain === name);
+    const states = tally(
+      members.flatMap((server) => (server.isFenced ? "fenced" : server.grade === "good" ? [] : server.label)),
+    );
+    const counts = [
+      count(members.length, "server"),
+      ...states.map(([label, servers]) => `${servers} ${label}`),
+      count(clientsOf(members), "client"),
+    ];
     const card = list.children[at];
-    card.className = members.some(server => server.isFenced || server.grade === "bad") ? "bad" : "";
-    [name, counts.join(", "), members.map(({ id }) => shortened.get(id) ?? id).join(", ")].forEach((text, part) => write(card.children[part], text));
+    card.className = members.some((server) => server.isFenced || server.grade === "bad") ? "bad" : "";
+    [name, counts.join(", "), members.map(({ id }) => shortened.get(id) ?? id).join(", ")].forEach(
+      (text, part) => write(card.children[part], text),
+    );
   });
 }
 
@@ -28,8 +37,8 @@ function showDomains({ servers, notes }) {
  * @returns {Map<string, string>}
  */
 function domainsOf({ servers, domains = [] }) {
-  if (!servers.some(server => server.failure_domain)) return new Map();
-  return new Map(domains.flatMap(({ name, servers }) => servers.map(id => [id, name])));
+  if (!servers.some((server) => server.failure_domain)) return new Map();
+  return new Map(domains.flatMap(({ name, servers }) => servers.map((id) => [id, name])));
 }
 
 /** @type {(a: Server, b: Server) => number} */

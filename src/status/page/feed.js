@@ -54,7 +54,10 @@ class ClusterFeed {
   /** @returns {Promise<ClusterReport | null>} */
   async #fetch() {
     try {
-      const answer = await fetch(this.#url, { cache: "no-store", signal: AbortSignal.timeout(CLUSTER_TIMEOUT_MS) });
+      const answer = await fetch(this.#url, {
+        cache: "no-store",
+        signal: AbortSignal.timeout(CLUSTER_TIMEOUT_MS),
+      });
       const report = answer.ok ? await answer.json().catch(() => null) : null;
       const isValid = Array.isArray(report?.servers) && Array.isArray(report.problems);
       this.error = isValid ? "" : answer.ok ? "invalid response" : `HTTP ${answer.status}`;
@@ -67,7 +70,8 @@ class ClusterFeed {
 
   /** @param {ClusterReport} report */
   #accept(report) {
-    const shown = this.report, now = Date.now();
+    const shown = this.report,
+      now = Date.now();
     // A cached copy does not make the report any younger.
     if (shown?.node === report.node && shown.time_unix_ms === report.time_unix_ms) return false;
     this.#answeredAt = now;

@@ -17,14 +17,19 @@ function showIncidents({ incidents, now }) {
    * Refusals and the restarts of a rollout must not push a crash out of sight.
    * @param {Incident} incident
    */
-  const rank = ({ kind }) => kind === "crashed" ? 0 : kind === "restarted" ? 2 : 1;
+  const rank = ({ kind }) => (kind === "crashed" ? 0 : kind === "restarted" ? 2 : 1);
   const sorted = [...incidents].sort((a, b) => rank(a) - rank(b));
   while (list.children.length > sorted.length) list.lastElementChild?.remove();
-  while (list.children.length < sorted.length) list.append(element("li", {}, element("time"), element("span"), " ", element("span", { className: "soft" })));
+  while (list.children.length < sorted.length)
+    list.append(
+      element("li", {}, element("time"), element("span"), " ", element("span", { className: "soft" })),
+    );
   sorted.forEach(({ kind, message, time_unix_ms }, at) => {
     const item = list.children[at];
-    item.className = isRecent(time_unix_ms, now) ? INCIDENT_GRADES[kind] ?? "" : "";
-    [clock(time_unix_ms), message, timeAgo(time_unix_ms, now)].forEach((text, part) => write(item.children[part], text));
+    item.className = isRecent(time_unix_ms, now) ? (INCIDENT_GRADES[kind] ?? "") : "";
+    [clock(time_unix_ms), message, timeAgo(time_unix_ms, now)].forEach((text, part) =>
+      write(item.children[part], text),
+    );
   });
   $("incidents-part").hidden = !sorted.length;
 }
@@ -38,7 +43,8 @@ function showIncidents({ incidents, now }) {
  */
 function conditionOf({ id, state }, incidents, now) {
   /** @param {string} kind */
-  const last = kind => incidents.find(incident => incident.server === id && incident.kind === kind)?.time_unix_ms;
+  const last = (kind) =>
+    incidents.find((incident) => incident.server === id && incident.kind === kind)?.time_unix_ms;
   const crashedAt = last("crashed");
   if (state === "ended" && crashedAt && crashedAt > (last("restarted") ?? 0) + INCIDENT_SKEW_MS) {
     return { label: "crashed", grade: isRecent(crashedAt, now) ? "bad" : "neutral", crashedAt };

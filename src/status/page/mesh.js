@@ -13,36 +13,69 @@ const MARKED_LINKS = 12;
 function drawMesh({ servers, links }, places, hasRoundTrips) {
   const isMany = servers.length >= MANY;
   /** @param {Link} link */
-  const ends = link => [link.from, link.to].map(end => places[servers.indexOf(end)]);
+  const ends = (link) => [link.from, link.to].map((end) => places[servers.indexOf(end)]);
   const center = middle(places);
   /**
    * On a crowded circle, links bend towards the center: a straight line between neighbours would be hidden behind the servers.
    * @param {Link} link
    */
-  const bend = link => isMany ? middle([...ends(link), center]) : middle(ends(link));
+  const bend = (link) => (isMany ? middle([...ends(link), center]) : middle(ends(link)));
   /** @param {Link} link */
-  const line = link => `M${ends(link).map(coordinates).join(`Q${coordinates(bend(link))} `)}`;
-  const [up, unknown, connecting, down] = ["up", "unknown", "connecting", "down"].map(state => links.filter(link => link.state === state));
+  const line = (link) =>
+    `M${ends(link)
+      .map(coordinates)
+      .join(`Q${coordinates(bend(link))} `)}`;
+  const [up, unknown, connecting, down] = ["up", "unknown", "connecting", "down"].map((state) =>
+    links.filter((link) => link.state === state),
+  );
   /** @param {Link[]} group */
-  const draw = group => {
+  const draw = (group) => {
     if (!group.length) return [];
     const { state } = group[0];
-    if (group.length > MARKED_LINKS) return [svg("path", { class: `link ${state} ${group.length > 200 ? "dense" : "bundle"}`, d: group.map(line).join("") })];
-    return group.map(link => svg("path", { class: `link ${state}`, d: line(link), "data-from": link.from.id, "data-to": link.to.id }));
+    if (group.length > MARKED_LINKS)
+      return [
+        svg("path", {
+          class: `link ${state} ${group.length > 200 ? "dense" : "bundle"}`,
+          d: group.map(line).join(""),
+        }),
+      ];
+    return group.map((link) =>
+      svg("path", {
+        class: `link ${state}`,
+        d: line(link),
+        "data-from": link.from.id,
+        "data-to": link.to.id,
+      }),
+    );
   };
-  const disc = svg("path", { class: up.length > unknown.length ? "disc up" : "disc", d: `M${places.map(coordinates).join("L")}z` });
+  const disc = svg("path", {
+    class: up.length > unknown.length ? "disc up" : "disc",
+    d: `M${places.map(coordinates).join("L")}z`,
+  });
   const parts = [...(isMany ? [disc] : [...draw(unknown), ...draw(up)]), ...draw(connecting), ...draw(down)];
   for (const link of hasRoundTrips ? up : []) {
     const [near, far] = link.from.own ? [link.from, link.to] : [link.to, link.from];
     const time = near.own ? roundTrip(far.link?.round_trip_us) : "";
     if (time) parts.push(...plate(middle(ends(link)), time));
   }
-  for (const { x, y } of down.length <= MARKED_LINKS ? down.map(link => middle([middle(ends(link)), bend(link)])) : []) {
-    parts.push(svg("circle", { class: "plate", cx: x, cy: y, r: 9 }), svg("path", { class: "cut", d: `M${x - 5} ${y - 5}l10 10m0 -10l-10 10` }));
+  for (const { x, y } of down.length <= MARKED_LINKS
+    ? down.map((link) => middle([middle(ends(link)), bend(link)]))
+    : []) {
+    parts.push(
+      svg("circle", { class: "plate", cx: x, cy: y, r: 9 }),
+      svg("path", { class: "cut", d: `M${x - 5} ${y - 5}l10 10m0 -10l-10 10` }),
+    );
   }
   if (isMany && !down.length) {
-    const lines = [up.length && `${count(up.length, "link")} up`, unknown.length && `${count(unknown.length, "link")} not known`];
-    parts.push(...lines.flatMap(text => text || []).flatMap((text, at) => plate({ x: center.x, y: center.y + 20 * at }, text)));
+    const lines = [
+      up.length && `${count(up.length, "link")} up`,
+      unknown.length && `${count(unknown.length, "link")} not known`,
+    ];
+    parts.push(
+      ...lines
+        .flatMap((text) => text || [])
+        .flatMap((text, at) => plate({ x: center.x, y: center.y + 20 * at }, text)),
+    );
   }
   return parts;
 }
@@ -61,7 +94,10 @@ function plate({ x, y }, text) {
 }
 
 /** @param {Point[]} points @returns {Point} */
-const middle = points => ({ x: sum(points.map(({ x }) => x)) / points.length, y: sum(points.map(({ y }) => y)) / points.length });
+const middle = (points) => ({
+  x: sum(points.map(({ x }) => x)) / points.length,
+  y: sum(points.map(({ y }) => y)) / points.length,
+});
 
 /** @param {Point} point */
 const coordinates = ({ x, y }) => `${x.toFixed(1)} ${y.toFixed(1)}`;

@@ -6,12 +6,28 @@ function showOutcomes({ outcomes, now }) {
   if (!outcomes) return;
   const { lost, replays, last_lost_unix_ms, last_incomplete_unix_ms } = outcomes;
   /** @param {number | null} time */
-  const last = time => time ? `, the last ${timeAgo(time, now)}` : "";
-  write($("losses"), lost ? `Up to ${count(lost, "message")} lost between servers${last(last_lost_unix_ms)}.` : "No losses between servers reported.");
+  const last = (time) => (time ? `, the last ${timeAgo(time, now)}` : "");
+  write(
+    $("losses"),
+    lost
+      ? `Up to ${count(lost, "message")} lost between servers${last(last_lost_unix_ms)}.`
+      : "No losses between servers reported.",
+  );
   const { complete, incomplete, reasons } = verdictsOf(replays);
-  const failures = incomplete ? `${number(incomplete)} incomplete (${reasons})${last(last_incomplete_unix_ms)}` : "none incomplete";
-  write($("replays"), complete || incomplete ? `Replays: ${number(complete)} complete, ${failures}.` : "No replay has finished.");
-  $("replays").className = isRecent(last_incomplete_unix_ms, now) ? "bad" : complete && !incomplete ? "good" : "";
+  const failures = incomplete
+    ? `${number(incomplete)} incomplete (${reasons})${last(last_incomplete_unix_ms)}`
+    : "none incomplete";
+  write(
+    $("replays"),
+    complete || incomplete
+      ? `Replays: ${number(complete)} complete, ${failures}.`
+      : "No replay has finished.",
+  );
+  $("replays").className = isRecent(last_incomplete_unix_ms, now)
+    ? "bad"
+    : complete && !incomplete
+      ? "good"
+      : "";
 }
 
 /**

@@ -16,7 +16,7 @@ class Overview {
 
   /** @param {string} url The address of `/cluster`. */
   constructor(url) {
-    this.#feed = new ClusterFeed(url, report => {
+    this.#feed = new ClusterFeed(url, (report) => {
       if (report) this.#charts.add(report);
       // The first status fills the log with past events, which would bury the problems.
       if (report && this.#status) this.#problems.add(report);
@@ -32,7 +32,13 @@ class Overview {
    */
   setPaused(isPaused) {
     const { report } = this.#feed;
-    if (isPaused && !this.#isPaused) showBanner("neutral", "Paused", `The page shows the state at ${clock(Date.now())}.`, this.#wasFresh ? report : null);
+    if (isPaused && !this.#isPaused)
+      showBanner(
+        "neutral",
+        "Paused",
+        `The page shows the state at ${clock(Date.now())}.`,
+        this.#wasFresh ? report : null,
+      );
     if (isPaused) this.#charts.interrupt();
     this.#isPaused = isPaused;
     this.#feed.setActive(!isPaused && !document.hidden);
@@ -54,7 +60,8 @@ class Overview {
     // One failed request is no outage: behind a load balancer, it can hit a server that is too old or has just ended.
     const isOutage = this.#hasStatusFailed && (error || Date.now() - receivedAt > 2 * CLUSTER_POLL_MS);
     const fresh = this.#feed.isFresh && !isOutage ? report : null;
-    const local = !fresh && this.#status && !(this.#hasStatusFailed && report) ? localReport(this.#status) : null;
+    const local =
+      !fresh && this.#status && !(this.#hasStatusFailed && report) ? localReport(this.#status) : null;
     const source = local ?? report;
     this.#wasFresh = fresh !== null;
     if (!fresh) {

@@ -22,7 +22,11 @@ class ProblemLog {
       // A crash is not resolved: it only becomes old.
       if (ended.kind === "crashed") continue;
       // A problem that has spread to other servers, has only partly cleared, or has become a worse one is not resolved.
-      const persists = problems.some(({ kind, servers }) => [ended.kind, "unreachable", "crashed", "not_ready"].includes(kind) && servers.some(id => ended.servers.includes(id)));
+      const persists = problems.some(
+        ({ kind, servers }) =>
+          [ended.kind, "unreachable", "crashed", "not_ready"].includes(kind) &&
+          servers.some((id) => ended.servers.includes(id)),
+      );
       if (!persists) happened([Date.now(), "good", "no longer reported", ended.message]);
     }
   }

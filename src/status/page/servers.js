@@ -8,27 +8,58 @@ class ServerTable {
   #shortNames = new Map();
   #now = 0;
   /** @type {Table<Server>} */
-  #table = new Table($("members"), "As each server reports itself; servers with problems first. Both ends of a link list its losses.", [
-    { name: "Server", head: true, cell: server => [server.id, [server.domain && `in ${server.domain}`, server.own && "this server"].filter(Boolean).join(", ")] },
-    { name: "State", cell: server => [stateOf(server.label, server.grade), this.#stateNote(server)] },
-    { name: "Version", cell: server => server.version ?? none },
-    { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
-    { name: "Clients", number: true, cell: server => [number(server.clients), count(server.rooms, "room") + (server.metrics || !isRunning(server) ? "" : ", last known")] },
-    metricColumn("Out / in", metrics => [`${compact(metrics.emits_per_second)} / ${compact(metrics.delivered_per_second)}`, "a second"]),
-    metricColumn("Backlog", metrics => [bytes(metrics.backlog_bytes), metrics.backlog_age_ms < 1000 ? "" : `${duration(metrics.backlog_age_ms)} old`]),
-    { name: "Lost / dropped", number: true, cell: (server, cell) => this.#losses(server, cell) },
-    metricColumn("Message memory", ({ memory_bytes, memory_limit_bytes, resident_bytes }) =>
-      [`${bytes(memory_bytes)} of ${bytes(memory_limit_bytes)}`, resident_bytes ? `process: ${bytes(resident_bytes)}` : ""]),
-    { name: "Incarnation", wide: true, cell: server => [`${server.member?.incarnation ?? none}`, server.address] },
-  ]);
+  #table = new Table(
+    $("members"),
+    "As each server reports itself; servers with problems first. Both ends of a link list its losses.",
+    [
+      {
+        name: "Server",
+        head: true,
+        cell: (server) => [
+          server.id,
+          [server.domain && `in ${server.domain}`, server.own && "this server"].filter(Boolean).join(", "),
+        ],
+      },
+      { name: "State", cell: (server) => [stateOf(server.label, server.grade), this.#stateNote(server)] },
+      { name: "Version", cell: (server) => server.version ?? none },
+      { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
+      {
+        name: "Clients",
+        number: true,
+        cell: (server) => [
+          number(server.clients),
+          count(server.rooms, "room") + (server.metrics || !isRunning(server) ? "" : ", last known"),
+        ],
+      },
+      metricColumn("Out / in", (metrics) => [
+        `${compact(metrics.emits_per_second)} / ${compact(metrics.delivered_per_second)}`,
+        "a second",
+      ]),
+      metricColumn("Backlog", (metrics) => [
+        bytes(metrics.backlog_bytes),
+        metrics.backlog_age_ms < 1000 ? "" : `${duration(metrics.backlog_age_ms)} old`,
+      ]),
+      { name: "Lost / dropped", number: true, cell: (server, cell) => this.#losses(server, cell) },
+      metricColumn("Message memory", ({ memory_bytes, memory_limit_bytes, resident_bytes }) => [
+        `${bytes(memory_bytes)} of ${bytes(memory_limit_bytes)}`,
+        resident_bytes ? `process: ${bytes(resident_bytes)}` : "",
+      ]),
+      {
+        name: "Incarnation",
+        wide: true,
+        cell: (server) => [`${server.member?.incarnation ?? none}`, server.address],
+      },
+    ],
+  );
 
   /** @param {Topology} topology */
   show({ servers, now }) {
     this.#now = now;
     this.#shortNames = abbreviations(servers);
     /** @param {Server} server */
-    const rank = server => server.grade === "bad" ? 0 : !isRunning(server) ? 3 : isTroubled(server) ? 1 : 2;
-    this.#table.show([...servers].sort((a, b) => rank(a) - rank(b)).map(server => [server.id, server]));
+    const rank = (server) =>
+      server.grade === "bad" ? 0 : !isRunning(server) ? 3 : isTroubled(server) ? 1 : 2;
+    this.#table.show([...servers].sort((a, b) => rank(a) - rank(b)).map((server) => [server.id, server]));
   }
 
   /** @param {Server} server */
@@ -49,10 +80,16 @@ class ServerTable {
    */
   #losses({ metrics, outcomes }, cell) {
     const times = [outcomes?.last_lost_unix_ms, outcomes?.last_dropped_unix_ms];
-    cell.classList.toggle("bad", times.some(time => isRecent(time, this.#now)));
+    cell.classList.toggle(
+      "bad",
+      times.some((time) => isRecent(time, this.#now)),
+    );
     if (!metrics) return none;
     const { complete, incomplete } = verdictsOf(outcomes?.replays ?? {});
-    const replays = complete || incomplete ? `${number(complete)} of ${count(complete + incomplete, "replay")} complete` : "";
+    const replays =
+      complete || incomplete
+        ? `${number(complete)} of ${count(complete + incomplete, "replay")} complete`
+        : "";
     return [`${number(metrics.lost)} / ${number(metrics.dropped)}`, replays];
   }
 
@@ -63,9 +100,12 @@ class ServerTable {
   #linksDown({ cutFrom, links, metrics }, cell) {
     const text = trouble(cell, cutFrom.length);
     if (!cutFrom.length) return metrics ? text : none;
-    const named = cutFrom.slice(0, NAMED_PEERS).map(id => this.#shortNames.get(id)).join(", ");
+    const named = cutFrom
+      .slice(0, NAMED_PEERS)
+      .map((id) => this.#shortNames.get(id))
+      .join(", ");
     const rest = cutFrom.length > NAMED_PEERS ? ` and ${cutFrom.length - NAMED_PEERS} more` : "";
-    const error = links.find(link => link.error && cutFrom.includes(link.peer))?.error;
+    const error = links.find((link) => link.error && cutFrom.includes(link.peer))?.error;
     return [text, `to ${named}${rest}${error ? `: ${error}` : ""}`];
   }
 }
@@ -77,5 +117,5 @@ class ServerTable {
  * @returns {Column<Server>}
  */
 function metricColumn(name, content) {
-  return { name, number: true, cell: ({ metrics }) => metrics ? content(metrics) : none };
+  return { name, number: true, cell: ({ metrics }) => (metrics ? content(metrics) : none) };
 }

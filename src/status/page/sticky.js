@@ -9,7 +9,10 @@ const STICKY_MS = 10_000;
  * @param {ClusterReport} b
  */
 function areOnOppositeSides(a, b) {
-  return [[a, b], [b, a]].every(([one, other]) => one.servers.some(server => server.id === other.node && isUnreachable(server)));
+  return [
+    [a, b],
+    [b, a],
+  ].every(([one, other]) => one.servers.some((server) => server.id === other.node && isUnreachable(server)));
 }
 
 /**
@@ -21,7 +24,7 @@ function areOnOppositeSides(a, b) {
  */
 function baseline(before, report) {
   if (before && before.node !== report.node) {
-    const members = report.members.flatMap(member => {
+    const members = report.members.flatMap((member) => {
       const was = before.members.find(({ id }) => id === member.id);
       if (!was) return member.state === "live" ? [] : member;
       return was.incarnation < member.incarnation ? was : member;

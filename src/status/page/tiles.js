@@ -2,46 +2,88 @@
 
 /** @param {Topology} topology */
 function showTiles({ servers, links, outcomes, now }) {
-  const running = servers.filter(isRunning), reachable = servers.filter(isReachable), unreachable = servers.filter(isUnreachable);
-  const live = reachable.filter(server => !["no_answer", "suspect"].includes(server.state)).length;
-  const otherStates = tally(servers.filter(server => server.grade !== "good").map(server => server.label).sort());
+  const running = servers.filter(isRunning),
+    reachable = servers.filter(isReachable),
+    unreachable = servers.filter(isUnreachable);
+  const live = reachable.filter((server) => !["no_answer", "suspect"].includes(server.state)).length;
+  const otherStates = tally(
+    servers
+      .filter((server) => server.grade !== "good")
+      .map((server) => server.label)
+      .sort(),
+  );
   const stateNote = otherStates.map(([label, servers]) => `${servers} ${label}`).join(", ");
-  const [up, down, connecting, unknown] = ["up", "down", "connecting", "unknown"].map(state => links.filter(link => link.state === state).length);
-  const linkNote = down ? `${number(down)} down` : unknown ? `${number(unknown)} not known` : connecting ? `${number(connecting)} connecting` : "";
-  const answered = running.filter(server => server.metrics).length;
+  const [up, down, connecting, unknown] = ["up", "down", "connecting", "unknown"].map(
+    (state) => links.filter((link) => link.state === state).length,
+  );
+  const linkNote = down
+    ? `${number(down)} down`
+    : unknown
+      ? `${number(unknown)} not known`
+      : connecting
+        ? `${number(connecting)} connecting`
+        : "";
+  const answered = running.filter((server) => server.metrics).length;
   /**
    * A sum of metrics, which says so if it does not cover all servers.
    * @param {string} value
    * @param {string} note
    * @returns {[string, string]}
    */
-  const measured = (value, note) => answered ? [value, answered < running.length ? `${answered} of ${running.length} servers` : note] : [none, "not known"];
+  const measured = (value, note) =>
+    answered
+      ? [value, answered < running.length ? `${answered} of ${running.length} servers` : note]
+      : [none, "not known"];
   /**
    * A total from the report. Adding up the servers would count a loss at both of its ends.
    * @param {"lost" | "dropped"} name
    * @returns {[string, string, boolean]}
    */
-  const outcome = name => {
+  const outcome = (name) => {
     if (!outcomes) return [none, "not known", false];
     const last = outcomes[`last_${name}_unix_ms`];
-    return [...measured(number(outcomes[name]), last ? `last ${timeAgo(last, now)}` : "since start"), isRecent(last, now)];
+    return [
+      ...measured(number(outcomes[name]), last ? `last ${timeAgo(last, now)}` : "since start"),
+      isRecent(last, now),
+    ];
   };
-  const coverage = unreachable.length ? `${reachable.length} of ${running.length} servers` : answered < running.length ? "partly last known" : "";
+  const coverage = unreachable.length
+    ? `${reachable.length} of ${running.length} servers`
+    : answered < running.length
+      ? "partly last known"
+      : "";
   const rates = `${compact(total(servers, "emits_per_second"))} / ${compact(total(servers, "delivered_per_second"))}`;
   /** @type {[name: string, value: string, note: string, isBad?: boolean][]} */
   const tiles = [
-    ["Live servers", `${live} of ${running.length}`, stateNote, live < running.length || servers.some(server => server.grade === "bad")],
-    ["Links up", links.length < 1000 ? `${up} of ${links.length}` : number(up), linkNote || "in the cluster", down > 0],
+    [
+      "Live servers",
+      `${live} of ${running.length}`,
+      stateNote,
+      live < running.length || servers.some((server) => server.grade === "bad"),
+    ],
+    [
+      "Links up",
+      links.length < 1000 ? `${up} of ${links.length}` : number(up),
+      linkNote || "in the cluster",
+      down > 0,
+    ],
     ["Clients", number(clientsOf(reachable)), coverage || "on all servers"],
-    ["Rooms", number(sum(reachable.map(server => server.rooms))), coverage || "sum over servers"],
-    ["Backlog", ...measured(bytes(total(servers, "backlog_bytes")), count(total(servers, "backlog_frames"), "frame"))],
+    ["Rooms", number(sum(reachable.map((server) => server.rooms))), coverage || "sum over servers"],
+    [
+      "Backlog",
+      ...measured(bytes(total(servers, "backlog_bytes")), count(total(servers, "backlog_frames"), "frame")),
+    ],
     ["Dropped", ...outcome("dropped")],
     ["Lost in gaps", ...outcome("lost")],
     ["Messages out / in", ...measured(rates, "a second")],
   ];
   const list = $("tiles");
   if (!list.children.length) {
-    list.append(...tiles.map(() => element("div", {}, element("dt"), element("dd"), element("dd", { className: "note" }))));
+    list.append(
+      ...tiles.map(() =>
+        element("div", {}, element("dt"), element("dd"), element("dd", { className: "note" })),
+      ),
+    );
   }
   tiles.forEach(([name, value, note, isBad], at) => {
     const tile = list.children[at];
@@ -51,4 +93,5 @@ function showTiles({ servers, links, outcomes, now }) {
 }
 
 /** @param {number} rate */
-const compact = rate => rate < 1000 ? perSecond(rate) : rate.toLocaleString("en", { notation: "compact" });
+const compact = (rate) =>
+  rate < 1000 ? perSecond(rate) : rate.toLocaleString("en", { notation: "compact" });

@@ -11,24 +11,48 @@ function topologyOf(report, status, now) {
   const domains = domainsOf(report);
   const newest = versionsOf(report.servers)[0]?.[0];
   // Behind a load balancer, the two reports can come from different sides of a split.
-  const local = report.servers.some(server => server.id === status?.node && isUnreachable(server)) ? null : status;
-  const servers = report.servers.map(server => {
-    const member = local?.members.find(({ id }) => id === server.id);
-    const link = local?.links.find(({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation);
-    const outdated = server.version !== null && server.version !== newest;
-    const [isBlocked, isFenced] = ["blocked", "fenced"].map(wanted => problems?.some(({ kind, servers }) => kind === wanted && servers.includes(server.id)) ?? false);
-    const domain = server.failure_domain ?? domains.get(server.id) ?? "";
-    const condition = conditionOf(server, incidents, now);
-    return { ...server, ...condition, own: server.id === local?.node, outdated, isBlocked, isFenced, domain, member, link, cutFrom: /** @type {string[]} */ ([]) };
-  }).sort(byDomain);
+  const local = report.servers.some((server) => server.id === status?.node && isUnreachable(server))
+    ? null
+    : status;
+  const servers = report.servers
+    .map((server) => {
+      const member = local?.members.find(({ id }) => id === server.id);
+      const link = local?.links.find(
+        ({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation,
+      );
+      const outdated = server.version !== null && server.version !== newest;
+      const [isBlocked, isFenced] = ["blocked", "fenced"].map(
+        (wanted) =>
+          problems?.some(({ kind, servers }) => kind === wanted && servers.includes(server.id)) ?? false,
+      );
+      const domain = server.failure_domain ?? domains.get(server.id) ?? "";
+      const condition = conditionOf(server, incidents, now);
+      return {
+        ...server,
+        ...condition,
+        own: server.id === local?.node,
+        outdated,
+        isBlocked,
+        isFenced,
+        domain,
+        member,
+        link,
+        cutFrom: /** @type {string[]} */ ([]),
+      };
+    })
+    .sort(byDomain);
   const running = servers.filter(isRunning);
-  const listed = new Map(running.map(server => [server, new Map(server.links.map(link => [link.peer, link.state]))]));
+  const listed = new Map(
+    running.map((server) => [server, new Map(server.links.map((link) => [link.peer, link.state]))]),
+  );
   /** @type {Link[]} */
   const links = [];
   running.forEach((from, at) => {
     for (const to of running.slice(at + 1)) {
-      const reported = [listed.get(from)?.get(to.id), listed.get(to)?.get(from.id)].flatMap(state => state ?? []);
-      const isKnown = [from, to].some(end => end.metrics || end.id === report.node);
+      const reported = [listed.get(from)?.get(to.id), listed.get(to)?.get(from.id)].flatMap(
+        (state) => state ?? [],
+      );
+      const isKnown = [from, to].some((end) => end.metrics || end.id === report.node);
       let state = linkState([from.state, to.state], reported, isKnown);
       // The report excuses a missing link to a server that has just restarted.
       if (state === "down" && report.healthy) state = "connecting";
@@ -52,7 +76,9 @@ function linkState(ends, reported, isKnown) {
   if (ends.includes("unreachable")) return "down";
   if (!reported.length) return "up";
   if (ends.includes("leaving")) return null;
-  return ends.includes("starting") || reported.every(state => state === "connecting") ? "connecting" : "down";
+  return ends.includes("starting") || reported.every((state) => state === "connecting")
+    ? "connecting"
+    : "down";
 }
 
 /**
@@ -63,12 +89,24 @@ function linkState(ends, reported, isKnown) {
 function localReport({ node, version, draining, why_not_ready, members, links, domains, notes }) {
   const ownState = draining ? "leaving" : why_not_ready ? "not_ready" : "ready";
   const notUp = links
-    .filter(link => link.state !== "up" && members.some(({ id, incarnation }) => id === link.peer && incarnation === link.incarnation))
-    .map(({ peer, state, links }) => ({ peer, state: state === "syncing" || !links ? "connecting" : state, error: null }));
+    .filter(
+      (link) =>
+        link.state !== "up" &&
+        members.some(({ id, incarnation }) => id === link.peer && incarnation === link.incarnation),
+    )
+    .map(({ peer, state, links }) => ({
+      peer,
+      state: state === "syncing" || !links ? "connecting" : state,
+      error: null,
+    }));
   const servers = members.map(({ id, address, failure_domain, state, clients, rooms }) => ({
-    id, address, failure_domain, clients, rooms,
+    id,
+    address,
+    failure_domain,
+    clients,
+    rooms,
     state: id === node ? ownState : state === "dead" ? "ended" : state,
-    version: id === node ? version : links.find(link => link.peer === id)?.version ?? null,
+    version: id === node ? version : (links.find((link) => link.peer === id)?.version ?? null),
     why_not_ready: id === node ? why_not_ready : null,
     relayed_by: null,
     metrics: null,
@@ -82,7 +120,7 @@ function localReport({ node, version, draining, why_not_ready, members, links, d
  * @param {ServerReport[]} servers
  */
 function versionsOf(servers) {
-  const versions = servers.filter(isRunning).flatMap(server => server.version ?? []);
+  const versions = servers.filter(isRunning).flatMap((server) => server.version ?? []);
   return tally(versions).sort(([a], [b]) => b.localeCompare(a, "en", { numeric: true }));
 }
 
@@ -102,22 +140,22 @@ function tally(values) {
  * @param {ServerReport[]} servers
  * @param {keyof ServerMetrics} metric
  */
-const total = (servers, metric) => sum(servers.map(server => server.metrics?.[metric] ?? 0));
+const total = (servers, metric) => sum(servers.map((server) => server.metrics?.[metric] ?? 0));
 
 /** @param {ServerReport[]} servers */
-const clientsOf = servers => sum(servers.map(server => server.clients));
+const clientsOf = (servers) => sum(servers.map((server) => server.clients));
 
 /** @param {ServerReport} server */
-const isRunning = server => server.state !== "ended";
+const isRunning = (server) => server.state !== "ended";
 
 /** @param {ServerReport} server */
-const isUnreachable = server => server.state === "unreachable";
+const isUnreachable = (server) => server.state === "unreachable";
 
 /** @param {ServerReport} server */
-const isReachable = server => isRunning(server) && !isUnreachable(server);
+const isReachable = (server) => isRunning(server) && !isUnreachable(server);
 
 /** @param {string} state */
-const stateName = state => state.replaceAll("_", " ");
+const stateName = (state) => state.replaceAll("_", " ");
 
 /** @param {number} value */
-const perSecond = value => number(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));
+const perSecond = (value) => number(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));

@@ -112,7 +112,10 @@ export class Cutovers {
 /** The stamp among the excepted rooms of a message, if it has one. */
 export function findStamp(except: readonly unknown[] | undefined): string | undefined {
   // Only the recovery offset can follow it.
-  return except?.slice(-2).reverse().find((room): room is string => typeof room === "string" && room.startsWith("\x01"));
+  return except
+    ?.slice(-2)
+    .reverse()
+    .find((room): room is string => typeof room === "string" && room.startsWith("\x01"));
 }
 
 /** The cutover from the legacy cluster to roomcast, for the messages of one sender. */
@@ -235,5 +238,7 @@ class Cutover {
 
 function parse(text: string): Stamp | undefined {
   const match = STAMP.exec(text);
-  return match ? { sender: match[1], lane: Number(match[2]) as Lane, number: parseInt(match[3], 36) } : undefined;
+  return match
+    ? { sender: match[1], lane: Number(match[2]) as Lane, number: parseInt(match[3], 36) }
+    : undefined;
 }

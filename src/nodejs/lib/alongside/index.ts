@@ -41,7 +41,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const { nsp, rooms, sids, node } = this;
     const main: AlongsideAdapter | undefined = nsp.name === "/" ? undefined : nsp.server.sockets.adapter;
     // Half of the timeout, so that a request that was held back still gets its response in time.
-    this.cutovers = main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
+    this.cutovers =
+      main?.cutovers ?? new Cutovers(Math.min(this.requestsTimeout / 2, LONGEST_MS), () => this.probeSoon());
     this.adapters = main?.adapters ?? new Map();
     this.dualIds = main?.dualIds ?? new Set();
     // The previous adapter of this namespace may still be in its handover. If it left later, it would end the subscriptions of this one.
@@ -53,7 +54,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
         name: node.id,
         rooms,
         sids,
-        wants: (room) => node.options.keepMissed || rooms.has(room) || rooms.has(+room as any) || !!this.recovery?.sessions.holds(room),
+        wants: (room) =>
+          node.options.keepMissed ||
+          rooms.has(room) ||
+          rooms.has(+room as any) ||
+          !!this.recovery?.sessions.holds(room),
         deliver: (packet, opts) => {
           try {
             this.deliverLegacy(packet, opts);
@@ -128,14 +133,27 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const [rooms, except] = [Array.from(opts.rooms, nameOf), Array.from(opts.except!, nameOf)];
     const { recovery } = this;
     // A dual server sends the offset that the message has on roomcast.
-    const given = findStamp(except) && except.at(-1)!.startsWith(RECOVERY) ? except.pop()!.slice(RECOVERY.length) : undefined;
-    const name = given ?? this.offsets.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
-    const offset = recovery.keep({ payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except }, name);
+    const given =
+      findStamp(except) && except.at(-1)!.startsWith(RECOVERY)
+        ? except.pop()!.slice(RECOVERY.length)
+        : undefined;
+    const name =
+      given ?? this.offsets.next(payload.body, rooms, except, (offset) => recovery.log.has(offset));
+    const offset = recovery.keep(
+      { payload: this.replay.toRecoveryLog({ payload, data: packet.data }), rooms, except },
+      name,
+    );
     recovery.sessions.clientsWith(offset).forEach((id) => opts.except!.add(id));
     this.replay.broadcast({ payload, data: packet.data, trailer: offset }, opts);
   }
 
-  override deliver(head: Selected, body: Buffer, beforeUs: number, replayOffset?: string, held?: string[] | true): void {
+  override deliver(
+    head: Selected,
+    body: Buffer,
+    beforeUs: number,
+    replayOffset?: string,
+    held?: string[] | true,
+  ): void {
     const stamp = findStamp(head.except);
     const deliver = (body: Buffer) => super.deliver(head, body, beforeUs, replayOffset, held);
     if (!stamp) {
@@ -223,7 +241,10 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private withTimeout<T>(response: Promise<T>, opts?: any): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = () => reject(new Error("the servers of the old cluster did not answer in time"));
-      const timer = setTimeout(end, Math.min((opts?.flags?.timeout ?? this.requestsTimeout) + GRACE_MS, LONGEST_MS)).unref();
+      const timer = setTimeout(
+        end,
+        Math.min((opts?.flags?.timeout ?? this.requestsTimeout) + GRACE_MS, LONGEST_MS),
+      ).unref();
       response.then(resolve, reject).finally(() => clearTimeout(timer));
     });
   }
@@ -265,7 +286,10 @@ export class AlongsideAdapter extends RoomcastAdapter {
       subscribed &&
       new Promise((resolve) => {
         const cancel = waitPatiently(RESPONSE_MS, resolve);
-        void subscribed.catch(() => {}).then(cancel).then(resolve);
+        void subscribed
+          .catch(() => {})
+          .then(cancel)
+          .then(resolve);
       })
     );
   }
@@ -295,7 +319,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
     });
   }
 
-  override broadcastWithAck(packet: any, opts: any, count: (clients: number) => void, ack: (...args: any[]) => void): void {
+  override broadcastWithAck(
+    packet: any,
+    opts: any,
+    count: (clients: number) => void,
+    ack: (...args: any[]) => void,
+  ): void {
     const { local, expectSingleResponse: isOne } = opts.flags ?? {};
     if (local || (isOne && this.sids.has([...opts.rooms][0] as string))) {
       return super.broadcastWithAck(packet, opts, count, ack);
@@ -305,14 +334,17 @@ export class AlongsideAdapter extends RoomcastAdapter {
       count(clients);
     };
     // Once the single client has acknowledged, the legacy servers are no longer awaited.
-    const ackWith = (legacyClients: number) => (...args: any[]) => {
-      ack(...args);
-      if (isOne) {
-        countLegacy(legacyClients);
-      }
-    };
+    const ackWith =
+      (legacyClients: number) =>
+      (...args: any[]) => {
+        ack(...args);
+        if (isOne) {
+          countLegacy(legacyClients);
+        }
+      };
     const stamped = this.stamped(opts, this.legacy.requestLane);
-    const askLegacy = () => this.legacy.broadcastWithAck(packet, stamped, (clients) => countLegacy(clients), ackWith(1));
+    const askLegacy = () =>
+      this.legacy.broadcastWithAck(packet, stamped, (clients) => countLegacy(clients), ackWith(1));
     super.broadcastWithAck(packet, stamped, count, ackWith(0), askLegacy);
     this.expectCounts(this.counted! + 1);
   }
@@ -329,7 +361,12 @@ export class AlongsideAdapter extends RoomcastAdapter {
     this.commandBoth("disconnectSockets", opts, close, (opts) => super.disconnectSockets(opts, close));
   }
 
-  private commandBoth(method: "addSockets" | "delSockets" | "disconnectSockets", opts: any, value: unknown, onRoomcast: (opts: any) => void): void {
+  private commandBoth(
+    method: "addSockets" | "delSockets" | "disconnectSockets",
+    opts: any,
+    value: unknown,
+    onRoomcast: (opts: any) => void,
+  ): void {
     if (opts.flags?.local) {
       return onRoomcast(opts);
     }
@@ -342,10 +379,14 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (opts.flags?.local || this.listed) {
       return super.fetchSockets(opts);
     }
-    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) => super.fetchSockets(opts));
+    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) =>
+      super.fetchSockets(opts),
+    );
     const sockets = [...(value ?? []), ...legacySockets];
     if (error) {
-      throw Object.assign(error, { sockets: [...(roomcastError?.sockets ?? []), ...(await this.shown(sockets))] });
+      throw Object.assign(error, {
+        sockets: [...(roomcastError?.sockets ?? []), ...(await this.shown(sockets))],
+      });
     }
     return sockets;
   }
@@ -354,7 +395,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
     if (opts.flags?.local) {
       return super.countSockets(opts);
     }
-    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) => super.countSockets(opts));
+    const { value, roomcastError, legacySockets, error } = await this.gatherBoth(opts, (opts) =>
+      super.countSockets(opts),
+    );
     const count = (value ?? roomcastError.count ?? 0) + legacySockets.length;
     if (error) {
       throw Object.assign(error, { count });
@@ -364,7 +407,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
 
   override async allRooms(): Promise<Set<string>> {
     // The roomcast request has no stamp. A server may respond in both clusters, which does not change a set.
-    const { value, legacySockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () => super.allRooms());
+    const { value, legacySockets, error } = await this.gatherBoth({ rooms: new Set(), flags: {} }, () =>
+      super.allRooms(),
+    );
     if (error) {
       throw error;
     }
@@ -379,13 +424,20 @@ export class AlongsideAdapter extends RoomcastAdapter {
       (value) => ({ value }),
       (roomcastError) => ({ roomcastError }),
     );
-    const [{ value, roomcastError }, legacy] = await Promise.all([roomcast, this.legacy.fetchSockets(stamped)]);
-    const error = this.node.options.partialSockets ? roomcastError : this.errorOf({ error: roomcastError, others }, legacy);
+    const [{ value, roomcastError }, legacy] = await Promise.all([
+      roomcast,
+      this.legacy.fetchSockets(stamped),
+    ]);
+    const error = this.node.options.partialSockets
+      ? roomcastError
+      : this.errorOf({ error: roomcastError, others }, legacy);
     return { value, roomcastError, legacySockets: legacy.responses, error };
   }
 
   private errorOf(result: Omit<RoomcastResult, "dual">, legacy: LegacyResult): Error | undefined {
-    return result.error || legacy.error ? combinedError({ ...result, dual: this.otherDualIds() }, legacy) : undefined;
+    return result.error || legacy.error
+      ? combinedError({ ...result, dual: this.otherDualIds() }, legacy)
+      : undefined;
   }
 
   override async serverCount(): Promise<number> {
@@ -418,9 +470,16 @@ export class AlongsideAdapter extends RoomcastAdapter {
     let settle!: (...response: Outcome) => void;
     const roomcast = new Promise<Outcome>((resolve) => (settle = (...response) => resolve(response)));
     super.serverSideEmit([...args, settle], except);
-    void Promise.all([roomcast, this.legacy.emitWithAck(args, stamp)]).then(([[error, responses], legacy]) => {
-      callUser(() => ack(this.errorOf({ error, others, responses: responses.length }, legacy) ?? null, [...responses, ...legacy.responses]));
-    });
+    void Promise.all([roomcast, this.legacy.emitWithAck(args, stamp)]).then(
+      ([[error, responses], legacy]) => {
+        callUser(() =>
+          ack(this.errorOf({ error, others, responses: responses.length }, legacy) ?? null, [
+            ...responses,
+            ...legacy.responses,
+          ]),
+        );
+      },
+    );
   }
 }
 

@@ -3,7 +3,17 @@
 
 import { type Lane, findStamp } from "./cutover";
 import { hookClusterAdapter, hookRedisAdapter } from "./legacy-hooks";
-import { type DualServer, type Host, LegacyRoles, MARK, type Options, PUBLISHERS_ROOM, PUBLISHER_PREFIX, derive, publishMethod } from "./legacy-roles";
+import {
+  type DualServer,
+  type Host,
+  LegacyRoles,
+  MARK,
+  type Options,
+  PUBLISHERS_ROOM,
+  PUBLISHER_PREFIX,
+  derive,
+  publishMethod,
+} from "./legacy-roles";
 import { ShardedConnection } from "./sharded-connection";
 
 /** The outcome of a request to the legacy cluster. */
@@ -41,7 +51,9 @@ export class LegacyCluster {
     } else if (responder.publish) {
       hookClusterAdapter(this.roles, () => !!this.closing);
     } else {
-      throw new TypeError("it is not an official multi-server adapter, or is older than @socket.io/redis-adapter 8.1");
+      throw new TypeError(
+        "it is not an official multi-server adapter, or is older than @socket.io/redis-adapter 8.1",
+      );
     }
   }
 
@@ -91,7 +103,12 @@ export class LegacyCluster {
   }
 
   /** Has the legacy servers collect acknowledgements from their clients. `count` is called once, with the number of these clients. */
-  broadcastWithAck(packet: any, opts: Options, count: (clients: number) => void, ack: (...args: unknown[]) => void): void {
+  broadcastWithAck(
+    packet: any,
+    opts: Options,
+    count: (clients: number) => void,
+    ack: (...args: unknown[]) => void,
+  ): void {
     let [servers, clients, expected] = [0, 0, Infinity];
     const finishIfCounted = () => {
       if (servers >= expected) {
@@ -122,7 +139,8 @@ export class LegacyCluster {
   emitWithAck(args: unknown[], stamp: string): Promise<LegacyResult> {
     const emit = (publisher: any) =>
       new Promise<unknown[]>((resolve, reject) => {
-        const ack = (error: Error | null, responses: unknown[]) => (error ? reject(error) : resolve(responses));
+        const ack = (error: Error | null, responses: unknown[]) =>
+          error ? reject(error) : resolve(responses);
         Promise.resolve(publisher.serverSideEmit([...args, ack])).catch(reject);
       });
     return this.request(stamp, emit, (response) => response);
@@ -194,5 +212,7 @@ function missingOf(record: any): number {
   if (record.missingUids) {
     return record.missingUids.size;
   }
-  return record.numSub === undefined ? record.expected - record.current : record.numSub - (record.msgCount ?? record.responses.length);
+  return record.numSub === undefined
+    ? record.expected - record.current
+    : record.numSub - (record.msgCount ?? record.responses.length);
 }

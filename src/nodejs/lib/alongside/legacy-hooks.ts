@@ -25,7 +25,8 @@ export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean)
     doPublishResponse: (server: string, response: any) => responder.doPublishResponse(server, response),
     scheduleHeartbeat: () => responder.scheduleHeartbeat(),
   });
-  roles.unmarkedPublisher[send] = (message: any) => roles.sendBounded(host.sizeOf(message.data), () => responder[send](message));
+  roles.unmarkedPublisher[send] = (message: any) =>
+    roles.sendBounded(host.sizeOf(message.data), () => responder[send](message));
   responder[receiveMethod] = (event: any, offset?: string) => {
     // The MongoDB adapter receives the message inside an event.
     const { type, data, nsp } = event.fullDocument ?? event;
@@ -40,14 +41,25 @@ export function hookClusterAdapter(roles: LegacyRoles, isClosing: () => boolean)
     }
     const isEvent = type === SERVER_SIDE_EMIT;
     const idle = isEvent || type === FETCH_SOCKETS ? roles.namedPublisher : publisher;
-    host.route(stamp, (isChosen) => receive.call(isChosen && (!isEvent || listensTo(host, data.packet)) ? role : idle, event, offset));
+    host.route(stamp, (isChosen) =>
+      receive.call(isChosen && (!isEvent || listensTo(host, data.packet)) ? role : idle, event, offset),
+    );
   };
 }
 
 /** Hooks the classic Redis adapter. */
 export function hookRedisAdapter(roles: LegacyRoles): void {
   const { responder, publisher, subscriber, host } = roles;
-  const { onmessage, onrequest, pubClient, subClient, redisListeners, parser, responseChannel, specificResponseChannel } = responder;
+  const {
+    onmessage,
+    onrequest,
+    pubClient,
+    subClient,
+    redisListeners,
+    parser,
+    responseChannel,
+    specificResponseChannel,
+  } = responder;
   const isMarked = (server: unknown) => String(server).startsWith(MARK);
   const decode = (message: Buffer) => {
     try {
@@ -68,14 +80,20 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
   };
   subscriber.apply = (opts: Options) => {
     const packet = roles.received;
-    return receivedStamp ? host.route(receivedStamp, (isChosen) => isChosen && host.deliver(packet, opts)) : host.deliver(packet, opts);
+    return receivedStamp
+      ? host.route(receivedStamp, (isChosen) => isChosen && host.deliver(packet, opts))
+      : host.deliver(packet, opts);
   };
   const isRedisV4 = typeof pubClient.pSubscribe === "function";
   // Before version 4, the Redis client returns no promise. ioredis returns one beside the callback, for which `promisify` warns at every call.
   const send = (channel: string, message: string | Buffer): Promise<unknown> =>
     isRedisV4
       ? pubClient.publish(channel, message)
-      : new Promise((resolve, reject) => pubClient.publish(channel, message, (error: unknown, count: number) => (error ? reject(error) : resolve(count))));
+      : new Promise((resolve, reject) =>
+          pubClient.publish(channel, message, (error: unknown, count: number) =>
+            error ? reject(error) : resolve(count),
+          ),
+        );
   const publish = (channel: string, message: string | Buffer) => {
     // The official adapter leaves an error unhandled, which would end the process.
     roles.sendBounded(message.length, () => send(channel, message)).catch(() => {});
@@ -94,7 +112,9 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
     }
     const isEvent = request.type === REDIS_SERVER_SIDE_EMIT;
     const idle = isEvent || request.type === REDIS_FETCH_SOCKETS ? roles.namedPublisher : publisher;
-    host.route(stamp, (isChosen) => onrequest.call(isChosen && (!isEvent || listensTo(host, request.data)) ? safe : idle, channel, message));
+    host.route(stamp, (isChosen) =>
+      onrequest.call(isChosen && (!isEvent || listensTo(host, request.data)) ? safe : idle, channel, message),
+    );
   };
   // The id is also part of the name of this server's private response channel.
   responder.uid = MARK + responder.uid;
@@ -108,7 +128,10 @@ export function hookRedisAdapter(roles: LegacyRoles): void {
   void subClient.unsubscribe(specificResponseChannel);
   void subClient.subscribe(responder.specificResponseChannel);
   // With these clients, the adapter has bound its methods before they were replaced.
-  for (const [event, method] of [["pmessageBuffer", "onmessage"], ["messageBuffer", "onrequest"]]) {
+  for (const [event, method] of [
+    ["pmessageBuffer", "onmessage"],
+    ["messageBuffer", "onrequest"],
+  ]) {
     subClient.off(event, redisListeners.get(event));
     redisListeners.set(event, responder[method]);
     subClient.on(event, responder[method]);

@@ -23,7 +23,13 @@ export class LegacyOffsets {
       this.period = period;
       this.counts.clear();
     }
-    const text = LEGACY_PREFIX + createHash("sha1").update(JSON.stringify([rooms, except])).update(body).digest("base64url").slice(0, 16);
+    const text =
+      LEGACY_PREFIX +
+      createHash("sha1")
+        .update(JSON.stringify([rooms, except]))
+        .update(body)
+        .digest("base64url")
+        .slice(0, 16);
     const count = (this.counts.get(text) ?? 0) + 1;
     this.counts.set(text, count);
     const first = `0@${text}`;

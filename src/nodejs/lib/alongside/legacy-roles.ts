@@ -86,19 +86,30 @@ export class LegacyRoles {
     this.publisher = derive(responder, {
       rooms: new Map(),
       sids: new Map(),
-      nsp: derive(nsp, { sockets: new Map(), _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(MARK) }),
+      nsp: derive(nsp, {
+        sockets: new Map(),
+        _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(MARK),
+      }),
       encoder: { encode: () => [] },
       apply: ({ rooms }: Options, action: (socket: object) => void) => {
         if (rooms.has(PUBLISHERS_ROOM)) {
-          action({ id: responder.uid, handshake: {}, rooms: [], data: { address: host.address(), hasCutover: true } satisfies DualServer });
+          action({
+            id: responder.uid,
+            handshake: {},
+            rooms: [],
+            data: { address: host.address(), hasCutover: true } satisfies DualServer,
+          });
         }
       },
       serverCount: () => this.sendBounded(0, () => responder.serverCount()),
     });
     const name = PUBLISHER_PREFIX + host.name;
     this.namedPublisher = derive(this.publisher, {
-      nsp: derive(this.publisher.nsp, { _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name) }),
-      apply: (_: Options, action: (socket: object) => void) => action({ id: name, handshake: {}, rooms: [], data: {} }),
+      nsp: derive(this.publisher.nsp, {
+        _onServerSideEmit: (args: any[]) => typeof args.at(-1) === "function" && args.at(-1)(name),
+      }),
+      apply: (_: Options, action: (socket: object) => void) =>
+        action({ id: name, handshake: {}, rooms: [], data: {} }),
     });
     this.unmarkedPublisher = derive(this.publisher, { uid: responder.uid });
   }

@@ -53,7 +53,10 @@ export class ClusterMonitor {
         node.lookAt("alongside", addresses);
         // Ids that probes have added during this check are newer than its result.
         known.forEach((name) => dualIds.delete(name));
-        node.members().filter(({ address }) => addresses.includes(address)).forEach(({ id }) => dualIds.add(id));
+        node
+          .members()
+          .filter(({ address }) => addresses.includes(address))
+          .forEach(({ id }) => dualIds.add(id));
       }
       host.probe();
       const warning = census && warningFor(census.legacy, census.dual.length, linked);
@@ -61,7 +64,11 @@ export class ClusterMonitor {
       if (warning && times === 2) {
         warn(warning);
       }
-      this.schedule(Math.min(intervalMs * 4, MAX_INTERVAL_MS), warning, intervalMs < MAX_INTERVAL_MS ? 0 : times);
+      this.schedule(
+        Math.min(intervalMs * 4, MAX_INTERVAL_MS),
+        warning,
+        intervalMs < MAX_INTERVAL_MS ? 0 : times,
+      );
     }, intervalMs).unref();
     this.timer = timer;
   }

@@ -16,7 +16,10 @@ export interface RoomcastResult {
 }
 
 /** The error of the whole request, if a part has failed. */
-export function combinedError({ error, others, dual, responses }: RoomcastResult, legacy: LegacyResult): Error | undefined {
+export function combinedError(
+  { error, others, dual, responses }: RoomcastResult,
+  legacy: LegacyResult,
+): Error | undefined {
   if (error && !error.missing) {
     return error;
   }
@@ -36,6 +39,7 @@ export function combinedError({ error, others, dual, responses }: RoomcastResult
   // A server that has crashed leaves the legacy cluster first.
   const crashed = unresponsiveDual - missingInBoth;
   const servers = Math.max(legacy.asked + withoutAlongside + crashed, others, missing);
-  const expected = responses === undefined ? servers : Math.min(servers, responses + legacy.responses.length + missing);
+  const expected =
+    responses === undefined ? servers : Math.min(servers, responses + legacy.responses.length + missing);
   return timedOut(expected - missing, expected, names);
 }

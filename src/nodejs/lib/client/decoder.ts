@@ -12,7 +12,8 @@ const TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\[(?:"~rc","([^"]*)",)?/;
 /** The end of a kept message from a 0.2.0 server: its mark, and the offset of connection state recovery. */
 const TEXT_MARK = /,\{"~":"([^"]*)"\}(?:,"[^"]*")?\]$/;
 /** The start of a kept message in MessagePack, up to the length of its offset. The namespace precedes or follows the data. */
-const PACKED_START = /^\x83\xa4type.(?:\xa3nsp\xd9?.(\/[ -~]*))?\xa4data(?:[\x93-\x9f]|\xdc..|\xdd....)\xa3~rc([\xa0-\xbf])/s;
+const PACKED_START =
+  /^\x83\xa4type.(?:\xa3nsp\xd9?.(\/[ -~]*))?\xa4data(?:[\x93-\x9f]|\xdc..|\xdd....)\xa3~rc([\xa0-\xbf])/s;
 const PACKED_END = /\xa3nsp\xd9?.(\/[ -~]*)$/s;
 /** The number of bytes or characters that are searched at each end of a packet. */
 const SEARCH_LENGTH = 512;
@@ -88,7 +89,9 @@ export class DecoderGuard {
     this.reset();
     const message = typeof head === "string" ? identifyText(head) : identifyPacked(head as ArrayBuffer);
     if (message && parts <= message.attachments + 1 && this.sockets.has(message.nsp)) {
-      console.warn(`keepUp: skipped a message in the namespace ${message.nsp} that the parser refuses (${error})`);
+      console.warn(
+        `keepUp: skipped a message in the namespace ${message.nsp} that the parser refuses (${error})`,
+      );
       // The decoder still holds the earlier parts.
       if (parts > 1) manager.decoder?.destroy();
       this.skipped = message.attachments + 1 - parts;
@@ -128,5 +131,7 @@ function identifyPacked(packet: ArrayBuffer): KeptMessage | undefined {
   if (!start) return undefined;
   const nsp = start[1] ?? PACKED_END.exec(String.fromCharCode(...bytes.subarray(-SEARCH_LENGTH)))?.[1];
   const offset = text.slice(start[0].length).slice(0, start[2].charCodeAt(0) & 0x1f);
-  return nsp && parseOffset(offset) ? { nsp, attachments: 0, data: [REPLAY_EVENT, offset, REFUSED] } : undefined;
+  return nsp && parseOffset(offset)
+    ? { nsp, attachments: 0, data: [REPLAY_EVENT, offset, REFUSED] }
+    : undefined;
 }

@@ -63,7 +63,12 @@ interface RoomGroup {
 }
 
 /** Builds a field whose JSON has at most `maxBytes`, unless even a field without tickets is larger. */
-export function buildHandshake(rooms: FrozenRoom[], was: string[], maxBytes: number, nowMs: number): Handshake {
+export function buildHandshake(
+  rooms: FrozenRoom[],
+  was: string[],
+  maxBytes: number,
+  nowMs: number,
+): Handshake {
   const groups = groupRooms(rooms);
   const newestMs = groups.reduce((newest, { point }) => Math.max(newest, point.heardAtMs), -Infinity);
   const isRecent = ({ point }: RoomGroup): boolean => newestMs - point.heardAtMs <= LEGACY_SPREAD_MS;
@@ -84,7 +89,11 @@ export function buildHandshake(rooms: FrozenRoom[], was: string[], maxBytes: num
   let freeBytes = maxBytes - jsonBytes({ ...field, more: true });
   for (const group of groups) {
     const { point, tickets } = group;
-    const header: HandshakeGroup = { rooms: tickets.length, position: point.position, seen: point.seen.toJSON() };
+    const header: HandshakeGroup = {
+      rooms: tickets.length,
+      position: point.position,
+      seen: point.seen.toJSON(),
+    };
     if (point.isLegacy) header.away = awayMs(group);
     const headerBytes = jsonBytes(header) + 1;
     header.rooms = 0;

@@ -62,7 +62,9 @@ export interface SocketInternals {
 /** Installs the hooks, unless the socket has them. */
 export function hookSocket(socket: SocketInternals): void {
   if (typeof socket.packet !== "function" || typeof socket.onevent !== "function") {
-    console.warn("keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed");
+    console.warn(
+      "keepUp: expected a socket of socket.io-client 4.4 or later; missed messages are not replayed",
+    );
   } else if (markHooked(socket)) {
     watchEngines(socket.io);
     new SocketHooks(socket).install();
@@ -93,7 +95,12 @@ class SocketHooks {
 
   constructor(private readonly socket: SocketInternals) {
     const { packet, onopen, onconnect, onevent } = socket;
-    this.original = { packet: packet.bind(socket), onopen: onopen.bind(socket), onconnect: onconnect.bind(socket), onevent: onevent.bind(socket) };
+    this.original = {
+      packet: packet.bind(socket),
+      onopen: onopen.bind(socket),
+      onconnect: onconnect.bind(socket),
+      onevent: onevent.bind(socket),
+    };
   }
 
   install(): void {
@@ -105,7 +112,9 @@ class SocketHooks {
     guardDecoder(socket.io).sockets.set(socket.nsp, (mayBeKept) => this.interrupted(mayBeKept));
     if (socket.connected) {
       this.connectedOn = socket.io.engine;
-      console.warn("keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete");
+      console.warn(
+        "keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete",
+      );
       state.connectedUntracked();
       state.connected(socket.id!, Date.now());
       // The acknowledgement has passed, so this is unknown until the next one.
@@ -137,7 +146,8 @@ class SocketHooks {
     // A socket also counts as connected if its acknowledgement was still queued when a refused packet ended the previous connection.
     if (packet.type === CONNECT && this.socket.connected && engine === this.connectedOn) return;
     // A socket that is disconnected before its acknowledgement sends no DISCONNECT packet, so the next CONNECT packet counts, too.
-    if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine) this.disconnectedOn = engine;
+    if ((packet.type === DISCONNECT || packet.type === CONNECT) && engine === this.engine)
+      this.disconnectedOn = engine;
     if (packet.type !== CONNECT) return this.original.packet(packet);
 
     if (this.refusedOn !== this.engine) this.refusals = 0;
@@ -146,7 +156,8 @@ class SocketHooks {
     engine?.on("ping", this.onPing);
     // The payload may be the application's own `auth` object.
     const data = { ...(typeof packet.data?.toJSON === "function" ? packet.data.toJSON() : packet.data) };
-    const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
+    const isOffsetOfSocketIo =
+      "pid" in data && "offset" in data && (data.offset === undefined || data.offset === this.apparentOffset);
     if (isOffsetOfSocketIo && this.recoveryOffset !== undefined) data.offset = this.recoveryOffset;
     // Connection state recovery would send the refused packet once more.
     if (isOffsetOfSocketIo && this.refusals > 1) delete data.pid;
@@ -160,7 +171,8 @@ class SocketHooks {
     const maxPayload = io.engine?.[MAX_PAYLOAD] ?? DEFAULT_MAX_PAYLOAD;
     const [encoded] = io.encoder.encode({ type: CONNECT, nsp, data });
     // Long-polling sends binary packets in base64.
-    const free = typeof encoded === "string" ? maxPayload - textBytes(encoded) : maxPayload * 0.75 - encoded.byteLength;
+    const free =
+      typeof encoded === "string" ? maxPayload - textBytes(encoded) : maxPayload * 0.75 - encoded.byteLength;
     return free - FRAMING_BYTES;
   }
 
@@ -199,7 +211,11 @@ class SocketHooks {
 
     this.recoveryOffset = recoveryOffsetOf(event, packet.id) ?? this.recoveryOffset;
     const mayBeStale = this.disconnectedOn !== undefined && this.disconnectedOn === engine;
-    const events = this.state.receive(event, { nowMs: Date.now(), hasRecovery: this.hasRecovery, mayBeStale });
+    const events = this.state.receive(event, {
+      nowMs: Date.now(),
+      hasRecovery: this.hasRecovery,
+      mayBeStale,
+    });
     // A listener that throws must not hide the verdicts for other rooms.
     const errors: unknown[] = [];
     for (const data of events) {
@@ -227,7 +243,10 @@ function watchEngines(manager: Manager): void {
     if (!engine || !markHooked(engine)) return;
     // Only this event has the limit under a stable name.
     engine.on("handshake", (handshake) => (engine[MAX_PAYLOAD] = handshake.maxPayload));
-    engine.on("error", (error) => error?.description?.error?.code === TOO_LARGE && guardDecoder(manager).interrupt(true));
+    engine.on(
+      "error",
+      (error) => error?.description?.error?.code === TOO_LARGE && guardDecoder(manager).interrupt(true),
+    );
   };
   const open = manager.open.bind(manager);
   manager.open = (...args) => {

@@ -1,7 +1,14 @@
 // The client side of the replay protocol, as a state machine without a socket or a clock.
 
 import { Cursor, RecentOffsets, isMark, parseOffset } from "./cursor";
-import { type FrozenRoom, type Handshake, type HandshakeField, type ResumePoint, type Room, buildHandshake } from "./handshake";
+import {
+  type FrozenRoom,
+  type Handshake,
+  type HandshakeField,
+  type ResumePoint,
+  type Room,
+  buildHandshake,
+} from "./handshake";
 
 /** The reserved event name under which servers send messages with offsets, and controls. */
 export const REPLAY_EVENT = "~rc";
@@ -95,7 +102,8 @@ export class ReplayState {
   /** Records the id that the server has given the socket. */
   connected(socketId: string, nowMs: number): void {
     this.heard(nowMs);
-    if (!this.socketIds.includes(socketId) && this.socketIds.push(socketId) > MAX_SOCKET_IDS) this.socketIds.shift();
+    if (!this.socketIds.includes(socketId) && this.socketIds.push(socketId) > MAX_SOCKET_IDS)
+      this.socketIds.shift();
   }
 
   /** Records a sign of life from the server. */
@@ -117,7 +125,8 @@ export class ReplayState {
 
   /** Returns the verdict "incomplete" for each of these rooms that is live and may lack a refused message. */
   private reportRefusals(rooms: Room[]): EventData[] {
-    const isDue = (room: Room): boolean => this.refusedIn.has(room) && this.rooms.has(room) && !this.rooms.get(room)!.frozen;
+    const isDue = (room: Room): boolean =>
+      this.refusedIn.has(room) && this.rooms.has(room) && !this.rooms.get(room)!.frozen;
     return rooms.filter(isDue).map((room) => this.verdict(room, null));
   }
 
@@ -171,7 +180,13 @@ export class ReplayState {
         // The handshake may have carried the ticket already, and then the next socket only renews it.
         if (!mayBeStale) events.push(this.leave(room));
       } else {
-        start ??= { position: null, seen: new Cursor(), recency: ++this.recency, heardAtMs: this.connectedAtMs, isLegacy: false };
+        start ??= {
+          position: null,
+          seen: new Cursor(),
+          recency: ++this.recency,
+          heardAtMs: this.connectedAtMs,
+          isLegacy: false,
+        };
         this.join(room, { ticket, frozen: start });
       }
     }
@@ -186,7 +201,8 @@ export class ReplayState {
       }
       this.makeLive(listOf(control.live));
       if (typeof control.position === "string") this.moveTo(control.position);
-      if (Number.isSafeInteger(control.emitters?.until)) this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep), nowMs);
+      if (Number.isSafeInteger(control.emitters?.until))
+        this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep), nowMs);
     }
     for (const [room, reason] of pairsOf(control.rejoined)) {
       if (!mayBeStale || reason !== null) events.push(this.verdict(room, reason));
@@ -286,7 +302,13 @@ export class ReplayState {
       event = marked.filter((_, index) => index !== markIndex);
     }
     const [name, room, ticket, isComplete] = event;
-    if (name !== "rejoined" || !isTextOrNull(room) || !isTextOrNull(ticket) || typeof isComplete !== "boolean") return [event];
+    if (
+      name !== "rejoined" ||
+      !isTextOrNull(room) ||
+      !isTextOrNull(ticket) ||
+      typeof isComplete !== "boolean"
+    )
+      return [event];
     if (ticket === null) return [this.leave(room)];
 
     const isUncovered = this.sent?.uncovered.delete(room);
@@ -308,5 +330,7 @@ function listOf(value: unknown): any[] {
 
 /** The well-formed entries of a list of rooms with tickets or reasons. */
 function pairsOf(value: unknown): [Room, string | null][] {
-  return listOf(value).filter((pair) => Array.isArray(pair) && isTextOrNull(pair[0]) && isTextOrNull(pair[1]));
+  return listOf(value).filter(
+    (pair) => Array.isArray(pair) && isTextOrNull(pair[0]) && isTextOrNull(pair[1]),
+  );
 }

@@ -51,13 +51,23 @@ export class Forwarder {
   ) {}
 
   /** Forwards a long-polling request. Calls `beforeResponse` right before the response head is written. */
-  forwardRequest(req: IncomingMessage, res: ServerResponse, id: string, body: Buffer, beforeResponse: () => void, refuse: () => void): Forward {
+  forwardRequest(
+    req: IncomingMessage,
+    res: ServerResponse,
+    id: string,
+    body: Buffer,
+    beforeResponse: () => void,
+    refuse: () => void,
+  ): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
     // HTTP/2 has another name for the host header, and HTTP/1.0 may have none.
     const host = req.headers.host === undefined ? ["host", req.headers[":authority"] ?? ""] : [];
     // Node.js accepts characters in URLs that the engine rejects.
-    const url = req.url?.replace(/[^!$-;=?-~]/g, (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`);
+    const url = req.url?.replace(
+      /[^!$-;=?-~]/g,
+      (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`,
+    );
     const head = JSON.stringify([req.method, url, ...host, ...req.rawHeaders]);
     const native = this.native.ask(requestId, id, remoteAddress, remotePort, head, body);
     const end = () => this.end(requestId, native);
@@ -93,7 +103,9 @@ export class Forwarder {
       if (status) {
         beforeResponse();
         // Packages such as `compression` expect a string for a single value.
-        Object.entries(headers).forEach(([name, values]) => res.setHeader(name, values.length === 1 ? values[0] : values));
+        Object.entries(headers).forEach(([name, values]) =>
+          res.setHeader(name, values.length === 1 ? values[0] : values),
+        );
         res.writeHead(status);
         if (more) {
           res.on("drain", () => native.more());
@@ -116,11 +128,21 @@ export class Forwarder {
   }
 
   /** Forwards an upgrade request, and then its WebSocket. Calls `onEnd` when either ends. */
-  forwardUpgrade(req: UpgradeRequest, socket: Connection, head: Buffer, id: string, onEnd: () => void, refuse: () => void): Forward {
+  forwardUpgrade(
+    req: UpgradeRequest,
+    socket: Connection,
+    head: Buffer,
+    id: string,
+    onEnd: () => void,
+    refuse: () => void,
+  ): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
     const headers = req.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
-    const request = Buffer.concat([Buffer.from(`${req.method} ${req.url} HTTP/1.1\r\n${headers}\r\n`, "latin1"), head]);
+    const request = Buffer.concat([
+      Buffer.from(`${req.method} ${req.url} HTTP/1.1\r\n${headers}\r\n`, "latin1"),
+      head,
+    ]);
     const native = this.native.askUpgrade(requestId, id, remoteAddress, remotePort, request);
     let isOpen = false;
     let hangUpTimer: NodeJS.Timeout | undefined;
@@ -206,7 +228,12 @@ function claim(socket: Connection): void {
 }
 
 /** Hands a client connection to the engine. If the engine cannot take it over, returns a socket for its data. */
-function connectDescriptor(socket: Connection, native: NativeDetour, early: Buffer, leave: () => void): Socket | undefined {
+function connectDescriptor(
+  socket: Connection,
+  native: NativeDetour,
+  early: Buffer,
+  leave: () => void,
+): Socket | undefined {
   const handle = findHandle(socket);
   let upstreamFd: number | null;
   try {
@@ -241,7 +268,8 @@ export function endWhenIdle(socket: Connection): void {
 function findHandle(socket: any): { fd: number; close(): void } | undefined {
   const { _handle: handle, encrypted, writableLength } = socket;
   // In Deno, `fd` is another number.
-  const isPlain = socket instanceof Socket && !encrypted && writableLength === 0 && !("deno" in process.versions);
+  const isPlain =
+    socket instanceof Socket && !encrypted && writableLength === 0 && !("deno" in process.versions);
   return isPlain && handle?.fd >= 0 ? handle : undefined;
 }
 

@@ -148,7 +148,10 @@ export class AnyServer implements InterceptorHost {
     const hasPolling = transports.includes("polling");
     if (!engine.onWebSocket || isBun) {
       if (hasPolling) {
-        warnSticky(engine, `client requests ${isBun ? "in Bun" : "because this Socket.IO server does not use the Node.js HTTP server"}`);
+        warnSticky(
+          engine,
+          `client requests ${isBun ? "in Bun" : "because this Socket.IO server does not use the Node.js HTTP server"}`,
+        );
       }
       return;
     }

@@ -56,7 +56,10 @@ export class EngineIoInterceptor {
         this.nameSession(socket, packet);
       }
       if (packet.type === "open" && socket.transport.name === "polling" && socket.request) {
-        this.anyServer.native.beginPolls(encodeURIComponent(JSON.parse(packet.data).sid), token(socket.request));
+        this.anyServer.native.beginPolls(
+          encodeURIComponent(JSON.parse(packet.data).sid),
+          token(socket.request),
+        );
       }
     });
     wrap(engine, "handleRequest", (next) => {
@@ -169,7 +172,14 @@ export class EngineIoInterceptor {
     };
     const forwardBody = (body = Buffer.concat(chunks)) => {
       stop();
-      const forward = this.anyServer.forwarder.forwardRequest(req, res, encodeURIComponent(id), body, endConnection, handleLocally);
+      const forward = this.anyServer.forwarder.forwardRequest(
+        req,
+        res,
+        encodeURIComponent(id),
+        body,
+        endConnection,
+        handleLocally,
+      );
       if (!res.closed) {
         this.forwards.add(forward);
         res.once("close", () => this.forwards.delete(forward));
@@ -188,7 +198,10 @@ export class EngineIoInterceptor {
     if (req.readableEnded) {
       // The application has already read the body. The owner ends the session at an empty POST, so the client notices the loss.
       if (req.method === "POST") {
-        warnSticky(this.engine, "a request whose body the application has already read (pass requests to Socket.IO before any body parser)");
+        warnSticky(
+          this.engine,
+          "a request whose body the application has already read (pass requests to Socket.IO before any body parser)",
+        );
       }
       return forwardBody();
     }
@@ -214,7 +227,14 @@ export class EngineIoInterceptor {
     }
     this.upgradedAt = performance.now();
     const onEnd = () => this.forwards.delete(forward);
-    const forward: Forward = this.anyServer.forwarder.forwardUpgrade(req, socket, head, encodeURIComponent(id), onEnd, handleLocally);
+    const forward: Forward = this.anyServer.forwarder.forwardUpgrade(
+      req,
+      socket,
+      head,
+      encodeURIComponent(id),
+      onEnd,
+      handleLocally,
+    );
     this.forwards.add(forward);
   }
 
@@ -227,7 +247,10 @@ export class EngineIoInterceptor {
       return handleLocally();
     }
     if (!canRelay(webSocket)) {
-      warnSticky(this.engine, "a WebSocket that the application has accepted with a library other than ws 8.4 or later");
+      warnSticky(
+        this.engine,
+        "a WebSocket that the application has accepted with a library other than ws 8.4 or later",
+      );
       return handleLocally();
     }
     if (this.isClosing || webSocket.readyState !== OPEN) {
@@ -235,7 +258,13 @@ export class EngineIoInterceptor {
     }
     this.upgradedAt = performance.now();
     const onEnd = () => this.forwards.delete(forward);
-    const forward: Forward = relayWebSocket(this.anyServer.forwarder, req, webSocket, encodeURIComponent(id), onEnd);
+    const forward: Forward = relayWebSocket(
+      this.anyServer.forwarder,
+      req,
+      webSocket,
+      encodeURIComponent(id),
+      onEnd,
+    );
     this.forwards.add(forward);
   }
 
@@ -247,7 +276,10 @@ export class EngineIoInterceptor {
     }
     if (!native.isElsewhere(encodeURIComponent(id))) {
       if (this.engine.opts.allowEIO3 && query(req).EIO === "3" && JSON.parse(native.members()).length > 1) {
-        warnSticky(this.engine, "requests of Socket.IO 2 clients, and received one for a session that has ended or is on another server");
+        warnSticky(
+          this.engine,
+          "requests of Socket.IO 2 clients, and received one for a session that has ended or is on another server",
+        );
       }
       return false;
     }

@@ -44,7 +44,10 @@ export class Pipes {
     if (!pipe) {
       return undefined;
     }
-    const socket = new PipeSocket(pipe, { setActive: (isActive) => this.setActive(number, isActive), forget: () => this.forget(number) });
+    const socket = new PipeSocket(pipe, {
+      setActive: (isActive) => this.setActive(number, isActive),
+      forget: () => this.forget(number),
+    });
     this.sockets.set(number, socket);
     return socket;
   }
@@ -183,6 +186,8 @@ export class PipeSocket extends Duplex {
 
   /** Like an OS socket, it keeps the process alive only while it waits to read or to write. */
   private reportActivity(): void {
-    this.host.setActive(this.isReferenced && !this.destroyed && (this.wantsData || this.unwritten !== undefined));
+    this.host.setActive(
+      this.isReferenced && !this.destroyed && (this.wantsData || this.unwritten !== undefined),
+    );
   }
 }

@@ -25,11 +25,19 @@ const warnings = new Warnings();
 
 /** Whether a WebSocket has the interface of `ws` 8.4 or later. `instanceof` would fail: crossws bundles its own copy, and passes a proxy. */
 export function canRelay(webSocket: AcceptedWebSocket): boolean {
-  return (["on", "send", "pause", "resume", "close", "terminate"] as const).every((name) => typeof webSocket[name] === "function");
+  return (["on", "send", "pause", "resume", "close", "terminate"] as const).every(
+    (name) => typeof webSocket[name] === "function",
+  );
 }
 
 /** Relays an open WebSocket to the owner of the session `id`, or closes it if the owner refuses. Calls `onEnd` once both sides have closed. */
-export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, client: AcceptedWebSocket, id: string, onEnd: () => void): Forward {
+export function relayWebSocket(
+  forwarder: Forwarder,
+  req: IncomingMessage,
+  client: AcceptedWebSocket,
+  id: string,
+  onEnd: () => void,
+): Forward {
   const [near, far] = MemorySocket.pair();
   let upgrade: Forward | undefined;
   // The URL is not used. The owner is trusted, so its messages have no size limit.
@@ -42,7 +50,14 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
       // Node.js writes the request of `ws` in one piece. It is replaced by one with the URL and headers of the client.
       far.once("data", () => {
         const onUpgradeEnd = (): void => endWhenIdle(req.socket);
-        upgrade = forwarder.forwardUpgrade(upgradeRequest(req, key), far, Buffer.alloc(0), id, onUpgradeEnd, () => far.destroy());
+        upgrade = forwarder.forwardUpgrade(
+          upgradeRequest(req, key),
+          far,
+          Buffer.alloc(0),
+          id,
+          onUpgradeEnd,
+          () => far.destroy(),
+        );
       });
       request.end();
     },
@@ -61,7 +76,10 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
   owner.on("close", (code) => {
     // The framework's own WebSockets bypass this limit, so a single server does not show the problem.
     if (code === TOO_LARGE) {
-      warnings.warn("size", "a client's message exceeded maxHttpBufferSize on the server that owns its session: raise that option of engine.io");
+      warnings.warn(
+        "size",
+        "a client's message exceeded maxHttpBufferSize on the server that owns its session: raise that option of engine.io",
+      );
     }
   });
   return {
@@ -78,7 +96,13 @@ export function relayWebSocket(forwarder: Forwarder, req: IncomingMessage, clien
 
 function upgradeRequest({ url, headers, rawHeaders, socket }: IncomingMessage, key: string): UpgradeRequest {
   const host = String(headers.host ?? headers[":authority"] ?? "");
-  const handshake = { Host: host, Connection: "Upgrade", Upgrade: "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key };
+  const handshake = {
+    Host: host,
+    Connection: "Upgrade",
+    Upgrade: "websocket",
+    "Sec-WebSocket-Version": "13",
+    "Sec-WebSocket-Key": key,
+  };
   const kept = rawHeaders.filter((_, index) => !CONNECTION_HEADER.test(rawHeaders[index - (index % 2)]));
   return { method: "GET", url, rawHeaders: [...Object.entries(handshake).flat(), ...kept], socket };
 }

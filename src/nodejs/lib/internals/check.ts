@@ -63,10 +63,13 @@ class Check {
       return;
     }
     if (this.host.options.keepMissed) this.features.add("keepMissed");
-    if (io.serverSideEmitWithAck && io.opts?.connectionStateRecovery) this.features.add("connectionStateRecovery");
+    if (io.serverSideEmitWithAck && io.opts?.connectionStateRecovery)
+      this.features.add("connectionStateRecovery");
     this.inspect("socket.io", library, {
       Server: library?.find("Server") ?? classOf(io),
-      Namespace: library?.find("Namespace") ?? (sourceOf(classOf(nsp)).includes("this.adapter.serverSideEmit(") ? classOf(nsp) : undefined),
+      Namespace:
+        library?.find("Namespace") ??
+        (sourceOf(classOf(nsp)).includes("this.adapter.serverSideEmit(") ? classOf(nsp) : undefined),
       Socket: library?.find("Socket"),
       Client: library?.find("Client"),
     });
@@ -107,7 +110,9 @@ class Check {
     }
     this.hasBundledEngine = !library;
     // A subclass may override a method that its base no longer has.
-    const server = [library?.find("Server"), library?.find("uServer")].find((base) => base && isInstance(engine, base)) ?? own;
+    const server =
+      [library?.find("Server"), library?.find("uServer")].find((base) => base && isInstance(engine, base)) ??
+      own;
     const isUws = sourceOf(server).includes(".writeStatus(");
     const uses = (transport: string): boolean => engine.opts?.transports?.includes(transport) ?? true;
     const isOwnKind = (path: string): boolean => path.includes("uws") === isUws;
@@ -135,12 +140,23 @@ class Check {
 
   private inspectConnection(conn: Connection): void {
     const { transport } = conn;
-    if (transport?.name === "polling" && !this.inspected.has("WebSocketTransport") && !this.upgradable.has(conn)) {
+    if (
+      transport?.name === "polling" &&
+      !this.inspected.has("WebSocketTransport") &&
+      !this.upgradable.has(conn)
+    ) {
       this.upgradable.add(conn.once("upgrade", () => this.inspectConnection(conn)));
     }
-    const owner = transport?.name === "polling" ? "PollingTransport" : transport?.name === "websocket" && "WebSocketTransport";
+    const owner =
+      transport?.name === "polling"
+        ? "PollingTransport"
+        : transport?.name === "websocket" && "WebSocketTransport";
     if (owner && !this.inspected.has(owner)) {
-      this.inspect("engine.io", undefined, { Connection: classOf(conn), Transport: classOf(transport), [owner]: classOf(transport) });
+      this.inspect("engine.io", undefined, {
+        Connection: classOf(conn),
+        Transport: classOf(transport),
+        [owner]: classOf(transport),
+      });
       this.warn();
     }
   }
@@ -149,7 +165,13 @@ class Check {
     for (const [owner, subject] of Object.entries(classes) as [Owner, Class | undefined][]) {
       if (subject && !this.inspected.has(owner)) {
         this.inspected.add(owner);
-        this.missing.push(...findMissing(owner, subject).map((missing) => ({ ...missing, from, version: library?.version() })));
+        this.missing.push(
+          ...findMissing(owner, subject).map((missing) => ({
+            ...missing,
+            from,
+            version: library?.version(),
+          })),
+        );
       }
     }
     if (this.needed(new Set(["batchWrites"])).length > 0) {

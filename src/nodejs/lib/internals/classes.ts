@@ -24,7 +24,9 @@ export class Library {
 
   /** `accepts` chooses among the relative paths of files that export the same name. */
   find(name: string, accepts: (path: string) => boolean = () => true): Class | undefined {
-    const files = this.files.filter((file) => file.startsWith(this.folder) && accepts(file.slice(this.folder.length)));
+    const files = this.files.filter(
+      (file) => file.startsWith(this.folder) && accepts(file.slice(this.folder.length)),
+    );
     return files.map((file) => exported(file, name)).find(Boolean);
   }
 
@@ -51,7 +53,9 @@ export function sourceOf(subject: Class): string {
 /** A field exists only on instances, so it is looked up in the source, as a property of `holder`. Without a source, every member is assumed. */
 export function hasMember(subject: Class, name: string, holder: string): boolean {
   const source = sourceOf(subject);
-  return name in subject.prototype || source === "" || new RegExp(`${holder}\\.${name}(?![\\w$])`).test(source);
+  return (
+    name in subject.prototype || source === "" || new RegExp(`${holder}\\.${name}(?![\\w$])`).test(source)
+  );
 }
 
 /** A class and its bases, without `Object` and the event emitter, of which there are several copies. */
@@ -64,7 +68,9 @@ function lineage({ prototype }: Class): Class[] {
 /** The compiled files of the Socket.IO packages, also under aliases like `socket.io-4`. */
 function loadedFiles(): string[] {
   const cache = typeof require === "function" ? require.cache : undefined;
-  return Object.keys(cache ?? {}).filter((file) => /node_modules[\\/](socket|engine)\.io[^\\/]*[\\/](dist|build)[\\/]/.test(file));
+  return Object.keys(cache ?? {}).filter((file) =>
+    /node_modules[\\/](socket|engine)\.io[^\\/]*[\\/](dist|build)[\\/]/.test(file),
+  );
 }
 
 /** Calls no getter. */

@@ -3,7 +3,14 @@
 import type { Private } from "./types";
 
 /** `adapter` is always on, and includes the backlog limit and the graceful shutdown. Without one of its members, `batchWrites` is turned off. */
-export type Feature = "adapter" | "anyServer" | "keepMissed" | "connectionStateRecovery" | "informPresence" | "alongside" | "batchWrites";
+export type Feature =
+  | "adapter"
+  | "anyServer"
+  | "keepMissed"
+  | "connectionStateRecovery"
+  | "informPresence"
+  | "alongside"
+  | "batchWrites";
 
 export type Owner = keyof Private;
 
@@ -17,8 +24,20 @@ export const TESTED = {
 
 /** A member without a feature has a fallback where it is used. */
 export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
-  Server: { _nsps: ["adapter"], _parser: ["adapter"], encoder: ["adapter"], opts: ["adapter"], parentNsps: ["alongside"] },
-  Namespace: { _ids: ["adapter"], _onServerSideEmit: ["adapter"], run: ["keepMissed"], _preConnectSockets: [], _fns: [] },
+  Server: {
+    _nsps: ["adapter"],
+    _parser: ["adapter"],
+    encoder: ["adapter"],
+    opts: ["adapter"],
+    parentNsps: ["alongside"],
+  },
+  Namespace: {
+    _ids: ["adapter"],
+    _onServerSideEmit: ["adapter"],
+    run: ["keepMissed"],
+    _preConnectSockets: [],
+    _fns: [],
+  },
   Socket: {
     acks: ["adapter"],
     pid: ["connectionStateRecovery"],
@@ -46,9 +65,20 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     flush: ["connectionStateRecovery"],
     onClose: ["connectionStateRecovery"],
   },
-  Transport: { writable: ["adapter"], onError: ["anyServer"], discard: ["connectionStateRecovery"], supportsBinary: [] },
+  Transport: {
+    writable: ["adapter"],
+    onError: ["anyServer"],
+    discard: ["connectionStateRecovery"],
+    supportsBinary: [],
+  },
   PollingTransport: { res: ["adapter"], write: ["adapter"] },
-  WebSocketTransport: { socket: ["adapter"], send: ["adapter"], doClose: ["adapter"], _onSentLast: [], _canSendPreEncodedFrame: [] },
+  WebSocketTransport: {
+    socket: ["adapter"],
+    send: ["adapter"],
+    doClose: ["adapter"],
+    _onSentLast: [],
+    _canSendPreEncodedFrame: [],
+  },
   WebSocket: { _socket: [], _sender: [] },
 };
 

@@ -15,7 +15,12 @@ export interface Private {
     _parser: object;
     encoder: object;
     /** Before Socket.IO 4.6, it is set after the first adapter. */
-    opts?: { connectionStateRecovery?: object; maxHttpBufferSize?: number; pingInterval?: number; pingTimeout?: number };
+    opts?: {
+      connectionStateRecovery?: object;
+      maxHttpBufferSize?: number;
+      pingInterval?: number;
+      pingTimeout?: number;
+    };
     parentNsps: Map<unknown, unknown>;
   };
   Namespace: {
@@ -171,7 +176,12 @@ export interface Connection extends EventEmitter, PrivateOf<"Connection"> {
   close(discard?: boolean): unknown;
 }
 
-export interface Transport extends EventEmitter, PrivateOf<"Transport">, PrivateOf<"PollingTransport">, PrivateOf<"WebSocketTransport"> {
+export interface Transport
+  extends
+    EventEmitter,
+    PrivateOf<"Transport">,
+    PrivateOf<"PollingTransport">,
+    PrivateOf<"WebSocketTransport"> {
   name: string;
 }
 

@@ -3,7 +3,9 @@
 type Method = (...args: any[]) => any;
 
 /** Builds a layer from the rest of the method. */
-type Layer<Target, Name extends keyof Target> = (next: NonNullable<Target[Name]>) => NonNullable<Target[Name]>;
+type Layer<Target, Name extends keyof Target> = (
+  next: NonNullable<Target[Name]>,
+) => NonNullable<Target[Name]>;
 
 interface Layers {
   target: object;
@@ -14,7 +16,11 @@ interface Layers {
 const LAYERS = Symbol("layers");
 
 /** Adds a layer to a method, if the object has that method. */
-export function wrap<Target extends object, Name extends keyof Target>(target: Target, name: Name, layer: Layer<Target, Name>): void {
+export function wrap<Target extends object, Name extends keyof Target>(
+  target: Target,
+  name: Name,
+  layer: Layer<Target, Name>,
+): void {
   const layers = layersOf(target, name);
   if (layers) {
     layers.outermost = (layer as Method)(layers.outermost);
@@ -22,7 +28,11 @@ export function wrap<Target extends object, Name extends keyof Target>(target: T
 }
 
 /** Like `wrap`, for one call. The layer is removed before it runs. */
-export function wrapNextCall<Target extends object, Name extends keyof Target>(target: Target, name: Name, layer: Layer<Target, Name>): void {
+export function wrapNextCall<Target extends object, Name extends keyof Target>(
+  target: Target,
+  name: Name,
+  layer: Layer<Target, Name>,
+): void {
   const before = target[name];
   const layers = layersOf(target, name);
   if (!layers) {

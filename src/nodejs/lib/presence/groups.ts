@@ -44,7 +44,12 @@ export interface PresenceOptions {
  * A delta from the engine: the server number, the client id, and whether the client has left. If the client is in the room, the node id, the
  * Socket.IO server id and the data follow.
  */
-type Change = [server: number, id: string, hasLeft: boolean, now: [node: string, server: string | null, data: string] | null];
+type Change = [
+  server: number,
+  id: string,
+  hasLeft: boolean,
+  now: [node: string, server: string | null, data: string] | null,
+];
 
 /** A client that has joined. */
 interface Newcomer {
@@ -107,13 +112,19 @@ export class Groups {
     const groupChanges = [...touched].flatMap(([key, existed]): PresenceChange[] => {
       const clients = [...(this.groups.get(key)?.values() ?? [])];
       const exists = clients.length > 0;
-      return exists || existed ? [{ type: !exists ? "left" : existed ? "changed" : "came", key, clients }] : [];
+      return exists || existed
+        ? [{ type: !exists ? "left" : existed ? "changed" : "came", key, clients }]
+        : [];
     });
     return { changes: groupChanges, newcomers };
   }
 
   /** Changes the group of a key. A client without a key is in none. */
-  private updateGroup(touched: Map<string, boolean>, key: string | undefined, update: (group: Map<string, PresentClient>) => void): void {
+  private updateGroup(
+    touched: Map<string, boolean>,
+    key: string | undefined,
+    update: (group: Map<string, PresentClient>) => void,
+  ): void {
     if (key === undefined) {
       return;
     }

@@ -144,14 +144,20 @@ export async function watchPresenceCount(namespace: NamespaceOrServer, room: str
  *
  * @returns an object whose `close()` ends this; `io.close()` does it, too
  */
-export function informPresence(namespace: NamespaceOrServer, event: string, options: InformOptions): { close(): void } {
+export function informPresence(
+  namespace: NamespaceOrServer,
+  event: string,
+  options: InformOptions,
+): { close(): void } {
   const adapter = adapterOf(namespace);
   if (typeof event !== "string" || RESERVED_EVENTS.has(event)) {
     throw new Error(`invalid event name "${event}": expected a string that is not reserved`);
   }
   checkFunction("key", options?.key);
   if (!checkFunction("value", options?.value)) {
-    throw new TypeError("the option value is missing: expected a function that returns what clients see, like ({ clients }) => clients.length");
+    throw new TypeError(
+      "the option value is missing: expected a function that returns what clients see, like ({ clients }) => clients.length",
+    );
   }
   checkFeature(adapter.nsp.server, "informPresence");
   return pushPresence(adapter, adapter.telling, event, options);
@@ -168,7 +174,9 @@ function adapterOf(namespace: NamespaceOrServer): RoomcastAdapter {
   const server = namespace as any;
   const adapter = typeof server?.of === "function" ? server.of("/").adapter : server?.adapter;
   if (!(adapter instanceof RoomcastAdapter)) {
-    throw new TypeError('expected a namespace like io.of("/") of a server that has `adapter: createAdapter()`');
+    throw new TypeError(
+      'expected a namespace like io.of("/") of a server that has `adapter: createAdapter()`',
+    );
   }
   return adapter;
 }

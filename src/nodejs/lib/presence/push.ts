@@ -33,7 +33,8 @@ export interface InformOptions extends PresenceOptions {
 }
 
 /** The parts of the adapter that pushing uses. Events go out through `broadcast` of the base class. */
-type PushHost = Adapter & WatchHost & { readonly node: { serverId(server: object): string }; readonly recovery: object | undefined };
+type PushHost = Adapter &
+  WatchHost & { readonly node: { serverId(server: object): string }; readonly recovery: object | undefined };
 
 /** The last published value of an entry. It is also kept as JSON, because the application may mutate the value later. */
 interface SentValue {
@@ -98,7 +99,9 @@ class PushedRoom extends Watch {
     }
     const { nsp } = this.adapter;
     const server = this.adapter.node.serverId(nsp.server);
-    const ids = newcomers.flatMap(({ id, server: of }) => (of === server && this.reporter.has(this.room, id) ? [id] : []));
+    const ids = newcomers.flatMap(({ id, server: of }) =>
+      of === server && this.reporter.has(this.room, id) ? [id] : [],
+    );
     ids.forEach((id) => this.left(id));
     this.flushWhenDue();
     this.sendSnapshot(ids);
@@ -115,7 +118,8 @@ class PushedRoom extends Watch {
       return;
     }
     if (this.pending.size > 0 || this.resyncing.size > 0) {
-      this.nextFlushAt = performance.now() + Math.max(MIN_INTERVAL_MS, INTERVAL_PER_CLIENT_MS * this.groups.known.size);
+      this.nextFlushAt =
+        performance.now() + Math.max(MIN_INTERVAL_MS, INTERVAL_PER_CLIENT_MS * this.groups.known.size);
     }
     if (this.pending.size > 0) {
       this.sendTo(this.synced, [...this.pending], false);
@@ -127,7 +131,11 @@ class PushedRoom extends Watch {
 
   private sendSnapshot(ids: string[]): void {
     if (ids.length > 0) {
-      this.sendTo(ids, Array.from(this.sent, ([key, { value }]) => [key, value]), true);
+      this.sendTo(
+        ids,
+        Array.from(this.sent, ([key, { value }]) => [key, value]),
+        true,
+      );
       ids.forEach((id) => this.synced.add(id));
     }
   }
@@ -165,7 +173,12 @@ class PushedRoom extends Watch {
 }
 
 /** @internal Pushes the presence lists of the selected rooms to their local clients, from the creation of each room until its deletion. */
-export function pushPresence(adapter: PushHost, reporter: PresenceReporter, event: string, options: InformOptions): { close(): void } {
+export function pushPresence(
+  adapter: PushHost,
+  reporter: PresenceReporter,
+  event: string,
+  options: InformOptions,
+): { close(): void } {
   const isWanted = readRooms(options.rooms);
   const rooms = new Map<string, PushedRoom>();
   const begin = (room: unknown) => {
@@ -183,7 +196,10 @@ export function pushPresence(adapter: PushHost, reporter: PresenceReporter, even
       // The promise rejects if the room is deleted first.
       pushed.ready.catch(() => {});
     } catch (error) {
-      adapter.node.warnings.warn("inform", `cannot push the presence list of a room to its clients: ${(error as Error).message}`);
+      adapter.node.warnings.warn(
+        "inform",
+        `cannot push the presence list of a room to its clients: ${(error as Error).message}`,
+      );
     }
   };
   const end = (room: unknown) => {
@@ -194,7 +210,9 @@ export function pushPresence(adapter: PushHost, reporter: PresenceReporter, even
     }
   };
   const left = (room: unknown, id: string) => rooms.get(nameOf(room))?.left(id);
-  const disableResync = reporter.intercept(`${event}?`, (id) => rooms.forEach((room) => room.requestResync(id)));
+  const disableResync = reporter.intercept(`${event}?`, (id) =>
+    rooms.forEach((room) => room.requestResync(id)),
+  );
   adapter.on("create-room", begin).on("delete-room", end).on("leave-room", left);
   [...adapter.rooms.keys()].forEach(begin);
   return {
@@ -213,14 +231,17 @@ function readRooms(rooms: InformOptions["rooms"]): (room: string) => boolean {
       const isWanted: unknown = rooms(room);
       // A promise would select all rooms.
       if (typeof isWanted !== "boolean") {
-        throw new TypeError(`the function \`rooms\` must return true or false, not a value of type ${typeof isWanted}`);
+        throw new TypeError(
+          `the function \`rooms\` must return true or false, not a value of type ${typeof isWanted}`,
+        );
       }
       return isWanted;
     };
   }
   const names = [rooms].flat();
   if (!names.every(isShared)) {
-    const expected = 'a room like "lobby", a list of rooms, or a function like (room) => room.startsWith("chat-")';
+    const expected =
+      'a room like "lobby", a list of rooms, or a function like (room) => room.startsWith("chat-")';
     throw new TypeError(`invalid option rooms: expected ${expected}, not ${JSON.stringify(rooms)}`);
   }
   const wanted = new Set(names.map(nameOf));

@@ -57,7 +57,9 @@ export class PresenceReporter {
     for (const [name, wantsClients] of wanted) {
       this.rooms.delete(name);
       if (wantsClients !== null) {
-        const ids = [...this.adapter.known([name])].flatMap((room) => [...(this.adapter.rooms.get(room) ?? [])]);
+        const ids = [...this.adapter.known([name])].flatMap((room) => [
+          ...(this.adapter.rooms.get(room) ?? []),
+        ]);
         const room = { wantsClients, changed: new Map(ids.map((id) => [id, false])) };
         this.rooms.set(name, room);
         this.report(name, room, true);
@@ -206,14 +208,19 @@ export class PresenceReporter {
       return presenceData(socket);
     } catch (error) {
       const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-      warnings.warn("presenceData", `a client is listed without its data, because \`presenceData\` threw: ${text}`);
+      warnings.warn(
+        "presenceData",
+        `a client is listed without its data, because \`presenceData\` threw: ${text}`,
+      );
       return {};
     }
   }
 
   /** Reports the data of a socket if it has changed. */
   reportIfChanged(id: string): void {
-    const rooms = [...(this.adapter.sids.get(id) ?? [])].filter((room) => room !== id && this.rooms.get(nameOf(room))?.wantsClients);
+    const rooms = [...(this.adapter.sids.get(id) ?? [])].filter(
+      (room) => room !== id && this.rooms.get(nameOf(room))?.wantsClients,
+    );
     if (rooms.length === 0 || !this.adapter.nsp.sockets.has(id)) {
       this.data.delete(id);
     } else if (this.data.get(id) !== this.serialize(id)) {

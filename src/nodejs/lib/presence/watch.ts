@@ -41,7 +41,9 @@ export abstract class Watch extends EventEmitter {
     const { requestsTimeout, watches } = adapter;
     const native = adapter.native;
     if (!native || adapter.isClosed) {
-      throw new Error(`cannot watch presence in the namespace ${adapter.nsp.name}: it is closed, or not in the cluster`);
+      throw new Error(
+        `cannot watch presence in the namespace ${adapter.nsp.name}: it is closed, or not in the cluster`,
+      );
     }
     this.number = ++adapter.lastWatch;
     const waitMs = Math.min(Math.ceil(Math.max(requestsTimeout, 0) || 0), maxWaitMs);
@@ -93,5 +95,8 @@ export abstract class Watch extends EventEmitter {
 /** @internal Warns of an exception in an application callback. It runs for every client, so the warning is rate-limited. */
 export function warnOf(adapter: WatchHost, name: string, error: unknown): void {
   const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-  adapter.node.warnings.warn(`presence ${name}`, `a client is omitted from a presence list, because \`${name}\` threw: ${text}`);
+  adapter.node.warnings.warn(
+    `presence ${name}`,
+    `a client is omitted from a presence list, because \`${name}\` threw: ${text}`,
+  );
 }

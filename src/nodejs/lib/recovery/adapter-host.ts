@@ -19,7 +19,14 @@ interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
   readonly native: Pick<NativeNamespace, "servers"> | undefined;
   readonly isClosed: boolean;
   socket(id: string): Socket | undefined;
-  ask(op: string, names: string[], opts: BroadcastOptions & { server?: string }, timeoutMs: number, payload: Payload, request: Question): void;
+  ask(
+    op: string,
+    names: string[],
+    opts: BroadcastOptions & { server?: string },
+    timeoutMs: number,
+    payload: Payload,
+    request: Question,
+  ): void;
 }
 
 export function hostOf(adapter: AdapterParts): Host {
@@ -35,7 +42,8 @@ export function hostOf(adapter: AdapterParts): Host {
     release: (room) => adapter.release(room),
     areLinksMissing: () => node.areLinksMissing(),
     isAnyAlive: (servers) =>
-      servers.length > 0 && node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
+      servers.length > 0 &&
+      node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
     servers: () => adapter.native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {
@@ -62,7 +70,12 @@ export function hostOf(adapter: AdapterParts): Host {
 }
 
 /** A recovery request is a server event with a reserved name. */
-function ask(adapter: AdapterParts, name: string, data: object, { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: RequestOptions): Promise<any[]> {
+function ask(
+  adapter: AdapterParts,
+  name: string,
+  data: object,
+  { server, waitMs = DEFAULT_WAIT_MS, isEnough, miss }: RequestOptions,
+): Promise<any[]> {
   return new Promise((resolve) => {
     const responses: any[] = [];
     const resolveIfEnough = () => isEnough?.(responses) && resolve(responses);

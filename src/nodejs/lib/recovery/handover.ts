@@ -84,7 +84,12 @@ export class Handover {
   }
 
   /** Returns whether the successor has accepted everything. `deadline` is on the `performance` clock. */
-  private async handOver(server: string, group: StoredSession[], deadline: number, origin?: Origin): Promise<boolean> {
+  private async handOver(
+    server: string,
+    group: StoredSession[],
+    deadline: number,
+    origin?: Origin,
+  ): Promise<boolean> {
     const { host, sessions } = this;
     // The successor merges batches by this name. Batches for a single client have its `pid` there.
     const from = `${host.serverId} ${++this.lastNumber}`;
@@ -99,12 +104,21 @@ export class Handover {
     const here = [...sessions.log.all()];
     const emitters = sessions.emitters.toArray();
     const known = origin ? [...origin.log.all(), ...here.filter((message) => isNew(message, origin))] : here;
-    const messages = known.map((message) => (message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room)) ? message : offsetOnly(message)));
-    const lose = (message: Message) => message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
+    const messages = known.map((message) =>
+      message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room))
+        ? message
+        : offsetOnly(message),
+    );
+    const lose = (message: Message) =>
+      message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
     return sendInBatches(messages, group, deadline, lose, async (messages, stored) => {
       // Clients may have reconnected to other servers in the meantime. A stale copy of their sessions would later give them duplicates.
       await Promise.allSettled(stored.length > 0 ? this.transfers : []);
-      const [isTaken] = await host.ask("inherit", sessions.toBatch(from, messages, this.stillHere(stored), emitters), { server });
+      const [isTaken] = await host.ask(
+        "inherit",
+        sessions.toBatch(from, messages, this.stillHere(stored), emitters),
+        { server },
+      );
       return !!isTaken;
     });
   }

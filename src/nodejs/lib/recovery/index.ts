@@ -53,7 +53,12 @@ export class Recovery {
     const retentionMs = maxMs + host.silenceMs;
     this.log = new Log(maxBytes, host.serverId);
     this.sessions = new Sessions(host, this.log, maxMs, maxBytes, () => this.replicator.start());
-    this.replicator = new Replicator(host, () => this.toReplicate(), retentionMs, () => !this.sessions.isEmpty());
+    this.replicator = new Replicator(
+      host,
+      () => this.toReplicate(),
+      retentionMs,
+      () => !this.sessions.isEmpty(),
+    );
     this.replicas = new ReplicaStore(maxBytes / 4, retentionMs);
     this.migration = new SessionMigration(host, this.sessions, this.replicas);
     this.handover = new Handover(host, this.sessions, this.migration.transfers);
@@ -70,7 +75,11 @@ export class Recovery {
       this.sessions.emitters.add(offset);
     }
     const except = served.length > 0 ? message.except.concat(served) : message.except;
-    return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal, isOwn }, Date.now(), offset).offset;
+    return this.log.keep(
+      { rooms, except, payload: { body, attachments }, isLocal, isOwn },
+      Date.now(),
+      offset,
+    ).offset;
   }
 
   /** Restores the session of a reconnecting client. `connected` then sends it the missed messages. */

@@ -72,10 +72,22 @@ export class Log {
   }
 
   /** Appends a message. If it has no offset, it gets one with the id of this server. */
-  keep({ rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">, now: number, offset = ""): Message {
+  keep(
+    { rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">,
+    now: number,
+    offset = "",
+  ): Message {
     const at = Math.max(this.lastAt + 1 / STEPS_PER_MS, now);
     this.lastAt = at;
-    const message: Message = { offset: offset || this.offsetAt(at), rooms, except, payload, at, isLocal, isOwn };
+    const message: Message = {
+      offset: offset || this.offsetAt(at),
+      rooms,
+      except,
+      payload,
+      at,
+      isLocal,
+      isOwn,
+    };
     this.messages.set(message.offset, message);
     const server = message.offset.slice(message.offset.indexOf("@") + 1);
     if (!server.startsWith(LEGACY_PREFIX)) {

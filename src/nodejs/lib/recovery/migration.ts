@@ -60,28 +60,44 @@ export class SessionMigration {
   ) {}
 
   /** Fetches the session of a client to this server, if the cluster has it. The servers in `asked` have already failed to transfer it. */
-  async fetch(pid: string, offset: string, asked: unknown[] = [], end = performance.now() + PARTITION_TIMEOUT_MS): Promise<void> {
+  async fetch(
+    pid: string,
+    offset: string,
+    asked: unknown[] = [],
+    end = performance.now() + PARTITION_TIMEOUT_MS,
+  ): Promise<void> {
     const { host, sessions } = this;
     const askedAt = Date.now();
     const before = sessions.find(pid);
     const own = this.lookUp({ pid, offset });
     let unresponsive: string[] = [];
     const onMissing = (servers: string[]) => (unresponsive = servers);
-    const responses = await host.ask("find", { pid, offset, isNew: true, copyOf: own.copyOf }, { waitMs: RESPONSE_MS, miss: onMissing });
+    const responses = await host.ask(
+      "find",
+      { pid, offset, isNew: true, copyOf: own.copyOf },
+      { waitMs: RESPONSE_MS, miss: onMissing },
+    );
     const now = sessions.find(pid);
     if (now && now !== before) {
       // Its owner has closed in the meantime, and handed it over to this server.
       return;
     }
     // 0.1.0 servers respond with the rooms alone, and only if they have the session.
-    const found = [own, ...responses.map((response): FindResponse => (Array.isArray(response) ? { names: response, returns: Infinity } : response))];
+    const found = [
+      own,
+      ...responses.map((response): FindResponse =>
+        Array.isArray(response) ? { names: response, returns: Infinity } : response,
+      ),
+    ];
     const best = newest(found);
     if (best && ((best === own && !own.copyOf) || asked.includes(best.server))) {
       return;
     }
     const isReached = best?.copyOf && found.some(({ reaches }) => reaches === best.copyOf);
     // An unresponsive server may own the session, and only the owner knows which messages the client received last.
-    const isWorthWaiting = best ? best.copyOf && (isReached || host.areLinksMissing()) : host.isAnyAlive(unresponsive);
+    const isWorthWaiting = best
+      ? best.copyOf && (isReached || host.areLinksMissing())
+      : host.isAnyAlive(unresponsive);
     if (isWorthWaiting && performance.now() <= end) {
       await sleep(RETRY_MS);
       return this.fetch(pid, offset, asked, end);
@@ -93,7 +109,9 @@ export class SessionMigration {
     const since = Date.now() - LATE_MS;
     sessions.hold(best.names!);
     await host.whenHeld();
-    const batch = await (best.copyOf ? this.rebuild({ pid, offset }, best, found, askedAt) : this.takeFrom({ pid, offset }, best, askedAt));
+    const batch = await (best.copyOf
+      ? this.rebuild({ pid, offset }, best, found, askedAt)
+      : this.takeFrom({ pid, offset }, best, askedAt));
     if (batch) {
       sessions.unpack(batch, since);
     }
@@ -116,7 +134,9 @@ export class SessionMigration {
   }
 
   /** Serves `take`. */
-  take(request: TakeRequest | RebuildRequest): Promise<TransferBatch | undefined> | TransferBatch | undefined {
+  take(
+    request: TakeRequest | RebuildRequest,
+  ): Promise<TransferBatch | undefined> | TransferBatch | undefined {
     if (!this.sessions.roomsOf(request.pid)) {
       return "servers" in request ? this.localPart(request) : undefined;
     }
@@ -138,13 +158,28 @@ export class SessionMigration {
     }
     const { replica, copyOf, clockOffset = 0, toldAt } = replicas.find(pid) ?? {};
     return replica
-      ? { ...found, names: replica.session.rooms.map(nameOf), returns: replica.returns, copyOf, startAge: now - replica.start - clockOffset, toldAt }
+      ? {
+          ...found,
+          names: replica.session.rooms.map(nameOf),
+          returns: replica.returns,
+          copyOf,
+          startAge: now - replica.start - clockOffset,
+          toldAt,
+        }
       : found;
   }
 
-  private async takeFrom(query: SessionQuery, { server }: FindResponse, askedAt: number): Promise<TransferBatch | undefined> {
+  private async takeFrom(
+    query: SessionQuery,
+    { server }: FindResponse,
+    askedAt: number,
+  ): Promise<TransferBatch | undefined> {
     const isLate = Date.now() - askedAt > LATE_MS;
-    const [batch] = await this.host.ask("take", { ...query, isLate }, { server, waitMs: PARTITION_TIMEOUT_MS + 2 * RESPONSE_MS });
+    const [batch] = await this.host.ask(
+      "take",
+      { ...query, isLate },
+      { server, waitMs: PARTITION_TIMEOUT_MS + 2 * RESPONSE_MS },
+    );
     return batch;
   }
 
@@ -157,13 +192,22 @@ export class SessionMigration {
     if (!taken) {
       return undefined;
     }
-    const received = [...sessions.broughtBy(taken.stored.session.sid), ...taken.received, { offset, at: taken.start }].map(offsetOnly);
+    const received = [
+      ...sessions.broughtBy(taken.stored.session.sid),
+      ...taken.received,
+      { offset, at: taken.start },
+    ].map(offsetOnly);
     const batch = sessions.toBatch(`${host.serverId} ${pid}`, [...received, ...taken.missed], [taken.stored]);
     return isLate ? { ...batch, seen: [...sessions.log.newest.values()] } : batch;
   }
 
   /** Rebuilds the session of a client whose server has crashed, from the parts of all other servers. */
-  private async rebuild(query: SessionQuery, replica: FindResponse, found: FindResponse[], foundAt: number): Promise<TransferBatch | undefined> {
+  private async rebuild(
+    query: SessionQuery,
+    replica: FindResponse,
+    found: FindResponse[],
+    foundAt: number,
+  ): Promise<TransferBatch | undefined> {
     const { serverId } = this.host;
     const ages = found.flatMap(({ age }) => age ?? []);
     if (ages.length === 0) {
@@ -176,7 +220,8 @@ export class SessionMigration {
     const request = { ...query, names: replica.names!, age, servers };
     const own = this.localPart(request);
     // A server that was too late for the list may respond now. It does not replace a listed server.
-    const haveAllResponded = (parts: TransferBatch[]) => servers.every((server) => server === serverId || parts.some(({ from }) => from === server));
+    const haveAllResponded = (parts: TransferBatch[]) =>
+      servers.every((server) => server === serverId || parts.some(({ from }) => from === server));
     const askedAt = performance.now();
     const isEnough = (parts: TransferBatch[]) => {
       // The request may reach a server late, so it covers older messages than needed. The surplus is trimmed when the response arrives.
@@ -187,14 +232,23 @@ export class SessionMigration {
       }
       return haveAllResponded(parts) || parts.some(({ isPart }) => !isPart);
     };
-    const parts: TransferBatch[] = await this.host.ask("take", { ...request, age: age + RESPONSE_MS }, { waitMs: RESPONSE_MS, isEnough });
+    const parts: TransferBatch[] = await this.host.ask(
+      "take",
+      { ...request, age: age + RESPONSE_MS },
+      { waitMs: RESPONSE_MS, isEnough },
+    );
     parts.push(own);
     const complete = parts.find(({ isPart }) => !isPart);
     if (complete || !haveAllResponded(parts) || parts.some(({ isIncomplete }) => isIncomplete)) {
       // Either the owner was only slow, and has transferred the session itself, or a message may be missing.
       return complete;
     }
-    return mergeParts(`${serverId} ${query.pid}`, parts, { offset: query.offset, rooms: [], except: [], age });
+    return mergeParts(`${serverId} ${query.pid}`, parts, {
+      offset: query.offset,
+      rooms: [],
+      except: [],
+      age,
+    });
   }
 
   /** This server's messages for a client whose server has crashed, and the session if its replica is here. */
@@ -213,7 +267,9 @@ export class SessionMigration {
     return {
       from: this.host.serverId,
       entries: pack(messages, now),
-      sessions: replica ? [{ session: replica.session, names, left: maxMs, returns: replica.returns, toldAt }] : [],
+      sessions: replica
+        ? [{ session: replica.session, names, left: maxMs, returns: replica.returns, toldAt }]
+        : [],
       isPart: true,
       isIncomplete: log.lostFor(names) > since || messages.some(({ payload }) => !payload),
     };
@@ -225,5 +281,10 @@ function newest(found: FindResponse[]): FindResponse | undefined {
   const servers = found.flatMap(({ server }) => server ?? []);
   return found
     .filter(({ names, copyOf }) => names && !servers.includes(copyOf!))
-    .sort((a, b) => b.returns! - a.returns! || Number(!!a.copyOf) - Number(!!b.copyOf) || (b.toldAt ?? 0) - (a.toldAt ?? 0))[0];
+    .sort(
+      (a, b) =>
+        b.returns! - a.returns! ||
+        Number(!!a.copyOf) - Number(!!b.copyOf) ||
+        (b.toldAt ?? 0) - (a.toldAt ?? 0),
+    )[0];
 }

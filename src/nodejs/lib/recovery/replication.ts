@@ -126,9 +126,17 @@ export class Replicator {
     }
     const before = this.serverCount;
     this.serverCount = this.host.servers();
-    const heartbeatRounds = Math.max(1, Math.min(HEARTBEAT_ROUNDS, Math.floor(this.silenceMs / 4 / SYNC_INTERVAL_MS)));
+    const heartbeatRounds = Math.max(
+      1,
+      Math.min(HEARTBEAT_ROUNDS, Math.floor(this.silenceMs / 4 / SYNC_INTERVAL_MS)),
+    );
     // If the number of servers has changed, the replica server may be gone.
-    if (changed.length > 0 || gone.length > 0 || this.serverCount !== before || this.round % heartbeatRounds === 0) {
+    if (
+      changed.length > 0 ||
+      gone.length > 0 ||
+      this.serverCount !== before ||
+      this.round % heartbeatRounds === 0
+    ) {
       await this.send(changed, gone);
     }
   }
@@ -140,11 +148,18 @@ export class Replicator {
 
   /** Returns whether the replica server is up to date. If not, a new snapshot follows, possibly to another server. */
   private async send(changed: Update["changed"], gone: string[]): Promise<boolean> {
-    const { host: { serverId: from }, isFirst, server } = this;
+    const {
+      host: { serverId: from },
+      isFirst,
+      server,
+    } = this;
     this.isFirst = false;
     const update: Update = { from, now: Date.now(), isFirst, changed, gone };
     // A closing server does not wait for a stalled one.
-    const [isAccepted] = await this.host.ask("copy", update, { server, waitMs: this.isClosing ? SYNC_INTERVAL_MS : undefined });
+    const [isAccepted] = await this.host.ask("copy", update, {
+      server,
+      waitMs: this.isClosing ? SYNC_INTERVAL_MS : undefined,
+    });
     if (!isAccepted) {
       // If that server has only stalled, it must drop its replicas, because it gets no more updates.
       void this.host.ask("copy", { from, now: Date.now(), isFirst: true, changed: [], gone: [] }, { server });

@@ -80,9 +80,19 @@ export class Sessions {
 
   /** Stores the session of a disconnected client. */
   persist(session: Session): void {
-    const { start, returns, emitters } = this.clients.get(session.pid) ?? { start: this.log.lastAt, returns: 0 };
+    const { start, returns, emitters } = this.clients.get(session.pid) ?? {
+      start: this.log.lastAt,
+      returns: 0,
+    };
     this.clients.delete(session.pid);
-    this.store({ session, names: session.rooms.map(nameOf), until: Date.now() + this.maxMs, start, returns, emitters });
+    this.store({
+      session,
+      names: session.rooms.map(nameOf),
+      until: Date.now() + this.maxMs,
+      start,
+      returns,
+      emitters,
+    });
   }
 
   /** Ends the previous connection of a reconnecting client, if it still seems alive. That stores the session. */
@@ -100,14 +110,24 @@ export class Sessions {
       return undefined;
     }
     let { start, missed } = taken;
-    const { session: { sid }, origin, returns, emitters } = taken.stored;
+    const {
+      session: { sid },
+      origin,
+      returns,
+      emitters,
+    } = taken.stored;
     if (origin) {
       const arrived = { sid, origin };
       this.arrived.push(arrived);
-      setTimeout(() => this.arrived.splice(this.arrived.indexOf(arrived), 1), origin.seen ? MAX_DELAY_MS : SETTLED_MS).unref();
+      setTimeout(
+        () => this.arrived.splice(this.arrived.indexOf(arrived), 1),
+        origin.seen ? MAX_DELAY_MS : SETTLED_MS,
+      ).unref();
       // With these messages appended, the local log is sufficient for the client from now on.
       start = this.log.lastAt;
-      missed = missed.map(({ payload }) => this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()));
+      missed = missed.map(({ payload }) =>
+        this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()),
+      );
     }
     this.clients.set(pid, { sid, pid, start, returns: returns + 1, emitters });
     return { stored: taken.stored, missed };
@@ -117,19 +137,29 @@ export class Sessions {
    * Removes a stored session. Returns the messages that its client missed after an offset, and the ones that it received shortly before. Does nothing
    * if a message may be missing.
    */
-  remove(pid: string, offset: string): { stored: StoredSession; start: number; received: Message[]; missed: Message[] } | undefined {
+  remove(
+    pid: string,
+    offset: string,
+  ): { stored: StoredSession; start: number; received: Message[]; missed: Message[] } | undefined {
     const stored = this.find(pid);
     if (!stored) {
       return undefined;
     }
     const { names, origin } = stored;
     const log = origin?.log ?? this.log;
-    const start = stored.start !== undefined || log.has(offset) ? log.position(names, offset, stored.start ?? 0) : undefined;
+    const start =
+      stored.start !== undefined || log.has(offset)
+        ? log.position(names, offset, stored.start ?? 0)
+        : undefined;
     if (start === undefined || this.lostAt(stored) > start) {
       return undefined;
     }
     const recent = log.after(names, Math.min(start, log.lastAt - SETTLED_MS));
-    const later = origin ? this.log.after(names, origin.since).filter((message) => isNew(message, origin) && !isCovered(message.offset, stored.emitters)) : [];
+    const later = origin
+      ? this.log
+          .after(names, origin.since)
+          .filter((message) => isNew(message, origin) && !isCovered(message.offset, stored.emitters))
+      : [];
     const missed = [...recent.filter(({ at }) => at > start), ...later];
     if (missed.some(({ payload }) => !payload)) {
       return undefined;
@@ -190,15 +220,34 @@ export class Sessions {
   }
 
   /** Packs sessions and messages for another server. Omits sessions that cannot be serialized as JSON. `newest` must be as old as `messages`. */
-  toBatch(from: string, messages: Message[], stored: StoredSession[], newest: string[] = this.emitters.toArray()): TransferBatch {
+  toBatch(
+    from: string,
+    messages: Message[],
+    stored: StoredSession[],
+    newest: string[] = this.emitters.toArray(),
+  ): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
       const { session, names, until, start, returns } = stored;
       const { forgottenAt } = stored.origin?.log ?? this.log;
-      const emitters = stored.emitters?.length ? new EmitterOffsets(SESSION_EMITTERS, [...stored.emitters, ...newest]).toArray() : newest;
-      return { session, names, emitters, left: until - now, start: start === undefined ? start : Math.max(start, forgottenAt), lostAt: this.lostAt(stored), returns };
+      const emitters = stored.emitters?.length
+        ? new EmitterOffsets(SESSION_EMITTERS, [...stored.emitters, ...newest]).toArray()
+        : newest;
+      return {
+        session,
+        names,
+        emitters,
+        left: until - now,
+        start: start === undefined ? start : Math.max(start, forgottenAt),
+        lostAt: this.lostAt(stored),
+        returns,
+      };
     });
-    return { from, entries: pack(messages, now), sessions: sessions.filter(({ session }) => jsonBytes(session) > 0) };
+    return {
+      from,
+      entries: pack(messages, now),
+      sessions: sessions.filter(({ session }) => jsonBytes(session) > 0),
+    };
   }
 
   /** Holds the rooms of the sessions that a closing server sends next, in batches with this name. The batches may never arrive. */
@@ -263,10 +312,12 @@ export class Sessions {
   /** Gives transferred logs at most half of the memory, and the local log the rest. The largest logs are trimmed first. */
   limit(): void {
     let left = this.maxBytes / 2;
-    [...this.logs].sort((a, b) => a.bytes - b.bytes).forEach((log, index) => {
-      log.limit(left / (this.logs.size - index));
-      left -= log.bytes;
-    });
+    [...this.logs]
+      .sort((a, b) => a.bytes - b.bytes)
+      .forEach((log, index) => {
+        log.limit(left / (this.logs.size - index));
+        left -= log.bytes;
+      });
     this.log.limit(this.maxBytes / 2 + left);
   }
 

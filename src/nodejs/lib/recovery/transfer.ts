@@ -73,7 +73,9 @@ export function unpack(entries: WireMessage[], log: Log, now: number): void {
 export function mergeParts(from: string, parts: TransferBatch[], last: WireMessage): TransferBatch {
   // The times of different servers cannot be compared, but the ages can.
   const entries = parts.flatMap(({ entries }) => entries).map((entry) => ({ ...entry, at: undefined }));
-  const missed = [...new Map(entries.map((entry) => [entry.offset, entry])).values()].sort((a, b) => b.age - a.age);
+  const missed = [...new Map(entries.map((entry) => [entry.offset, entry])).values()].sort(
+    (a, b) => b.age - a.age,
+  );
   return {
     from,
     entries: [last, ...missed],

@@ -32,7 +32,8 @@ export function hostOf(adapter: AdapterParts): Host {
     isEnabled,
     hasRecovery: () => adapter.recovery !== undefined,
     socket: (id) => adapter.socket(id) ?? connecting?.get(id),
-    handshake: (socket) => (handshakes?.has(socket) ? handshakes.get(socket) : socket.handshake.auth?.roomcast),
+    handshake: (socket) =>
+      handshakes?.has(socket) ? handshakes.get(socket) : socket.handshake.auth?.roomcast,
     openSession: (id, handshake) => (adapter.isClosed ? undefined : adapter.native?.session(id, handshake)),
     request: (end) => node.ask({ end }),
     flush: () => node.outgoing.flush(),
@@ -52,7 +53,9 @@ function keepHandshakes({ nsp }: AdapterParts): WeakMap<Socket, unknown> {
     }
     handshakes.set(socket, handshake);
     // Socket.IO discards a socket whose connection has closed meanwhile. The error makes sure that it never connects without its middlewares.
-    admit(() => (socket.conn.readyState === "open" ? run(socket, done) : done(new Error("the connection has closed"))));
+    admit(() =>
+      socket.conn.readyState === "open" ? run(socket, done) : done(new Error("the connection has closed")),
+    );
   });
   return handshakes;
 }

@@ -35,7 +35,8 @@ export interface LocalEvent {
 export function packetFor(packets: Packets, event: LocalEvent, version: Version): Received {
   const plain = packets.event(event.payload, event.data, event.trailer);
   const payload = payloadFor(packets, event, version);
-  const packet = payload === event.payload ? plain : new Rewritten(packets, plain, packets.append(payload, event.trailer));
+  const packet =
+    payload === event.payload ? plain : new Rewritten(packets, plain, packets.append(payload, event.trailer));
   packet.id = event.id;
   return packet;
 }
@@ -44,7 +45,9 @@ export function packetFor(packets: Packets, event: LocalEvent, version: Version)
 export function payloadFor(packets: Packets, event: LocalEvent, version: Version): Payload {
   const { payload, offset } = event;
   if (offset !== undefined && version !== 0) {
-    return version === 1 ? packets.extend(payload, [], [{ "~": offset }]) : packets.extend(payload, [REPLAY_EVENT, offset], []);
+    return version === 1
+      ? packets.extend(payload, [], [{ "~": offset }])
+      : packets.extend(payload, [REPLAY_EVENT, offset], []);
   }
   return version === 1 && endsInMark(packets, event) ? packets.extend(payload, [], [ESCAPE]) : payload;
 }
@@ -74,7 +77,9 @@ export function endsInMark(packets: Packets, { payload, data }: LocalEvent): boo
   }
   const { body, attachments } = payload;
   const end = attachments.reduce((at, length) => at - length, body.length);
-  return body.subarray(Math.max(0, end - MARK_BYTES), end).includes(0x7e) && isMark(packets.decode(payload).at(-1));
+  return (
+    body.subarray(Math.max(0, end - MARK_BYTES), end).includes(0x7e) && isMark(packets.decode(payload).at(-1))
+  );
 }
 
 /** A packet whose wire form differs from the form that listeners see. */

@@ -37,7 +37,12 @@ export class Replay {
   join(id: string, rooms: Set<unknown>, sinceUs: number | undefined, add: () => void): void {
     const session = this.sessionOf(id);
     const own = session?.socket.rooms;
-    const names = own ? namesOf(id, [...rooms].filter((room) => !own.has(room))) : [];
+    const names = own
+      ? namesOf(
+          id,
+          [...rooms].filter((room) => !own.has(room)),
+        )
+      : [];
     if (!session || names.length === 0) {
       return add();
     }
@@ -52,7 +57,10 @@ export class Replay {
   /** Joins rooms and replays them. Resolves with the reason if the replay is incomplete. */
   async rejoin(socket: Socket, rooms: unknown[], sinceMs?: number): Promise<string | undefined> {
     if (!this.host.isEnabled) {
-      this.host.warn("rejoin", "`rejoin` only joins: replay of missed messages needs `createAdapter({ keepMissed: true })`");
+      this.host.warn(
+        "rejoin",
+        "`rejoin` only joins: replay of missed messages needs `createAdapter({ keepMissed: true })`",
+      );
     }
     const session = this.open(socket);
     if (!session) {
@@ -92,7 +100,12 @@ export class Replay {
     const session = this.sessionOf(id);
     const other = twin(room);
     // 1 and "1" are one room in the cluster.
-    if (session && isShared(room) && room !== id && !(other !== undefined && session.socket.rooms.has(other))) {
+    if (
+      session &&
+      isShared(room) &&
+      room !== id &&
+      !(other !== undefined && session.socket.rooms.has(other))
+    ) {
       session.left(nameOf(room));
     }
   }
@@ -155,7 +168,10 @@ export class Replay {
   /** Writes an event to the selected sockets, each in its form. Every form is encoded at most once. */
   broadcast(event: LocalEvent, opts: BroadcastOptions): void {
     const { packets } = this.host;
-    const isPlain = event.offset === undefined ? this.legacy.size === 0 || !endsInMark(packets, event) : this.sessions.size === 0;
+    const isPlain =
+      event.offset === undefined
+        ? this.legacy.size === 0 || !endsInMark(packets, event)
+        : this.sessions.size === 0;
     if (isPlain) {
       this.host.broadcast(packetFor(packets, event, 0), opts);
     } else {

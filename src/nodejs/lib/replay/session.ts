@@ -51,7 +51,12 @@ export class Session {
     private readonly onAbort: () => void,
   ) {
     socket.conn.once("close", onAbort);
-    closeOnDrop(socket.conn, () => host.warn("dropped", "disconnected a client because uWebSockets.js dropped a message: raise `maxBackpressure`"));
+    closeOnDrop(socket.conn, () =>
+      host.warn(
+        "dropped",
+        "disconnected a client because uWebSockets.js dropped a message: raise `maxBackpressure`",
+      ),
+    );
     interleavePings(socket.conn);
     this.version = native.version;
     this.gate(native.gated() ? [null] : []);
@@ -103,7 +108,9 @@ export class Session {
     let request = 0;
     const { unreadable } = this;
     const verdict = new Promise<string | undefined>((resolve) => {
-      request = this.host.request(([reason]) => resolve(reason ?? (this.unreadable > unreadable ? LOST : undefined)));
+      request = this.host.request(([reason]) =>
+        resolve(reason ?? (this.unreadable > unreadable ? LOST : undefined)),
+      );
     });
     this.gate(this.native.rejoin(request, names, sinceMs));
     this.writeNewTickets();
@@ -135,7 +142,9 @@ export class Session {
   }
 
   private writeRecords(records: { head: string; payload: Buffer }[]): void {
-    this.write(records.map(({ head, payload }) => ({ body: payload, attachments: JSON.parse(head)[ATTACHMENTS] })));
+    this.write(
+      records.map(({ head, payload }) => ({ body: payload, attachments: JSON.parse(head)[ATTACHMENTS] })),
+    );
   }
 
   close(): void {
@@ -173,8 +182,13 @@ export class Session {
         control?.tickets?.forEach(([name, ticket]) => ticket === null && this.revoked.delete(name));
       }
       // A version-1 page removes the mark, which can leave a string at the end.
-      const needsTrailer = host.hasRecovery() && (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
-      socket.client.writeToEngine(packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(), {});
+      const needsTrailer =
+        host.hasRecovery() &&
+        (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
+      socket.client.writeToEngine(
+        packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(),
+        {},
+      );
     }
     this.uncredited += payloads.reduce((bytes, { body }) => bytes + body.length, 0);
     this.credit();
@@ -190,7 +204,10 @@ export class Session {
   /** The payload of a record, unless its sender has used a parser that this server cannot read. */
   private readable({ body, attachments }: Payload): Payload | undefined {
     try {
-      const payload = this.host.packets.open({ body: attachments.length > 0 ? Buffer.from(body) : body, attachments });
+      const payload = this.host.packets.open({
+        body: attachments.length > 0 ? Buffer.from(body) : body,
+        attachments,
+      });
       return this.awaitsReport ? this.withoutComplete(payload) : payload;
     } catch (error) {
       this.host.warn("parser", `roomcast left a message out of a replay: ${(error as Error).message}`);
@@ -204,13 +221,19 @@ export class Session {
   /** Corrects the verdicts that the engine had queued before it learned of an unreadable message. */
   private withoutComplete(payload: Payload): Payload {
     const { packets } = this.host;
-    const [name, control] = packets.decode(payload) as [unknown, { rejoined?: [RoomName, string | null][] } | undefined];
+    const [name, control] = packets.decode(payload) as [
+      unknown,
+      { rejoined?: [RoomName, string | null][] } | undefined,
+    ];
     if (name !== REPLAY_EVENT || !control?.rejoined) {
       return payload;
     }
     // The report covers all rooms, and so the whole namespace.
     this.awaitsReport = !control.rejoined.some(([room, reason]) => room === null && reason === LOST);
-    return packets.encode([name, { ...control, rejoined: control.rejoined.map(([room, reason]) => [room, reason ?? LOST]) }]);
+    return packets.encode([
+      name,
+      { ...control, rejoined: control.rejoined.map(([room, reason]) => [room, reason ?? LOST]) },
+    ]);
   }
 
   /** The page must have a ticket before it can tell that it has joined. The engine's own control only arrives in a later turn. */
@@ -242,7 +265,10 @@ export class Session {
   /** An application that removes a client disconnects it before the engine's control can arrive. */
   private writeRevoked(): void {
     if (this.revoked.size > 0 && this.stage === "connected") {
-      this.socket.packet({ type: EVENT, data: [REPLAY_EVENT, { tickets: Array.from(this.revoked, (name) => [name, null]) }] });
+      this.socket.packet({
+        type: EVENT,
+        data: [REPLAY_EVENT, { tickets: Array.from(this.revoked, (name) => [name, null]) }],
+      });
       this.revoked.clear();
     }
   }

@@ -10,7 +10,13 @@ export function closePort(server: HttpServer, close: () => void): void {
   const fd = server._handle?.fd ?? -1;
   const { closeListener } = getNative();
   // Workers share their port. Windows has no descriptors, and those of Deno and Bun are other numbers.
-  if (!closeListener || fd < 0 || cluster.isWorker || "deno" in process.versions || "bun" in process.versions) {
+  if (
+    !closeListener ||
+    fd < 0 ||
+    cluster.isWorker ||
+    "deno" in process.versions ||
+    "bun" in process.versions
+  ) {
     return close();
   }
   for (const accepted of closeListener(fd, close)) {

@@ -46,7 +46,11 @@ export function closeInOrder(io: Server, node: Node): void {
     const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
     // The HTTP server does not know the WebSockets that other servers forward.
     const confirmations = adapters.then(() => awaitConfirmations(io.engine));
-    const requests = Promise.all([finishRequests(io.httpServer), sticky.finish(node.departure.timeoutMs), confirmations]).then(() => {});
+    const requests = Promise.all([
+      finishRequests(io.httpServer),
+      sticky.finish(node.departure.timeoutMs),
+      confirmations,
+    ]).then(() => {});
     // The rest of a shutdown may take as long: once for requests, and once for the drain.
     quiet.endUntil(requests, 2 * node.departure.timeoutMs);
     const departed = node.departure.close(adapters, requests).finally(end);
@@ -61,7 +65,9 @@ export function closeInOrder(io: Server, node: Node): void {
       Promise.resolve(io.engine ? close(over) : over()).catch(reject);
     });
     // Socket.IO closes the HTTP server right after the adapters.
-    void closeAdapters(io, namespaces).then(() => nextTurn()).then(onAdaptersClosed);
+    void closeAdapters(io, namespaces)
+      .then(() => nextTurn())
+      .then(onAdaptersClosed);
     await Promise.all([closed.finally(() => ended), departed]);
   });
 }

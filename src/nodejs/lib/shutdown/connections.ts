@@ -44,7 +44,9 @@ export function refuseClients(io: object): () => void {
     if (!res) {
       // Without a listener, an error would end the process.
       socket.on("error", () => {});
-      socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () => socket.destroy());
+      socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () =>
+        socket.destroy(),
+      );
     } else if (!res.headersSent) {
       res.shouldKeepAlive = false;
       res.writeHead(503).end(REASON);

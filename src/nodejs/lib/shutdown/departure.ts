@@ -91,7 +91,9 @@ export class Departure<Host extends DepartureHost> {
     const queuedBytes = this.queuedBytes + payloadBytes + MESSAGE_BYTES;
     if (queuedBytes > this.node.options.queueBytes) {
       this.hasLost = true;
-      return this.node.dropped(new Error("this server is leaving the cluster, and the memory of queueBytes is used up"));
+      return this.node.dropped(
+        new Error("this server is leaving the cluster, and the memory of queueBytes is used up"),
+      );
     }
     this.queuedBytes = queuedBytes;
     if (this.queue.push(send) === 1) {
@@ -136,7 +138,10 @@ export class Departure<Host extends DepartureHost> {
       this.hasLost ||= emitter.hasLostAny();
     } else if (emitter) {
       this.hasLost = true;
-      this.node.warnings.warn("late", "messages emitted during io.close() are lost, because no server was found within ROOMCAST_DRAIN_TIMEOUT");
+      this.node.warnings.warn(
+        "late",
+        "messages emitted during io.close() are lost, because no server was found within ROOMCAST_DRAIN_TIMEOUT",
+      );
     }
     void emitter?.drain();
   }

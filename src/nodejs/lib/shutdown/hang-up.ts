@@ -70,7 +70,12 @@ export async function awaitConfirmations(engine: object | undefined): Promise<vo
  * @param transport - the WebSocket's transport, if it has one
  * @param packets - what that transport still has to send
  */
-export function endWebSocket(webSocket: WebSocket, close: () => void, transport?: Transport, packets: unknown[] = []): Promise<void> {
+export function endWebSocket(
+  webSocket: WebSocket,
+  close: () => void,
+  transport?: Transport,
+  packets: unknown[] = [],
+): Promise<void> {
   const socket = webSocket._socket;
   const canPing = socket?.end && webSocket.ping && webSocket.on && webSocket.once;
   let isOpen = true;
@@ -187,7 +192,12 @@ function omitCloseFrame(session: Connection): void {
 }
 
 function omitClosePacket(transport: Transport): void {
-  wrap(transport, "write", (write) => (payload, options) => write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options));
+  wrap(
+    transport,
+    "write",
+    (write) => (payload, options) =>
+      write(typeof payload === "string" ? withoutClosePacket(payload) : payload, options),
+  );
 }
 
 /** A payload with messages stays readable. The client's next poll then fails, because its session is unknown. */

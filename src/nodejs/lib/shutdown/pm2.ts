@@ -17,9 +17,13 @@ export function checkPm2(): void {
   }
   const { env, platform } = process;
   if (!Number(env.kill_timeout) && !Number(env.PM2_KILL_TIMEOUT)) {
-    warn("PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000, or set kill_timeout in its ecosystem file");
+    warn(
+      "PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000, or set kill_timeout in its ecosystem file",
+    );
   }
   if (platform === "win32" && env.shutdown_with_message !== "true" && !env.PM2_KILL_USE_MESSAGE) {
-    warn("on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message");
+    warn(
+      "on Windows, PM2 kills this process without a graceful shutdown: start it with --shutdown-with-message",
+    );
   }
 }

@@ -60,9 +60,15 @@ export class Workers {
     await exited;
     const { pid, exitCode, signalCode } = worker.process;
     if (signalCode === "SIGTERM" || signalCode === "SIGINT") {
-      this.report("signal", `worker ${pid} was killed by ${signalCode}: unless it was still starting, it lacks a call of \`closeOnSignal(io)\``);
+      this.report(
+        "signal",
+        `worker ${pid} was killed by ${signalCode}: unless it was still starting, it lacks a call of \`closeOnSignal(io)\``,
+      );
     } else if (exitCode === null || !NORMAL_EXITS.includes(exitCode)) {
-      this.report("failure", `worker ${pid} ended with ${signalCode ?? `code ${exitCode}`} during the graceful shutdown: see its log`);
+      this.report(
+        "failure",
+        `worker ${pid} ended with ${signalCode ?? `code ${exitCode}`} during the graceful shutdown: see its log`,
+      );
     }
   }
 

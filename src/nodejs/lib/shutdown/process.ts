@@ -82,7 +82,10 @@ class Shutdown {
     this.beganAt = performance.now();
     const deadlineMs = Math.max(...this.participants.map(({ deadlineMs }) => deadlineMs));
     // This timer also keeps the process running while a step waits for a promise that never settles.
-    setTimeout(() => this.onDeadline(deadlineMs), Math.min(deadlineMs + (this.workers.count > 0 ? PRIMARY_MS : 0), LONGEST_MS));
+    setTimeout(
+      () => this.onDeadline(deadlineMs),
+      Math.min(deadlineMs + (this.workers.count > 0 ? PRIMARY_MS : 0), LONGEST_MS),
+    );
     keepLastWarnings();
     process.on("exit", () => this.onExit());
     void this.run();
@@ -123,7 +126,10 @@ class Shutdown {
 
   private onDeadline(deadlineMs: number): void {
     const { name, remedy } = this.step!;
-    this.abort(`the graceful shutdown was still waiting for ${name} after ${deadlineMs} ms: ${remedy}, or raise deadlineMs`, 1);
+    this.abort(
+      `the graceful shutdown was still waiting for ${name} after ${deadlineMs} ms: ${remedy}, or raise deadlineMs`,
+      1,
+    );
   }
 
   private abort(reason: string, code: number): void {
@@ -140,8 +146,13 @@ class Shutdown {
     await nextTurn();
     await waitForLogger(LOG_MS);
     // Pipes and PM2's log files are written asynchronously.
-    const unwritten = [process.stdout, process.stderr].filter((stream) => stream.writableLength > 0 || isUnderPm2());
-    await Promise.race([Promise.all(unwritten.map((stream) => new Promise((resolve) => stream.write("", resolve)))), sleep(OUTPUT_MS)]);
+    const unwritten = [process.stdout, process.stderr].filter(
+      (stream) => stream.writableLength > 0 || isUnderPm2(),
+    );
+    await Promise.race([
+      Promise.all(unwritten.map((stream) => new Promise((resolve) => stream.write("", resolve)))),
+      sleep(OUTPUT_MS),
+    ]);
     // The signal is not raised again, because process 1 of a container would ignore it.
     process.exit(code ?? process.exitCode);
   }
@@ -151,7 +162,9 @@ class Shutdown {
     if (!process.connected && !cluster.worker?.exitedAfterDisconnect) {
       this.isExiting = true;
       // It is too late for a warning.
-      reportAtExit("roomcast: this worker exits without a graceful shutdown, because its primary has ended: call `closeOnSignal(cluster)` there");
+      reportAtExit(
+        "roomcast: this worker exits without a graceful shutdown, because its primary has ended: call `closeOnSignal(cluster)` there",
+      );
     }
   }
 

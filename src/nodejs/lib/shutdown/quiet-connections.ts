@@ -52,8 +52,11 @@ export class QuietConnections {
   /** Replaces `closeIdleConnections`, which resets the requests that are under way, and truncates the responses that are being written. */
   endIdle(): void {
     [...this.open].filter(isDownloading).forEach((socket) => this.downloads.add(socket));
-    const idle = [...this.open].filter(isKeptAlive).map((socket) => ({ socket, bytesRead: socket.bytesRead }));
-    const end = (): void => idle.forEach(({ socket, bytesRead }) => socket.bytesRead === bytesRead && socket.destroy());
+    const idle = [...this.open]
+      .filter(isKeptAlive)
+      .map((socket) => ({ socket, bytesRead: socket.bytesRead }));
+    const end = (): void =>
+      idle.forEach(({ socket, bytesRead }) => socket.bytesRead === bytesRead && socket.destroy());
     // After a stall, the timer comes before the reads.
     setTimeout(() => setImmediate(end), REQUEST_MS).unref();
   }
@@ -107,7 +110,11 @@ function isUnused(socket: Socket): boolean {
 function check(socket: Socket, previous: Check | undefined): Check {
   const sentBytes = countSent(socket);
   const isQuiet = previous && !(previous.isWriting && sentBytes > previous.sentBytes);
-  return { sentBytes, isWriting: socket.writableLength > 0, quietMs: isQuiet ? previous.quietMs + QUIET_MS : 0 };
+  return {
+    sentBytes,
+    isWriting: socket.writableLength > 0,
+    quietMs: isQuiet ? previous.quietMs + QUIET_MS : 0,
+  };
 }
 
 /** The bytes that the kernel has taken. The public counters, and those of the TLS layer, stay the same until a whole write has finished. */
@@ -119,7 +126,9 @@ function countSent(socket: Socket): number {
 
 /** The HTTP/1 connections that a server has already, from the private list behind `closeIdleConnections`. */
 function connectionsOf(httpServer: Server): Socket[] {
-  const key = Object.getOwnPropertySymbols(httpServer).find(({ description }) => description === "http.server.connections");
+  const key = Object.getOwnPropertySymbols(httpServer).find(
+    ({ description }) => description === "http.server.connections",
+  );
   const list: { all?(): { socket?: Socket | null }[] } | undefined = key && Reflect.get(httpServer, key);
   return list?.all?.().flatMap(({ socket }) => socket ?? []) ?? [];
 }

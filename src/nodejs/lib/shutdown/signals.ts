@@ -37,14 +37,21 @@ const HOOKS = ["beforeClose", "afterClose"];
  *
  * @param target - a Socket.IO server, or the module `node:cluster` in a primary that has none
  */
-export function closeOnSignal(target: SocketIoServer | { readonly isPrimary: boolean }, options: ShutdownOptions = {}): void {
+export function closeOnSignal(
+  target: SocketIoServer | { readonly isPrimary: boolean },
+  options: ShutdownOptions = {},
+): void {
   const io = isServer(target) ? target : undefined;
   if (!io && typeof (target as { isPrimary?: unknown } | undefined)?.isPrimary !== "boolean") {
-    throw new TypeError("expected a Socket.IO server: write `closeOnSignal(io)`, or `closeOnSignal(cluster)` in a primary that has none");
+    throw new TypeError(
+      "expected a Socket.IO server: write `closeOnSignal(io)`, or `closeOnSignal(cluster)` in a primary that has none",
+    );
   }
   checkOptions(options);
   if (!isMainThread) {
-    throw new Error("a worker thread receives no signals: send it a message, on which it calls `closeInSlices(io)` and `io.close()`");
+    throw new Error(
+      "a worker thread receives no signals: send it a message, on which it calls `closeInSlices(io)` and `io.close()`",
+    );
   }
   const { beforeClose, afterClose, deadlineMs = 28_000, ...slices } = options;
   joinShutdown({
@@ -64,7 +71,9 @@ function isServer(target: any): target is SocketIoServer {
 /** Mistakes show at the start, not at the first shutdown. */
 function checkOptions(options: ShutdownOptions): void {
   if (typeof options !== "object" || options === null) {
-    throw new TypeError("expected an object of options: for your own clean-up, write `closeOnSignal(io, { afterClose })`");
+    throw new TypeError(
+      "expected an object of options: for your own clean-up, write `closeOnSignal(io, { afterClose })`",
+    );
   }
   for (const [name, value] of Object.entries(options)) {
     if (HOOKS.includes(name)) {
@@ -72,7 +81,9 @@ function checkOptions(options: ShutdownOptions): void {
         throw new TypeError(`invalid ${name}: expected a function, not ${value}`);
       }
     } else if (!DURATIONS_AND_COUNTS.includes(name)) {
-      throw new TypeError(`unknown option ${name}: expected one of ${[...HOOKS, ...DURATIONS_AND_COUNTS].join(", ")}`);
+      throw new TypeError(
+        `unknown option ${name}: expected one of ${[...HOOKS, ...DURATIONS_AND_COUNTS].join(", ")}`,
+      );
     } else if (value !== undefined && (typeof value !== "number" || !(value >= 0))) {
       throw new TypeError(`invalid ${name}: expected a number that is not negative, not ${value}`);
     }
@@ -86,7 +97,10 @@ async function closeServer(io: SocketIoServer): Promise<void> {
     return new Promise((resolve, reject) => void Promise.resolve(io.close(() => resolve())).catch(reject));
   }
   // `io.close()` does not drain a node that the application has created, and an endless request must not prevent the handover of its replay log.
-  const timer = setTimeout(() => node.departure.isDue || void node.drain(), Math.min(node.departure.timeoutMs, LONGEST_MS));
+  const timer = setTimeout(
+    () => node.departure.isDue || void node.drain(),
+    Math.min(node.departure.timeoutMs, LONGEST_MS),
+  );
   try {
     await io.close();
   } finally {

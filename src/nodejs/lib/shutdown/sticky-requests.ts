@@ -30,7 +30,9 @@ export class StickyRequests {
     const responses = [...this.running];
     while (responses.some((response) => this.running.has(response))) {
       if (performance.now() >= end) {
-        return warn("io.close() no longer waits for running HTTP requests: end them before it, or raise ROOMCAST_DRAIN_TIMEOUT");
+        return warn(
+          "io.close() no longer waits for running HTTP requests: end them before it, or raise ROOMCAST_DRAIN_TIMEOUT",
+        );
       }
       await sleep(POLL_MS);
     }

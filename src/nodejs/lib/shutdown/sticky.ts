@@ -76,7 +76,12 @@ export function takeOverClients(engine: Engine | undefined): void {
 
 /** Whether `setupWorker` was called for this engine.io server. */
 export function isSticky(engine: Engine | undefined): engine is Engine {
-  return cluster.isWorker && Boolean(engine?.listeners?.("connection").some((listener) => String(listener).includes("sticky:connection")));
+  return (
+    cluster.isWorker &&
+    Boolean(
+      engine?.listeners?.("connection").some((listener) => String(listener).includes("sticky:connection")),
+    )
+  );
 }
 
 /** Changes this worker's count in the primary. The first batch is sent at once. */
@@ -89,7 +94,10 @@ async function report(change: number): Promise<void> {
   while (unreported !== 0 && process.connected) {
     const count = Math.min(Math.abs(unreported), BATCH);
     // With one id for all, the primary stores a single entry. No real session has an id of this form.
-    const message = { type: unreported > 0 ? "sticky:connection" : "sticky:disconnection", data: `roomcast:closing:${process.pid}` };
+    const message = {
+      type: unreported > 0 ? "sticky:connection" : "sticky:disconnection",
+      data: `roomcast:closing:${process.pid}`,
+    };
     unreported -= Math.sign(unreported) * count;
     for (let sent = 0; sent < count; sent++) {
       // Without a callback, a closed channel would be an uncaught error.

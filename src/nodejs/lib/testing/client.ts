@@ -46,17 +46,27 @@ export class TestClient {
   async emitWithAck(event: string, ...data: unknown[]): Promise<any> {
     let response: unknown[] | undefined;
     this.socket.emit(event, ...data, (...args: unknown[]) => (response = args));
-    await this.wait(() => response !== undefined, () => `${this.server()}: ${this.name} got no acknowledgement of ${JSON.stringify(event)}`);
+    await this.wait(
+      () => response !== undefined,
+      () => `${this.server()}: ${this.name} got no acknowledgement of ${JSON.stringify(event)}`,
+    );
     return response?.[0];
   }
 
   /** Takes the oldest event of this name, or waits for one. Resolves with its argument, or with an array if it has several. */
   async next(event: string): Promise<any> {
     const find = (): number => this.events.findIndex(([name]) => name === event);
-    const others = (): string => [...new Set(this.events.map(([name]) => JSON.stringify(name)))].join(", ") || "none";
-    await this.wait(() => this.isFull || find() >= 0, () => `${this.server()}: no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`);
+    const others = (): string =>
+      [...new Set(this.events.map(([name]) => JSON.stringify(name)))].join(", ") || "none";
+    await this.wait(
+      () => this.isFull || find() >= 0,
+      () =>
+        `${this.server()}: no event ${JSON.stringify(event)} came to ${this.name}; other events: ${others()}`,
+    );
     if (this.isFull) {
-      throw new Error(`${this.server()}: ${this.name} has received more than ${MAX_EVENTS} events that the test has not taken`);
+      throw new Error(
+        `${this.server()}: ${this.name} has received more than ${MAX_EVENTS} events that the test has not taken`,
+      );
     }
     const [[, ...data]] = this.events.splice(find(), 1);
     return data.length > 1 ? data : data[0];

@@ -19,8 +19,14 @@ export class Hosts {
 
   /** Returns the host of this name, which may be new. */
   async open(name: string): Promise<Host> {
-    if (typeof name !== "string" || !/^[^\p{Cc}\p{Cs}]+$/u.test(name) || Buffer.byteLength(name) > MAX_NAME_BYTES) {
-      throw new TypeError(`invalid host ${inspect(name)}: expected a name of 1 to ${MAX_NAME_BYTES} bytes, without control characters`);
+    if (
+      typeof name !== "string" ||
+      !/^[^\p{Cc}\p{Cs}]+$/u.test(name) ||
+      Buffer.byteLength(name) > MAX_NAME_BYTES
+    ) {
+      throw new TypeError(
+        `invalid host ${inspect(name)}: expected a name of 1 to ${MAX_NAME_BYTES} bytes, without control characters`,
+      );
     }
     if (!this.known.has(name) && this.known.size === MAX_HOSTS) {
       throw new RangeError(`a cluster has at most ${MAX_HOSTS} hosts: use one of the existing names`);
@@ -34,7 +40,9 @@ export class Hosts {
   find(name: string): Host {
     const host = this.known.get(name);
     if (!host) {
-      throw new RangeError(`there is no host ${inspect(name)}: expected one of ${inspect([...this.known.keys()])}`);
+      throw new RangeError(
+        `there is no host ${inspect(name)}: expected one of ${inspect([...this.known.keys()])}`,
+      );
     }
     return host;
   }
@@ -49,7 +57,10 @@ async function checkAddress({ name, ip }: Host): Promise<void> {
       throw cause;
     }
     const remedy = `add one for each host, on macOS with \`sudo ifconfig lo0 alias ${ip} up\``;
-    throw new Error(`the host ${inspect(name)} needs the loopback address ${ip}, which this system lacks: ${remedy}`, { cause });
+    throw new Error(
+      `the host ${inspect(name)} needs the loopback address ${ip}, which this system lacks: ${remedy}`,
+      { cause },
+    );
   } finally {
     socket.close();
   }

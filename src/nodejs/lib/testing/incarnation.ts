@@ -29,11 +29,15 @@ export class Incarnation<T extends Served> {
     const io = (served && ("io" in served ? served.io : served)) as SocketIoServer;
     const http = (io as { httpServer?: HttpServer } | undefined)?.httpServer;
     if (!http) {
-      throw new TypeError(`${id}: the function has to return its Socket.IO server, or an object with it as \`io\`, on an HTTP server of Node.js`);
+      throw new TypeError(
+        `${id}: the function has to return its Socket.IO server, or an object with it as \`io\`, on an HTTP server of Node.js`,
+      );
     }
     this.io = io;
     this.http = http;
-    http.on("connection", (socket: Socket) => this.connections.add(socket.once("close", () => this.connections.delete(socket))));
+    http.on("connection", (socket: Socket) =>
+      this.connections.add(socket.once("close", () => this.connections.delete(socket))),
+    );
     const { node } = io.of("/").adapter as { node?: unknown };
     this.node = node instanceof Node ? node : undefined;
     if (!this.node) {
@@ -41,10 +45,17 @@ export class Incarnation<T extends Served> {
       return;
     }
     const others = this.node.members().slice(1);
-    trace.add(id, others.length > 0 ? `started, and has met ${others.map((member) => member.id).join(", ")}` : "started alone");
+    trace.add(
+      id,
+      others.length > 0
+        ? `started, and has met ${others.map((member) => member.id).join(", ")}`
+        : "started alone",
+    );
     this.node.on("join", (member) => trace.add(id, `has met ${member.id}`));
     this.node.on("state", (member) => trace.add(id, `${member.id} is ${member.state}`));
-    this.node.on("lost", (gap) => trace.add(id, `lost ${gap.messages} messages ${gap.outgoing ? "to" : "from"} ${gap.id}`));
+    this.node.on("lost", (gap) =>
+      trace.add(id, `lost ${gap.messages} messages ${gap.outgoing ? "to" : "from"} ${gap.id}`),
+    );
   }
 
   /** `undefined` until the server listens. */

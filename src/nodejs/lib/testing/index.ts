@@ -71,13 +71,21 @@ export class Cluster<T extends Served = Served> {
   }
 
   /** Starts the servers, and waits until they are linked. Call `close()` at the end, or use `run`. */
-  static async start<T extends Served>(count: number, serve: Serve<T>, options: ClusterOptions = {}): Promise<Cluster<T>> {
+  static async start<T extends Served>(
+    count: number,
+    serve: Serve<T>,
+    options: ClusterOptions = {},
+  ): Promise<Cluster<T>> {
     const { timeoutMs = 10_000, hosts } = options;
     if (!Number.isInteger(count) || count < 1 || typeof serve !== "function") {
-      throw new TypeError("expected a number of servers, and a function that starts one: Cluster.start(3, serve)");
+      throw new TypeError(
+        "expected a number of servers, and a function that starts one: Cluster.start(3, serve)",
+      );
     }
     if (hosts !== undefined && !(Array.isArray(hosts) && hosts.length === count)) {
-      throw new TypeError(`invalid option hosts: expected an array with a name for each of the ${count} servers, not ${JSON.stringify(hosts)}`);
+      throw new TypeError(
+        `invalid option hosts: expected an array with a name for each of the ${count} servers, not ${JSON.stringify(hosts)}`,
+      );
     }
     const cluster = new Cluster(count, serve, timeoutMs);
     try {
@@ -96,7 +104,12 @@ export class Cluster<T extends Served = Served> {
   }
 
   /** Starts a cluster for a test, and closes it afterwards. Any error of the test gets the trace of the cluster. */
-  static async run<T extends Served>(count: number, serve: Serve<T>, test: (cluster: Cluster<T>) => unknown, options?: ClusterOptions): Promise<void> {
+  static async run<T extends Served>(
+    count: number,
+    serve: Serve<T>,
+    test: (cluster: Cluster<T>) => unknown,
+    options?: ClusterOptions,
+  ): Promise<void> {
     const cluster = await Cluster.start(count, serve, options);
     try {
       await test(cluster);
@@ -122,20 +135,38 @@ export class Cluster<T extends Served = Served> {
     const { namespace = "/", prepare, ...socketOptions } = options;
     const name = `client ${this.clients.length}`;
     const defaults = { transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200 };
-    const socket = loadClient()(this.url(server) + namespace, { ...defaults, ...socketOptions, forceNew: true, autoConnect: false });
+    const socket = loadClient()(this.url(server) + namespace, {
+      ...defaults,
+      ...socketOptions,
+      forceNew: true,
+      autoConnect: false,
+    });
     prepare?.(socket);
-    const client = new TestClient(socket, name, () => `s${server}`, (condition, describe) => this.wait(condition, describe));
+    const client = new TestClient(
+      socket,
+      name,
+      () => `s${server}`,
+      (condition, describe) => this.wait(condition, describe),
+    );
     this.clients.push(client);
     let refusal = "";
     socket.on("connect", () => this.events.add(`s${server}`, `${name} has connected`));
-    socket.on("disconnect", (reason: string) => this.events.add(`s${server}`, `${name} has disconnected: ${reason}`));
+    socket.on("disconnect", (reason: string) =>
+      this.events.add(`s${server}`, `${name} has disconnected: ${reason}`),
+    );
     socket.on("connect_error", (error: Error) => (refusal = `: ${error.message}`));
     socket.io.on("reconnect_attempt", () => {
-      server = this.servers.map((_, step) => (server + step) % this.servers.length).find((next) => this.servers[next]) ?? server;
+      server =
+        this.servers
+          .map((_, step) => (server + step) % this.servers.length)
+          .find((next) => this.servers[next]) ?? server;
       socket.io.uri = this.servers[server]?.url ?? socket.io.uri;
     });
     socket.connect();
-    await this.wait(() => socket.connected, () => `${name} did not connect to s${server}${refusal}`);
+    await this.wait(
+      () => socket.connected,
+      () => `${name} did not connect to s${server}${refusal}`,
+    );
     return client;
   }
 
@@ -146,7 +177,10 @@ export class Cluster<T extends Served = Served> {
 
   /** Drops all packets from and to a server, until `heal()`. Its clients still reach it. */
   isolate(server: number): Promise<void> {
-    return this.partition([server], [...this.servers.keys()].filter((other) => other !== server));
+    return this.partition(
+      [server],
+      [...this.servers.keys()].filter((other) => other !== server),
+    );
   }
 
   /** Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal()`. */
@@ -185,8 +219,12 @@ export class Cluster<T extends Served = Served> {
     const isThere = (server: number): boolean => this.placement[server].ip === ip;
     this.events.add("*", `the host ${host} is powered off`);
     this.hasLostPower = true;
-    const running = [...this.addresses.keys()].filter(isThere).map((server) => this.take(server, "loses power"));
-    const leaving = [...this.leaving].filter(([, server]) => isThere(server)).map(([incarnation]) => incarnation);
+    const running = [...this.addresses.keys()]
+      .filter(isThere)
+      .map((server) => this.take(server, "loses power"));
+    const leaving = [...this.leaving]
+      .filter(([, server]) => isThere(server))
+      .map(([incarnation]) => incarnation);
     // The end of their shutdown must not close the port of a successor.
     leaving.forEach((incarnation) => this.leaving.delete(incarnation));
     await this.relay.execute({ type: "powerOff", ip });
@@ -200,7 +238,10 @@ export class Cluster<T extends Served = Served> {
     await closeInSlices(incarnation.io as unknown as Parameters<typeof closeInSlices>[0]);
     try {
       const closed = Promise.resolve(incarnation.io.close()).then(() => true);
-      await this.wait(() => closed, () => `${incarnation.id} did not close: is an HTTP response still open?`);
+      await this.wait(
+        () => closed,
+        () => `${incarnation.id} did not close: is an HTTP response still open?`,
+      );
       await incarnation.node?.drain();
     } catch (error) {
       await incarnation.kill();
@@ -235,10 +276,19 @@ export class Cluster<T extends Served = Served> {
 
   /** Waits until all running servers are ready, and list exactly each other as live. */
   converged(): Promise<void> {
-    const live = ({ node }: Incarnation<T>): string => String(node?.members().filter(({ state }) => state === "live").map(({ id }) => id).sort());
+    const live = ({ node }: Incarnation<T>): string =>
+      String(
+        node
+          ?.members()
+          .filter(({ state }) => state === "live")
+          .map(({ id }) => id)
+          .sort(),
+      );
     const lagging = (): Incarnation<T> | undefined => {
       const servers = this.servers.filter((server): server is Incarnation<T> => server?.node !== undefined);
-      return servers.find((server) => live(server) !== String(servers.map(({ id }) => id).sort()) || server.node?.whyNotReady());
+      return servers.find(
+        (server) => live(server) !== String(servers.map(({ id }) => id).sort()) || server.node?.whyNotReady(),
+      );
     };
     const describe = (server = lagging()): string =>
       `the servers have not converged${server ? `: ${server.id} lists ${live(server)} as live` : ""}. Does the function pass its options to createAdapter?`;
@@ -248,7 +298,9 @@ export class Cluster<T extends Served = Served> {
   /** Waits until a condition holds. */
   eventually(condition: () => unknown, what = String(condition)): Promise<void> {
     if (typeof condition !== "function" || typeof what !== "string") {
-      throw new TypeError("expected a function, and perhaps a text: `timeoutMs` is an option of `Cluster.run` and `Cluster.start`");
+      throw new TypeError(
+        "expected a function, and perhaps a text: `timeoutMs` is an option of `Cluster.run` and `Cluster.start`",
+      );
     }
     return this.wait(condition, () => `this did not become true: ${what}`);
   }
@@ -274,7 +326,9 @@ export class Cluster<T extends Served = Served> {
       await this.relay.execute({ type: "heal" });
     } finally {
       // After a power-off, a drain would wait for the silent servers until its timeout.
-      const ends = this.servers.splice(0).map((incarnation) => (this.hasLostPower ? incarnation?.kill() : incarnation?.close()));
+      const ends = this.servers
+        .splice(0)
+        .map((incarnation) => (this.hasLostPower ? incarnation?.kill() : incarnation?.close()));
       await Promise.all(ends).finally(() => this.relay.close());
     }
   }
@@ -284,14 +338,28 @@ export class Cluster<T extends Served = Served> {
     const ip = host?.ip ?? "127.0.0.1";
     const { inside, outside } = await this.relay.execute({ type: "open", server, ip });
     const [id, advertise] = [`s${server}`, `${ip}:${outside}`];
-    const options = { id, cluster: "test", secret: this.secret, listen: `127.0.0.1:${inside}`, advertise, seeds: [advertise, ...this.addresses.values()] };
+    const options = {
+      id,
+      cluster: "test",
+      secret: this.secret,
+      listen: `127.0.0.1:${inside}`,
+      advertise,
+      seeds: [advertise, ...this.addresses.values()],
+    };
     if (host) {
       this.events.add(id, `starts on the host ${host.name}`);
     }
-    const incarnation = new Incarnation(id, await this.serve(host ? { ...options, failureDomain: host.name } : options), this.events);
+    const incarnation = new Incarnation(
+      id,
+      await this.serve(host ? { ...options, failureDomain: host.name } : options),
+      this.events,
+    );
     this.servers[server] = incarnation;
     this.addresses.set(server, advertise);
-    await this.wait(() => incarnation.url, () => `${id} does not listen: the function has to call listen(0)`);
+    await this.wait(
+      () => incarnation.url,
+      () => `${id} does not listen: the function has to call listen(0)`,
+    );
   }
 
   private take(server: number, what: string): Incarnation<T> {
@@ -306,7 +374,16 @@ export class Cluster<T extends Served = Served> {
     this.check(...one, ...other);
     checkRule(rule);
     this.events.add("*", `between [${one}] and [${other}]: ${what}`);
-    const paths = one.flatMap((a) => other.flatMap((b): [number, number][] => (a === b ? [] : [[a, b], [b, a]])));
+    const paths = one.flatMap((a) =>
+      other.flatMap((b): [number, number][] =>
+        a === b
+          ? []
+          : [
+              [a, b],
+              [b, a],
+            ],
+      ),
+    );
     await this.relay.execute({ type: "rule", paths, rule, adds: true });
   }
 
@@ -324,7 +401,9 @@ export class Cluster<T extends Served = Served> {
       throw new Error("the cluster is closed");
     }
     for (const server of servers.filter((server) => !(Number.isInteger(server) && server in this.servers))) {
-      throw new RangeError(`there is no server ${server}: expected a number from 0 to ${this.servers.length - 1}`);
+      throw new RangeError(
+        `there is no server ${server}: expected a number from 0 to ${this.servers.length - 1}`,
+      );
     }
   }
 
@@ -339,11 +418,17 @@ export class Cluster<T extends Served = Served> {
     const end = performance.now() + this.timeoutMs;
     let timer: NodeJS.Timeout | undefined;
     // The condition may return a promise that never settles.
-    const late = new Promise<false>((resolve) => (timer = setTimeout(resolve, this.timeoutMs + POLL_MS, false)));
+    const late = new Promise<false>(
+      (resolve) => (timer = setTimeout(resolve, this.timeoutMs + POLL_MS, false)),
+    );
     try {
       for (; !(await Promise.race([condition(), late])); await sleep(POLL_MS)) {
         if (performance.now() > end || this.closing) {
-          throw this.withTrace(new Error(`${describe()} (${this.closing ? "the cluster is closed" : `waited ${this.timeoutMs} ms`})`));
+          throw this.withTrace(
+            new Error(
+              `${describe()} (${this.closing ? "the cluster is closed" : `waited ${this.timeoutMs} ms`})`,
+            ),
+          );
         }
       }
     } finally {
@@ -360,7 +445,11 @@ export class Cluster<T extends Served = Served> {
     // Test runners print either the message or the stack.
     const { message, stack } = error;
     Reflect.set(error, "message", message + trace);
-    Reflect.set(error, "stack", stack?.includes(message) ? stack.replace(message, () => message + trace) : stack + trace);
+    Reflect.set(
+      error,
+      "stack",
+      stack?.includes(message) ? stack.replace(message, () => message + trace) : stack + trace,
+    );
     // Jest prints this instead.
     Reflect.set(error.matcherResult ?? {}, "message", message + trace);
     return error;
@@ -371,12 +460,17 @@ function checkRule(rule: Rule): void {
   const types: Record<string, string> = { cut: "boolean", loss: "number", delayMs: "number" };
   for (const [name, value] of Object.entries(rule)) {
     if (!(name in types) || (value !== undefined && typeof value !== types[name])) {
-      throw new TypeError(`invalid rule ${JSON.stringify(rule)}: expected { cut: boolean, loss: number, delayMs: number }, or some of these`);
+      throw new TypeError(
+        `invalid rule ${JSON.stringify(rule)}: expected { cut: boolean, loss: number, delayMs: number }, or some of these`,
+      );
     }
   }
 }
 
-type Connect = (url: string, options: object) => ClientSocket & { io: { uri: string; on(event: string, listener: () => void): unknown } };
+type Connect = (
+  url: string,
+  options: object,
+) => ClientSocket & { io: { uri: string; on(event: string, listener: () => void): unknown } };
 
 /** The client is the user's dependency, and only needed for `Cluster.client`. */
 function loadClient(): Connect {
@@ -384,6 +478,9 @@ function loadClient(): Connect {
     // eslint-disable-next-line @typescript-eslint/no-require-imports -- a static import would make the package necessary for all tests
     return require(require.resolve("socket.io-client", { paths: [process.cwd(), __dirname] })).io;
   } catch (cause) {
-    throw new Error("`cluster.client` needs the official client: run `npm install --save-dev socket.io-client`", { cause });
+    throw new Error(
+      "`cluster.client` needs the official client: run `npm install --save-dev socket.io-client`",
+      { cause },
+    );
   }
 }

@@ -78,7 +78,9 @@ async function execute(command: Command): Promise<Ports | undefined> {
       powerOff(command.ip);
       return undefined;
     case "rule":
-      command.paths.forEach(([from, to]) => rules.set(`${from} ${to}`, { ...(command.adds && rules.get(`${from} ${to}`)), ...command.rule }));
+      command.paths.forEach(([from, to]) =>
+        rules.set(`${from} ${to}`, { ...(command.adds && rules.get(`${from} ${to}`)), ...command.rule }),
+      );
       return undefined;
     case "heal":
       rules.clear();

@@ -20,6 +20,9 @@ export class Trace {
   }
 
   toString(): string {
-    return [...(this.dropped > 0 ? [`(${this.dropped} earlier entries are left out)`] : []), ...this.entries].join("\n");
+    return [
+      ...(this.dropped > 0 ? [`(${this.dropped} earlier entries are left out)`] : []),
+      ...this.entries,
+    ].join("\n");
   }
 }

@@ -67,7 +67,9 @@ export class Batch implements Packet {
 
   /** The ordinary packets that it stands for. */
   unpack(): Packet[] {
-    return (this.unpacked ??= this.buffers().flatMap(fromFrames).map((data) => ({ type: "message", options: { compress: true }, data })));
+    return (this.unpacked ??= this.buffers()
+      .flatMap(fromFrames)
+      .map((data) => ({ type: "message", options: { compress: true }, data })));
   }
 }
 

@@ -132,7 +132,10 @@ export class Broadcasts {
   begin<S extends Socket>(opts: BroadcastOptions): Delivery<S> {
     const busy = this.choosePath(opts);
     return {
-      forEach: (visit) => (busy ? this.forEach(opts, busy, visit as Visitor) : this.from("local", () => this.adapter["apply"](opts, visit))),
+      forEach: (visit) =>
+        busy
+          ? this.forEach(opts, busy, visit as Visitor)
+          : this.from("local", () => this.adapter["apply"](opts, visit)),
       writer: (packet) => this.writer(this.encode(packet, opts, busy), busy),
     };
   }
@@ -214,7 +217,10 @@ export class Broadcasts {
   }
 
   /** The function returns whether the message went into a batch. */
-  private writer({ parts, options, message }: Encoded, busy: Busy | undefined): (socket: Socket, outlet?: Outlet) => boolean {
+  private writer(
+    { parts, options, message }: Encoded,
+    busy: Busy | undefined,
+  ): (socket: Socket, outlet?: Outlet) => boolean {
     const { writes } = this;
     if (!busy) {
       return (socket) => {

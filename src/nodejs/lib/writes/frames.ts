@@ -17,14 +17,16 @@ export function textFrame(text: string): Buffer {
 }
 
 export function toFrames(parts: Part[]): Buffer {
-  const frames = parts.map((part) => (typeof part === "string" ? textFrame(`4${part}`) : binaryFrame(toBuffer(part))));
+  const frames = parts.map((part) =>
+    typeof part === "string" ? textFrame(`4${part}`) : binaryFrame(toBuffer(part)),
+  );
   return frames.length === 1 ? frames[0] : Buffer.concat(frames);
 }
 
 /** The inverse of `toFrames`, for parts below 64 KiB. */
 export function fromFrames(frames: Buffer): Part[] {
   const parts: Part[] = [];
-  for (let at = 0; at < frames.length; ) {
+  for (let at = 0; at < frames.length;) {
     const isShort = frames[at + 1] < 126;
     const start = at + (isShort ? 2 : 4);
     const end = start + (isShort ? frames[at + 1] : frames.readUInt16BE(at + 2));

@@ -67,7 +67,10 @@ export class Writes {
     }
     this.engines.add(engine);
     joinFlushes(engine);
-    engine.on("newListener", (event) => event === "flush" && clientsOf(engine).forEach((conn) => this.outlets.get(conn)?.unpack()));
+    engine.on(
+      "newListener",
+      (event) => event === "flush" && clientsOf(engine).forEach((conn) => this.outlets.get(conn)?.unpack()),
+    );
   }
 
   /** The sockets of all namespaces on a connection have the same one. */

@@ -48,7 +48,11 @@ export class Members {
   }
 
   /** `busy` is the selected room that gets a mirror. */
-  forEach({ rooms, except }: BroadcastOptions, busy: Ids, action: (socket: Socket, outlet: Outlet) => void): void {
+  forEach(
+    { rooms, except }: BroadcastOptions,
+    busy: Ids,
+    action: (socket: Socket, outlet: Outlet) => void,
+  ): void {
     const { adapter } = this;
     const visit = ++this.lastVisit;
     except?.forEach((room) => adapter.rooms.get(room)?.forEach((id) => (this.member(id).visit = visit)));

@@ -39,7 +39,13 @@ export class Outlet {
     const { batch, conn } = this;
     const queue = conn.writeBuffer;
     const last = queue.length - 1;
-    if (last >= 0 && queue[last] === batch && this.turn === this.host.turn && conn.write === this.write && message.fits(batch)) {
+    if (
+      last >= 0 &&
+      queue[last] === batch &&
+      this.turn === this.host.turn &&
+      conn.write === this.write &&
+      message.fits(batch)
+    ) {
       queue[last] = this.batch = message.after(batch);
     } else if (!this.begin(message)) {
       return false;

@@ -32,7 +32,12 @@ export class TlsFlusher {
     const { transport } = conn;
     const wasIdle = transport.writable && stream.writableLength === 0;
     conn.flush();
-    if (wasIdle && !transport.writable && !stream.writableCorked && stream._handle?._parent?.writeQueueSize === 0) {
+    if (
+      wasIdle &&
+      !transport.writable &&
+      !stream.writableCorked &&
+      stream._handle?._parent?.writeQueueSize === 0
+    ) {
       this.isAhead = true;
       transport.writable = true;
     }

@@ -15,17 +15,31 @@ export async function startRedisCluster(port, key, { parser }) {
   const connect = () => connections[connections.push(new Redis(port, "127.0.0.1")) - 1];
   const start = async () => {
     const http = createServer().listen(0, "127.0.0.1");
-    const io = new Server(http, { parser, adapter: createAdapter(connect(), connect(), { key, requestsTimeout: TIMEOUT_MS }) });
+    const io = new Server(http, {
+      parser,
+      adapter: createAdapter(connect(), connect(), { key, requestsTimeout: TIMEOUT_MS }),
+    });
     await once(http, "listening");
     return { io, url: `http://127.0.0.1:${http.address().port}` };
   };
   const servers = await Promise.all(Array.from({ length: SERVERS }, start));
-  return whenReady(servers, new RedisEmitter(connect(), { key }), parser, () => Promise.all(connections.map((connection) => connection.quit())));
+  return whenReady(servers, new RedisEmitter(connect(), { key }), parser, () =>
+    Promise.all(connections.map((connection) => connection.quit())),
+  );
 }
 
 export async function startRoomcastCluster({ parser, keepMissed }) {
-  const servers = await startCluster(SERVERS, { parser, roomcast: { keepMissed, requestsTimeout: TIMEOUT_MS } });
-  const emitter = new Emitter({ listen: "127.0.0.1:0", secret: SECRET, seeds: servers.map(({ node }) => node.address), parser, keepMissed });
+  const servers = await startCluster(SERVERS, {
+    parser,
+    roomcast: { keepMissed, requestsTimeout: TIMEOUT_MS },
+  });
+  const emitter = new Emitter({
+    listen: "127.0.0.1:0",
+    secret: SECRET,
+    seeds: servers.map(({ node }) => node.address),
+    parser,
+    keepMissed,
+  });
   await emitter.flush();
   const cluster = await whenReady(servers, emitter, parser, () => {});
   return { ...cluster, close: () => emitter.close().then(cluster.close) };
@@ -35,5 +49,10 @@ async function whenReady(servers, emitter, parser, afterClose) {
   for (const { adapter } of servers.flatMap(({ io }) => [io.of("/"), io.of("/other")])) {
     await until("all servers have the namespace", async () => (await adapter.serverCount()) === SERVERS);
   }
-  return { servers, emitter, parser, close: () => Promise.all(servers.map(({ io }) => io.close())).then(afterClose) };
+  return {
+    servers,
+    emitter,
+    parser,
+    close: () => Promise.all(servers.map(({ io }) => io.close())).then(afterClose),
+  };
 }

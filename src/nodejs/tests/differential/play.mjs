@@ -43,12 +43,18 @@ export class Play {
     for (let index = 0; index < CLIENTS; index++) {
       if (this.sockets[index]?.connected) continue;
       const options = { parser, auth: { index }, query: { index }, timeout: TIMEOUT_MS };
-      const { client, socket } = await startClient(servers[index % SERVERS], this.namespaces[0].name, options);
+      const { client, socket } = await startClient(
+        servers[index % SERVERS],
+        this.namespaces[0].name,
+        options,
+      );
       this.#clients[index] = client;
       this.sockets[index] = socket;
       this.#names.set(socket.id, `socket ${this.#names.size}`);
       socket.onAnyOutgoing((event) => event === SETTLE || this.#log.push({ socket: index, outgoing: event }));
-      socket.on("disconnecting", (reason) => this.#log.push({ socket: index, reason, rooms: [...socket.rooms] }));
+      socket.on("disconnecting", (reason) =>
+        this.#log.push({ socket: index, reason, rooms: [...socket.rooms] }),
+      );
       client.on("disconnect", (reason) => {
         this.#log.push({ client: index, reason });
         this.#settled(client);
@@ -77,10 +83,16 @@ export class Play {
     const from = this.#sender(sender);
     // Before this command, roomcast sends the broadcasts that it retains for late joins, so a later step cannot receive them.
     from.in("nobody").disconnectSockets();
-    await this.#reach(this.namespaces.filter((nsp) => nsp !== from), () => from.serverSideEmit(SETTLE));
+    await this.#reach(
+      this.namespaces.filter((nsp) => nsp !== from),
+      () => from.serverSideEmit(SETTLE),
+    );
     // The Redis adapter executes its own commands when they come back.
     await from.adapter?.subClient?.ping();
-    await this.#reach(this.#clients.filter(({ connected }) => connected), () => this.namespaces.forEach((nsp) => nsp.local.emit(SETTLE)));
+    await this.#reach(
+      this.#clients.filter(({ connected }) => connected),
+      () => this.namespaces.forEach((nsp) => nsp.local.emit(SETTLE)),
+    );
   }
 
   /** The entries since the last call. They are sorted, because servers have no common order, and a join can reorder messages on a slow machine. */
@@ -104,7 +116,9 @@ export class Play {
       case "emit":
         return selected.emit(event, ...args);
       case "emitWithAck":
-        return this.#sorted(await withoutTimers(() => selected.timeout(TIMEOUT_MS).emitWithAck(event, ...args)));
+        return this.#sorted(
+          await withoutTimers(() => selected.timeout(TIMEOUT_MS).emitWithAck(event, ...args)),
+        );
       case "socketsJoin":
       case "socketsLeave":
         return selected[kind](rooms);
@@ -114,7 +128,10 @@ export class Play {
         return this.#sorted((await selected.fetchSockets()).map(describe));
       case "fetched":
         // Other clients can join the room of the first one's id, and would compete for a single response.
-        return useFetched((await from.in(this.sockets[call.client || 1].id).fetchSockets())[0], { ...call, rooms });
+        return useFetched((await from.in(this.sockets[call.client || 1].id).fetchSockets())[0], {
+          ...call,
+          rooms,
+        });
       case "allRooms":
         return this.#sorted([...(await from.adapter.allRooms())]);
       case "serverSideEmit":
@@ -152,8 +169,11 @@ export class Play {
   }
 
   #sorted(values) {
-    const text = (value) => inspect(value, { depth: null, breakLength: Infinity, compact: true, maxStringLength: null });
-    return values.map((value) => text(value).replace(/(?<=')[\w-]{20}(?=')/g, (id) => this.#names.get(id) ?? id)).sort();
+    const text = (value) =>
+      inspect(value, { depth: null, breakLength: Infinity, compact: true, maxStringLength: null });
+    return values
+      .map((value) => text(value).replace(/(?<=')[\w-]{20}(?=')/g, (id) => this.#names.get(id) ?? id))
+      .sort();
   }
 
   #listen(target, event, listener) {
@@ -164,7 +184,8 @@ export class Play {
   async #reach(receivers, send) {
     this.#unsettled = new Set(receivers);
     send();
-    if (!(await this.#until(() => this.#unsettled.size === 0))) throw new Error(`${this.#unsettled.size} receivers have not settled`);
+    if (!(await this.#until(() => this.#unsettled.size === 0)))
+      throw new Error(`${this.#unsettled.size} receivers have not settled`);
   }
 
   #settled(receiver) {

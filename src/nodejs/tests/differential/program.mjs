@@ -11,19 +11,73 @@ export const TIMEOUT_MS = 60_000;
 
 const STEPS = 25;
 /** A seed uses one pair of rooms that could be confused, and three other rooms. `{ idOf }` stands for the id of a client. */
-const PAIRS = [[7, "7"], [0, "0"], [-1.5, "-1.5"], [2 ** 40, `${2 ** 40}`], [1e-7, "1e-7"], [7, "07"], ["é", "e\u0301"], ["x".repeat(700), "x".repeat(701)]];
-const ROOMS = ["lobby", "Lobby", "", " ", "a#b", "*", "部屋🎉", "__proto__", "null", "sixteen-letters-", "\x0212", 42, "42", 8, "9", { idOf: 0 }];
+const PAIRS = [
+  [7, "7"],
+  [0, "0"],
+  [-1.5, "-1.5"],
+  [2 ** 40, `${2 ** 40}`],
+  [1e-7, "1e-7"],
+  [7, "07"],
+  ["é", "e\u0301"],
+  ["x".repeat(700), "x".repeat(701)],
+];
+const ROOMS = [
+  "lobby",
+  "Lobby",
+  "",
+  " ",
+  "a#b",
+  "*",
+  "部屋🎉",
+  "__proto__",
+  "null",
+  "sixteen-letters-",
+  "\x0212",
+  42,
+  "42",
+  8,
+  "9",
+  { idOf: 0 },
+];
 const EVENTS = ["said", "message", "", "a b,c", "ü", 5];
 const PLAIN = [
   ...[null, true, false, 0, -1, 1.5, 2 ** 53 - 1, NaN, Infinity],
-  ...["", "text", '"]\\\n\0\u2028', "🎉", "y".repeat(3000), new Date(1e12), new URL("http://localhost/"), new Map([[1, 2]]), { "~": "" }],
+  ...[
+    "",
+    "text",
+    '"]\\\n\0\u2028',
+    "🎉",
+    "y".repeat(3000),
+    new Date(1e12),
+    new URL("http://localhost/"),
+    new Map([[1, 2]]),
+    { "~": "" },
+  ],
   ...[new Number(1), new String("boxed"), new Boolean(false)],
 ];
 const BINARY = [Buffer.alloc(0), Buffer.from([0, 255]), Buffer.alloc(2000, 1)];
 
 /** The kinds of calls, repeated by their weight. */
-const ONE_WAY = ["emit", "emit", "emit", "emit", "socketsJoin", "socketsJoin", "socketsLeave", "serverSideEmit"];
-const REQUESTS = ["emitWithAck", "emitWithAck", "fetchSockets", "fetchSockets", "allRooms", "serverSideEmitWithAck", "fetched", "fetched"];
+const ONE_WAY = [
+  "emit",
+  "emit",
+  "emit",
+  "emit",
+  "socketsJoin",
+  "socketsJoin",
+  "socketsLeave",
+  "serverSideEmit",
+];
+const REQUESTS = [
+  "emitWithAck",
+  "emitWithAck",
+  "fetchSockets",
+  "fetchSockets",
+  "allRooms",
+  "serverSideEmitWithAck",
+  "fetched",
+  "fetched",
+];
 /** These have their own step: a client that joins on its own server can also get the messages from just before. */
 const SINGLE = ["join", "join", "leave", "setData", "handlerJoins", "handlerLeaves"];
 
@@ -41,7 +95,9 @@ export function programOf(seed, hasParser) {
     const shape = depth > 0 ? pick(["leaf", "leaf", "list", "object"]) : "leaf";
     if (shape === "leaf") return pick(leaves);
     const items = some(0, 3, () => value(leaves, depth - 1));
-    return shape === "list" ? items : Object.fromEntries(items.map((item) => [pick(["a", "type", "data", "1", ""]), item]));
+    return shape === "list"
+      ? items
+      : Object.fromEntries(items.map((item) => [pick(["a", "type", "data", "1", ""]), item]));
   };
   const call = (kind, isLast = true) => ({
     kind,
@@ -49,13 +105,21 @@ export function programOf(seed, hasParser) {
     // A broadcast to a room that has just opened is sent late, so a later command must not change its excepted rooms.
     except: some(0, pick([0, 2]), isLast ? pick([room, room, fixedRoom]) : fixedRoom),
     // With Redis, a local broadcast with acknowledgements waits for the other servers, and times out.
-    modifier: pick(["none", "none", "none", kind === "emitWithAck" ? "none" : "local", "uncompressed", isLast ? "socket" : "none"]),
+    modifier: pick([
+      "none",
+      "none",
+      "none",
+      kind === "emitWithAck" ? "none" : "local",
+      "uncompressed",
+      isLast ? "socket" : "none",
+    ]),
     rooms: some(1, 3, room),
     client: below(CLIENTS),
     event: pick(EVENTS),
     args: some(0, 3, () => value(kind.startsWith("serverSide") ? plain : [...plain, ...BINARY])),
     close: below(2) === 0,
-    method: kind === "fetched" ? pick(["emit", "emitWithAck", "join", "leaveListed", "disconnect"]) : undefined,
+    method:
+      kind === "fetched" ? pick(["emit", "emitWithAck", "join", "leaveListed", "disconnect"]) : undefined,
   });
   const step = () => {
     if (below(4) === 0) return { sender: below(SERVERS), calls: [call(pick(SINGLE))] };
@@ -64,5 +128,8 @@ export function programOf(seed, hasParser) {
     const first = some(0, 3, () => call(pick(kinds.filter((kind) => kind !== "fetched")), false));
     return { sender, calls: [...first, call(pick([...kinds, "disconnectSockets"]))] };
   };
-  return [{ sender: 0, calls: some(CLIENTS, CLIENTS, (_, client) => ({ ...call("join"), client })) }, ...some(STEPS, STEPS, step)];
+  return [
+    { sender: 0, calls: some(CLIENTS, CLIENTS, (_, client) => ({ ...call("join"), client })) },
+    ...some(STEPS, STEPS, step),
+  ];
 }

@@ -1,6 +1,15 @@
 // Applications outside the checkout, with the packed package and with the frameworks that `cluster-tests/frameworks` pins.
 
-import { copyFileSync, cpSync, existsSync, linkSync, mkdirSync, mkdtempSync, readdirSync, writeFileSync } from "node:fs";
+import {
+  copyFileSync,
+  cpSync,
+  existsSync,
+  linkSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  writeFileSync,
+} from "node:fs";
 import { rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join, posix } from "node:path";
@@ -52,7 +61,10 @@ export function installFromGit(modules) {
 /** Creates an application with these files, by path, and with only these packages and their dependencies. Returns its folder. */
 export function makeApplication(packages, files, install = installPublished) {
   const folder = makeFolder();
-  for (const path of withDependencies([...packages, ...Object.keys(readJson(join(PACKAGE, "package.json")).dependencies)])) {
+  for (const path of withDependencies([
+    ...packages,
+    ...Object.keys(readJson(join(PACKAGE, "package.json")).dependencies),
+  ])) {
     linkTree(join(FRAMEWORKS, path), join(folder, path));
   }
   install(join(folder, "node_modules"));
@@ -87,9 +99,16 @@ function withDependencies(names) {
     else if (from !== ".") add(name, posix.dirname(from));
   };
   for (const path of paths) {
-    const { dependencies, optionalDependencies, peerDependencies = {}, peerDependenciesMeta = {} } = packages[path];
+    const {
+      dependencies,
+      optionalDependencies,
+      peerDependencies = {},
+      peerDependenciesMeta = {},
+    } = packages[path];
     const peers = Object.keys(peerDependencies).filter((name) => !peerDependenciesMeta[name]?.optional);
-    [...Object.keys({ ...dependencies, ...optionalDependencies }), ...peers].forEach((name) => add(name, path));
+    [...Object.keys({ ...dependencies, ...optionalDependencies }), ...peers].forEach((name) =>
+      add(name, path),
+    );
   }
   return paths;
 }

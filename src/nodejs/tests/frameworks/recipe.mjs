@@ -20,7 +20,9 @@ const ORIGIN = { origin: "https://chat.example" };
 export function readRecipe(heading) {
   const sections = readFileSync(join(REPOSITORY, "docs/frameworks.md"), "utf8").split(/^## /m);
   const recipe = { files: {} };
-  for (const [, language, code] of sections.find((text) => text.startsWith(`${heading}\n`)).matchAll(/^```(\w+)\n(.*?)^```/gms)) {
+  for (const [, language, code] of sections
+    .find((text) => text.startsWith(`${heading}\n`))
+    .matchAll(/^```(\w+)\n(.*?)^```/gms)) {
     if (language === "sh") recipe.command = code.trim();
     else recipe.files[/^\/\/ (\S+)\n/.exec(code)[1]] = code;
   }
@@ -40,7 +42,9 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   const balanced = Array.from({ length: 5 }, () => connect(t, balancer, event));
   servers.forEach((server) => (server.client = connect(t, server.url, event)));
   const clients = [...balanced, one.client, two.client];
-  await until("all clients have upgraded", () => clients.every((client) => client.connected && client.io.engine.transport.name === "websocket"));
+  await until("all clients have upgraded", () =>
+    clients.every((client) => client.connected && client.io.engine.transport.name === "websocket"),
+  );
 
   const haveText = (clients, text) => clients.every(({ texts }) => texts.includes(text));
   for (const { url } of servers) {
@@ -54,7 +58,10 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
     await until(`all clients have the ${text} message`, () => haveText(clients, text));
   }
   await check?.(one, two);
-  assert.deepEqual(clients.flatMap(({ failures }) => failures), []);
+  assert.deepEqual(
+    clients.flatMap(({ failures }) => failures),
+    [],
+  );
 
   // The request runs until it gets its body, and emits only then.
   const running = startPost(`${one.url}/messages`, { expect: "100-continue" });
@@ -70,7 +77,10 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   await running.finish({ text: "late" });
   assert.equal(await one.exited, exit);
   await until("the emit of the running request has arrived", () => haveText([two.client], "late"));
-  assert.deepEqual(two.client.texts.filter((text) => ["first", "second", "late"].includes(text)), ["first", "second", "late"]);
+  assert.deepEqual(
+    two.client.texts.filter((text) => ["first", "second", "late"].includes(text)),
+    ["first", "second", "late"],
+  );
 
   await poll("all clients have moved to the remaining server", async () => {
     await post(balancer, { text: "moved" });
@@ -96,7 +106,10 @@ async function startServer(t, cwd, command, seed) {
   const port = await stablePort();
   const server = { url: `http://127.0.0.1:${port}`, address: `127.0.0.1:${port}`, output: "" };
   const cluster = { ROOMCAST_LISTEN: server.address, ROOMCAST_SEEDS: seed, ROOMCAST_SECRET: SECRET };
-  server.child = spawn("env", command.split(" "), { cwd, env: { PATH: process.env.PATH, PORT: port, ...cluster } });
+  server.child = spawn("env", command.split(" "), {
+    cwd,
+    env: { PATH: process.env.PATH, PORT: port, ...cluster },
+  });
   const { child } = server;
   [child.stdout, child.stderr].forEach((stream) => stream.on("data", (text) => (server.output += text)));
   server.exited = once(child, "close").then(([code, signal]) => code ?? signal);
@@ -122,15 +135,24 @@ function probe(url) {
 
 /** A client with the default transports and reconnection. */
 function connect(t, url, event) {
-  const client = Object.assign(io(url, { forceNew: true, extraHeaders: ORIGIN }), { texts: [], failures: [] });
+  const client = Object.assign(io(url, { forceNew: true, extraHeaders: ORIGIN }), {
+    texts: [],
+    failures: [],
+  });
   client.on(event, (message) => client.texts.push(message?.text));
-  ["connect_error", "disconnect"].forEach((name) => client.on(name, (reason) => client.failures.push(String(reason))));
+  ["connect_error", "disconnect"].forEach((name) =>
+    client.on(name, (reason) => client.failures.push(String(reason))),
+  );
   t.after(() => client.disconnect());
   return client;
 }
 
 function startPost(url, headers) {
-  const sent = request(url, { method: "POST", agent: false, headers: { "content-type": "application/json", ...headers } });
+  const sent = request(url, {
+    method: "POST",
+    agent: false,
+    headers: { "content-type": "application/json", ...headers },
+  });
   const responded = once(sent, "response");
   const finish = async (body) => {
     sent.end(JSON.stringify(body));

@@ -12,7 +12,11 @@ const io = new Server(http, { adapter: createAdapter({ requestsTimeout: 60_000 }
 const key = (client) => client.data.user;
 const notes = [];
 
-informPresence(io, "people", { rooms: (room) => room.startsWith("hall"), key, value: ({ clients }) => clients.length });
+informPresence(io, "people", {
+  rooms: (room) => room.startsWith("hall"),
+  key,
+  value: ({ clients }) => clients.length,
+});
 io.on("note", (data) => notes.push(data));
 io.on("divide", ([dividend, divisor], acknowledge) => acknowledge(dividend / divisor));
 
@@ -27,7 +31,8 @@ io.on("connection", (socket) => {
     notes: () => notes,
     serverSideEmit: (event, data) => io.serverSideEmit(event, data),
     serverSideEmitWithAck: (event, data) => io.serverSideEmitWithAck(event, data),
-    fetchSockets: async (room) => (await io.in(room).fetchSockets()).map(({ id, rooms, data }) => ({ sid: id, rooms: [...rooms], data })),
+    fetchSockets: async (room) =>
+      (await io.in(room).fetchSockets()).map(({ id, rooms, data }) => ({ sid: id, rooms: [...rooms], data })),
   };
   for (const [event, handle] of Object.entries(handlers)) {
     socket.on(event, async (...args) => args.pop()(await handle(...args)));
@@ -37,8 +42,12 @@ io.on("connection", (socket) => {
 
 async function watch(socket, room) {
   const [people, count] = await Promise.all([watchPresence(io, room, { key }), watchPresenceCount(io, room)]);
-  const describe = ({ key, clients }) => [key, clients.map(({ id, node, data }) => ({ sid: id, server: node, data }))];
-  const reportList = () => socket.emit("watched list", { room, value: Object.fromEntries(people.list().map(describe)) });
+  const describe = ({ key, clients }) => [
+    key,
+    clients.map(({ id, node, data }) => ({ sid: id, server: node, data })),
+  ];
+  const reportList = () =>
+    socket.emit("watched list", { room, value: Object.fromEntries(people.list().map(describe)) });
   const reportCount = (value) => socket.emit("watched count", { room, value });
   people.on("change", reportList);
   count.on("change", reportCount);

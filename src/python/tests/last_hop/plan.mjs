@@ -18,7 +18,9 @@ export function planOf(seed, forwarders) {
   const roundTripMs = chance("is near", 0.15) ? 0 : between("round trip", 1, 300);
   const hasKeepUp = chance("has keepUp", 0.7);
   const isFlood = chance("is flood", 0.05);
-  const count = Math.round(isFlood ? BUFFER_MESSAGES * 10 ** fraction("count") : 2000 ** Math.sqrt(fraction("count")));
+  const count = Math.round(
+    isFlood ? BUFFER_MESSAGES * 10 ** fraction("count") : 2000 ** Math.sqrt(fraction("count")),
+  );
   const missedShare = hasKeepUp ? oneOf("kind", [0, 1, 1, fraction("missed")]) : 0;
   // In a flood, the upgrade meets a full buffer.
   const latestUpgrade = isFlood ? count - BUFFER_MESSAGES : count;

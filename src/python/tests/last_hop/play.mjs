@@ -44,7 +44,13 @@ class Reader {
 
   constructor(url, room, plan) {
     const { hasKeepUp, transports } = plan;
-    const socket = io(url, { forceNew: true, autoConnect: false, reconnection: hasKeepUp, auth: { rooms: [room] }, ...(transports && { transports }) });
+    const socket = io(url, {
+      forceNew: true,
+      autoConnect: false,
+      reconnection: hasKeepUp,
+      auth: { rooms: [room] },
+      ...(transports && { transports }),
+    });
     this.socket = hasKeepUp ? keepUp(socket) : socket;
     this.#hasKeepUp = hasKeepUp;
     const on = (event, listener) =>
@@ -56,7 +62,8 @@ class Reader {
     on("numbered", (number, body) => {
       this.numbers.push(number);
       const expected = bodyOf(number, plan);
-      if (typeof expected === "string" ? body !== expected : !Buffer.isBuffer(body) || !expected.equals(body)) this.corrupted.push(number);
+      if (typeof expected === "string" ? body !== expected : !Buffer.isBuffer(body) || !expected.equals(body))
+        this.corrupted.push(number);
     });
     on("rejoined", (name, _ticket, isComplete, reason) => {
       this.hasVerdict ||= name === room;
@@ -120,14 +127,23 @@ async function act(room, plan, network, reader) {
     while (!isOver && (reader.numbers.at(-1) ?? -1) + 1 < plan.upgradeAfter) await sleep(5);
     await sleep(plan.setupMs);
   };
-  network.conditions = { ...network.conditions, forwarder: addresses[plan.forwarder], roundTripMs, bytesPerSecond, fault, beforeUpgrade };
+  network.conditions = {
+    ...network.conditions,
+    forwarder: addresses[plan.forwarder],
+    roundTripMs,
+    bytesPerSecond,
+    fault,
+    beforeUpgrade,
+  };
   try {
     reader.socket.connect();
     // The server says "joined" only after the replay, but live messages have to meet it.
     await reader.until("the join", () => reader.isReady || reader.numbers.length > 0);
     await publish(room, plan, missed, count, plan.burstMs);
     await reader.until("the last message", () => reader.numbers.at(-1) >= count - 1);
-    await reader.until("the upgrade", () => (fault ? network.hasBrokenUpgrade : reader.transport === transport));
+    await reader.until("the upgrade", () =>
+      fault ? network.hasBrokenUpgrade : reader.transport === transport,
+    );
     // One more message shows that the session still works, and follows any duplicates.
     if (fault) await sleep(3 * roundTripMs);
     await publish(room, plan, count, count + 1);
@@ -143,7 +159,8 @@ function problemOf(plan, { numbers, corrupted, incomplete, disconnects, isTold }
   const late = numbers.findIndex((number, index) => number <= numbers[index - 1]);
   if (late >= 0) return `message ${numbers[late]} came after ${numbers[late - 1]}`;
   if (corrupted.length > 0) return `message ${corrupted[0]} is corrupted`;
-  if (numbers.length <= plan.count && !isTold) return `message ${numbers.findIndex((number, index) => number !== index)} is missing, without a word`;
+  if (numbers.length <= plan.count && !isTold)
+    return `message ${numbers.findIndex((number, index) => number !== index)} is missing, without a word`;
   if (plan.fault) return undefined;
   if (incomplete.length > 0) return "a needless incomplete verdict";
   return disconnects.length > 0 ? "a needless disconnect" : undefined;
@@ -159,8 +176,24 @@ async function play({ owner, seed, plan, room }) {
   );
   const { numbers, incomplete, disconnects, transport } = reader;
   const seconds = Math.round((performance.now() - began) / 100) / 10;
-  const times = { seconds, upgradeSeconds: network.upgradeSeconds, stallSeconds: Math.round(stalls.max / 1e8) / 10 };
-  console.log(JSON.stringify({ owner, seed, problem, received: numbers.length, incomplete, disconnects, transport, ...times, plan }));
+  const times = {
+    seconds,
+    upgradeSeconds: network.upgradeSeconds,
+    stallSeconds: Math.round(stalls.max / 1e8) / 10,
+  };
+  console.log(
+    JSON.stringify({
+      owner,
+      seed,
+      problem,
+      received: numbers.length,
+      incomplete,
+      disconnects,
+      transport,
+      ...times,
+      plan,
+    }),
+  );
   reader.socket.disconnect();
   // The server should hear that the client has left.
   sleep(plan.roundTripMs + 500).then(() => network.close());
@@ -179,7 +212,13 @@ const planned = scenes.map(({ owner, seed, plan }, index) => {
   return { owner, seed, plan: plan ?? planOf(seed, others), room: `scene ${index}` };
 });
 await author.flush();
-await playAll(planned.filter(({ plan }) => plan.count < BUFFER_MESSAGES), SCENES_AT_A_TIME);
-await playAll(planned.filter(({ plan }) => plan.count >= BUFFER_MESSAGES), FLOODS_AT_A_TIME);
+await playAll(
+  planned.filter(({ plan }) => plan.count < BUFFER_MESSAGES),
+  SCENES_AT_A_TIME,
+);
+await playAll(
+  planned.filter(({ plan }) => plan.count >= BUFFER_MESSAGES),
+  FLOODS_AT_A_TIME,
+);
 await author.close();
 process.stdout.write("", () => process.exit(0));
