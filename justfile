@@ -7,7 +7,11 @@ set positional-arguments
 default:
     @just --list --unsorted
 
-# Checks formatting.
+# Formats Rust, JavaScript and TypeScript; needs the recipe `install`.
+fmt:
+    cargo fmt --all && node cluster-tests/js/format.mjs --write
+
+# Checks the formatting of Rust.
 fmt-check:
     cargo fmt --all --check
 
@@ -36,9 +40,9 @@ frameworks:
 newest-crates:
     mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features
 
-# Runs ESLint on new JavaScript and TypeScript, and type-checks the npm package and new dashboard scripts; needs the recipe `install`.
+# Runs Prettier and ESLint on new JavaScript and TypeScript, and type-checks the npm package and new dashboard scripts; needs the recipe `install`.
 lint:
-    cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && for project in src/nodejs cluster-tests/js; do src/nodejs/node_modules/.bin/tsc --noEmit --project $project || exit; done
+    node cluster-tests/js/format.mjs --check && cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && for project in src/nodejs cluster-tests/js; do src/nodejs/node_modules/.bin/tsc --noEmit --project $project || exit; done
 
 # Runs ruff on all Python, and mypy in strict mode on the package; needs the recipe `install`.
 lint-python:

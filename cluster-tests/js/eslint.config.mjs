@@ -7,7 +7,7 @@ import globals from "globals";
 import ts from "typescript-eslint";
 
 /** Files from before there was a linter. They are left as they are; no file is added here. */
-const OLDER = [
+export const OLDER = [
   "cluster-tests/js/{browser,clients,dashboard,ledger,page,picture}.mjs",
   "examples/nodejs/server.js",
   "src/nodejs/{addon,pack}.mjs",
@@ -21,10 +21,13 @@ const OLDER = [
 ];
 
 /** Build output. `src/client` holds the committed output of `src/nodejs/bundle.mjs`. */
-const GENERATED = ["**/dist", "**/target", "src/client"];
+export const GENERATED = ["**/dist", "**/target", "src/client"];
 
 /** The names with an underscore that the npm package's list of private members declares. */
-const DECLARED = readFileSync(new URL("../../src/nodejs/lib/internals/types.ts", import.meta.url), "utf8").match(/\b_\w+/g);
+const DECLARED = readFileSync(
+  new URL("../../src/nodejs/lib/internals/types.ts", import.meta.url),
+  "utf8",
+).match(/\b_\w+/g);
 const UNDECLARED = `/^(?!(${DECLARED.join("|")})$)_/`;
 
 /** The ways around that list. `internals-uses.test.mjs` finds the private names without an underscore. */
@@ -33,7 +36,10 @@ const PRIVATE_USES = [
   `MemberExpression[property.name=${UNDECLARED}][object.type!="ThisExpression"]`,
   `MemberExpression[property.value=${UNDECLARED}]`,
   `ObjectPattern > Property[key.name=${UNDECLARED}]`,
-].map((selector) => ({ selector, message: "Declare private members in lib/internals/types.ts, so that they are checked at the start." }));
+].map((selector) => ({
+  selector,
+  message: "Declare private members in lib/internals/types.ts, so that they are checked at the start.",
+}));
 
 export default defineConfig(
   globalIgnores([...GENERATED, ...OLDER]),
@@ -49,7 +55,11 @@ export default defineConfig(
     },
   },
   { files: ["**/*.cjs"], rules: { "@typescript-eslint/no-require-imports": "off" } },
-  { files: ["src/nodejs/lib/**"], ignores: ["src/nodejs/lib/internals/types.ts"], rules: { "no-restricted-syntax": ["error", ...PRIVATE_USES] } },
+  {
+    files: ["src/nodejs/lib/**"],
+    ignores: ["src/nodejs/lib/internals/types.ts"],
+    rules: { "no-restricted-syntax": ["error", ...PRIVATE_USES] },
+  },
   // Functions here run in a page.
   { files: ["cluster-tests/js/**"], languageOptions: { globals: globals.browser } },
   // The scripts of the dashboard are one program.
