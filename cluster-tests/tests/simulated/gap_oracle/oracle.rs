@@ -82,6 +82,8 @@ pub(super) struct PlainClient {
     pub(super) absent_until: Duration,
     pub(super) connected: Range<Duration>,
     pub(super) got: Arc<Mutex<Vec<usize>>>,
+    /// The jumps of its server's clock, each with the number of messages that had arrived.
+    pub(super) jumps: Vec<(usize, Duration)>,
 }
 
 impl PlainClient {
@@ -89,12 +91,16 @@ impl PlainClient {
     pub(super) fn judge(&self, history: &History, tally: &mut Tally) -> Option<String> {
         let got = self.got.lock();
         let mut newest = BTreeMap::new();
-        for id in got.iter() {
+        for (index, id) in got.iter().enumerate() {
             let said = &history.said[*id];
             if newest.insert(said.process, id) >= Some(id) {
                 return Some(format!("twice or out of order: {id} {said:?}"));
             }
-            if said.at + MOMENT < self.absent_until && !tally.accepts(history.excuse_early(said.at..said.due))
+            // A paused emitter can deliver to a new server after the due time. A jump until then makes the client seem older by as much.
+            let jumped: Duration = self.jumps.iter().filter(|(got, _)| *got <= index).map(|(_, by)| by).sum();
+            let by_jump = (said.at + jumped >= self.absent_until).then_some(Excuse::EarlyByInexactClocks);
+            if said.at + MOMENT < self.absent_until
+                && !tally.accepts(history.excuse_early(said.at..said.due).or(by_jump))
             {
                 return Some(format!("from before {:?}: {id} {said:?}", self.connected));
             }

@@ -330,6 +330,9 @@ impl<'c> World<'c> {
         self.cluster.note(format!("the clock of s{server} jumps by {by:?}"));
         self.cluster.simulation().jump_clock(server, by);
         self.history.clock_jumps.push(self.now());
+        if let Some(client) = self.servers[server].as_ref().and_then(|it| self.plain.get_mut(&it.process)) {
+            client.jumps.push((client.got.lock().len(), by));
+        }
     }
 
     /// Cuts a client's connection. Its unread packets are lost.
@@ -447,7 +450,10 @@ impl<'c> World<'c> {
         }
         let commands = self.cluster.on(server, async |_| starting.await.unwrap()).await;
         let process = self.next_process();
-        self.plain.insert(process, PlainClient { absent_until, connected: self.now()..FOREVER, got });
+        self.plain.insert(
+            process,
+            PlainClient { absent_until, connected: self.now()..FOREVER, got, jumps: Vec::new() },
+        );
         self.servers[server] = Some(Server {
             process,
             commands,
