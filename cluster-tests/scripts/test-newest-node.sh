@@ -20,6 +20,10 @@ mkdir "$TEST_TREE" "$work/runtime"
     git ls-files --cached --others --exclude-standard | grep -vxFf <(git ls-files --deleted)
     printf '%s\n' src/nodejs/{dist,roomcast.node}
 } | tar -cf - -T - | tar -xf - -C "$TEST_TREE"
+# The tests of the release scripts ask git for the files and the commit.
+git -C "$TEST_TREE" init --quiet
+git -C "$TEST_TREE" add --all
+git -C "$TEST_TREE" -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message copy
 for folder in target cluster-tests/{js,frameworks}/node_modules; do
     ln -s "$ROOT/$folder" "$TEST_TREE/$folder"
 done
