@@ -1,5 +1,6 @@
 // A join in the handler of a server event takes effect from the time of the event, however long that waits for the event loop.
 
+import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Emitter } from "../dist/index.js";
@@ -46,4 +47,10 @@ test("the handler can join a room of another namespace", async () => {
   here.node.outgoing.flush();
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, STALL_MS);
   await until("the broadcast arrives", () => received.length === 1);
+});
+
+test("a server event carries boxed values as JSON does", async () => {
+  const received = new Promise((resolve) => there.io.on("boxed", (...args) => resolve(args)));
+  here.io.serverSideEmit("boxed", new Number(1), [new String("text")], { flag: new Boolean(false) });
+  assert.deepEqual(await received, [1, ["text"], { flag: false }]);
 });

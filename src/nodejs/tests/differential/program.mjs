@@ -53,7 +53,6 @@ const PLAIN = [
     new Map([[1, 2]]),
     { "~": "" },
   ],
-  ...[new Number(1), new String("boxed"), new Boolean(false)],
 ];
 const BINARY = [Buffer.alloc(0), Buffer.from([0, 255]), Buffer.alloc(2000, 1)];
 
