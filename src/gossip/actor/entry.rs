@@ -37,6 +37,8 @@ pub(super) struct Entry {
     pub(super) listing_expires_ms: Option<u64>,
     /// In an emitter: when another server last removed it from its list.
     pub(super) removed_ms: u64,
+    /// Whether replay knows of its crash. Another server may have found that, while this one's probes got no answer.
+    pub(super) is_crash_known: bool,
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
     unanswered: Unanswered,
@@ -80,6 +82,7 @@ impl Entry {
             listed_until_ms: None,
             listing_expires_ms: None,
             removed_ms: 0,
+            is_crash_known: false,
             has_connected: false,
             unanswered: Unanswered::default(),
             probe: None,
@@ -90,6 +93,11 @@ impl Entry {
 
     pub(super) fn instance(&self) -> Instance {
         Instance { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
+    }
+
+    /// Until when the member list names the server while it seems dead.
+    pub(super) fn listing_end_ms(&self, window_ms: u64) -> u64 {
+        self.listed_until_ms.unwrap_or(self.needed_ms.saturating_add(window_ms))
     }
 
     pub(super) fn is_linked(&self) -> bool {
@@ -103,6 +111,7 @@ impl Entry {
 
     /// Records that a link is up. If a port probe had reported a crash, that was a false positive, so probing is disabled for this peer.
     pub(super) fn link_up(&mut self, incarnation: Incarnation) {
+        self.is_crash_known = false;
         if self.has_crashed(incarnation) {
             self.has_crashed.store(false, Ordering::Release);
             self.is_firewalled = true;

@@ -329,10 +329,8 @@ impl Membership {
         let mut members: Vec<_> = live.into_iter().map(|entry| (known(entry), entry.has_connected)).collect();
         members.push((record(&identity.id, identity.incarnation, identity.advertise), true));
         // A server that is merely partitioned or stalled looks dead too.
-        let away = dead.into_iter().filter(|entry| !entry.peer.has_ended());
-        let until_ms = |entry: &Entry| {
-            entry.listed_until_ms.unwrap_or(entry.needed_ms.saturating_add(self.resume_window_ms()))
-        };
+        let away = dead.into_iter().filter(|entry| !entry.peer.has_ended() && !entry.is_crash_known);
+        let until_ms = |entry: &Entry| entry.listing_end_ms(self.resume_window_ms());
         self.deps.engine.directory.set(members, away.map(|entry| (known(entry), until_ms(entry))).collect());
         // Emitters get the new list at once, so that their messages reach a new server without delay.
         self.peers.emitters.values().for_each(|emitter| emitter.peer.wake.notify_one());

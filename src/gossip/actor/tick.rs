@@ -218,6 +218,14 @@ impl Membership {
                     Some(End::Crash) | None => self.deps.engine.port_closed(peer),
                 }
                 has_new_end |= peer.has_ended() != had_ended;
+                #[cfg(feature = "events")]
+                if !peer.has_ended() {
+                    // A later finding may rest on the end of the resume window alone, and such a server can still have clients.
+                    let is_timely = entry.is_crash_known
+                        || entry.listing_end_ms(window_ms).saturating_sub(now_ms) > window_ms / 2;
+                    let is_known = is_timely && self.deps.engine.replay.knows_crash(peer);
+                    has_new_end |= std::mem::replace(&mut entry.is_crash_known, is_known) != is_known;
+                }
                 // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported
                 // immediately.
                 let is_displaced = *self.deps.engine.is_displaced.borrow();

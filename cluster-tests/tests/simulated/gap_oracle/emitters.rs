@@ -180,6 +180,25 @@ fn a_closing_emitter_adopts_a_crash_that_only_the_servers_have_seen() {
     });
 }
 
+/// The broken link stands for probes that get no answer.
+#[test]
+fn an_emitter_does_not_wait_for_a_crashed_server_after_its_witness_has_left() {
+    directed(async |world| {
+        world.run(SECOND).await;
+        let silence = world.break_link(1, 2).await;
+        world.kill(2).await;
+        world.run(7 * SECOND).await;
+        world.drain(0);
+        world.drained().await;
+        let emitter = world.connect_emitter().await;
+        world.publish(emitter, Some(LOBBY), None);
+        world.close_emitter(emitter);
+        world.run(SECOND).await;
+        assert!(world.emitters().is_empty() && world.emitter_errors.is_empty());
+        world.resume(silence).await;
+    });
+}
+
 #[test]
 fn a_new_emitter_waits_for_a_silent_server_if_only_one_other_has_its_message() {
     directed(async |world| {

@@ -449,6 +449,10 @@ impl Ledger {
         relayed.flat_map(|(id, _)| id.origins()).collect()
     }
 
+    pub(super) fn has_crashed(&self, id: InstanceId) -> bool {
+        self.instances.get(&id).is_some_and(|it| matches!(it.status, Status::Ended(End::Crashed, _)))
+    }
+
     pub(super) fn is_alive(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| instance.status == Status::Alive)
     }
