@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::messages::{ClusterEvent, Message};
@@ -59,6 +59,8 @@ pub struct Host {
     weak: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     /// Completes when the server has left. `None` before [`drain`](Self::drain) is called.
     leaving: Mutex<Option<oneshot::Receiver<()>>>,
+    /// See [`report_events`].
+    barriers: mpsc::Sender<oneshot::Sender<()>>,
     /// Outlives the server, because a flush can follow its drain.
     engine: Arc<Engine>,
     role: Role,
@@ -151,7 +153,7 @@ impl Launch {
         let prepared = prepare(&node);
         let worker = turn.and_then(|turn| turn.register(&node).inspect_err(warn).ok());
         tasks::spawn(trim_memory(Arc::downgrade(&node.engine().router.budget)));
-        report_events(&node, &queue);
+        let barriers = report_events(&node, &queue);
         let join = async {
             prepared.map_err(|error| StartError::Config(error.to_string()))?;
             if has_replay {
@@ -186,7 +188,7 @@ impl Launch {
         let weak = Box::new(node.downgrade());
         let engine = Arc::clone(node.engine());
         let running = Mutex::new(Some(node));
-        Ok(Host { running, weak, leaving: Mutex::default(), engine, role, seeds, worker, queue })
+        Ok(Host { running, weak, leaving: Mutex::default(), barriers, engine, role, seeds, worker, queue })
     }
 }
 
@@ -335,6 +337,7 @@ impl Host {
         let running = self.running.lock().take();
         let (left, leaving) = oneshot::channel();
         let earlier = self.leaving.lock().replace(leaving);
+        let barriers = self.barriers.clone();
         async move {
             let _left = left;
             if let Some(earlier) = earlier {
@@ -345,7 +348,10 @@ impl Host {
             running.stop().await;
             drop(running);
             // The events of the last losses go ahead of the response, after which the process may exit.
-            tokio::task::yield_now().await;
+            let (barrier, passed) = oneshot::channel();
+            if barriers.send(barrier).await.is_ok() {
+                let _ = passed.await;
+            }
         }
     }
 
@@ -373,15 +379,23 @@ impl Host {
     }
 }
 
-/// Queues cluster events, and whether a newer process has this server's id.
-fn report_events(node: &Node, queue: &Arc<Queue>) {
+/// Queues cluster events, and whether a newer process has this server's id. A barrier that is sent to the result is dropped once the
+/// events before it are queued.
+fn report_events(node: &Node, queue: &Arc<Queue>) -> mpsc::Sender<oneshot::Sender<()>> {
+    let (sender, mut barriers) = mpsc::channel(1);
     let id = node.id().clone();
     let mut events = node.events();
     let mut is_displaced = node.engine().is_displaced.subscribe();
     let queue = Arc::clone(queue);
     tasks::spawn(async move {
         let report_events = async {
-            while let Some(event) = events.recv().await {
+            loop {
+                let event = tokio::select! {
+                    biased;
+                    event = events.recv() => event,
+                    Some(_) = barriers.recv() => continue,
+                };
+                let Some(event) = event else { break };
                 match ClusterEvent::of(&id, &event) {
                     // Applications repair losses, so they must hear of each one.
                     Some(lost @ ClusterEvent::Lost { .. }) => queue.put(&Message::Event(lost), &[]),
@@ -389,6 +403,7 @@ fn report_events(node: &Node, queue: &Arc<Queue>) {
                     None => {}
                 }
             }
+            drop(barriers);
         };
         let report_displacement = async {
             while is_displaced.changed().await.is_ok() {
@@ -398,4 +413,5 @@ fn report_events(node: &Node, queue: &Arc<Queue>) {
         };
         tokio::join!(report_events, report_displacement);
     });
+    sender
 }
