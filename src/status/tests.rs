@@ -69,7 +69,9 @@ async fn status_and_metrics_report_this_server_and_its_peers() {
         assert_eq!(members.collect::<Vec<_>>(), [("a", "live", 0, 0), ("b", "live", 3, 1)]);
     }
     here.to("lobby").emit("hello").unwrap();
-    let report = report(&b_status, |report| report.counters["delivered"] == 1).await;
+    report(&b_status, |report| report.counters["delivered"] == 1).await;
+    // A report is no atomic snapshot, so its links can be older than its counters.
+    let report = report(&b_status, |report| report.links[0].received["broadcast"].frames > 0).await;
     assert_eq!(report.links[0].version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
     assert_eq!((report.links[0].peer.as_str(), report.links[0].received["broadcast"].frames), ("a", 1));
     assert_eq!((report.why_not_ready, report.conflict, report.counters["lost_received"]), (None, false, 0));
