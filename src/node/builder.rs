@@ -11,10 +11,10 @@ use crate::base::ids::Incarnation;
 use crate::base::parse::{bind, each_port, list, plain};
 use crate::base::trace::Tracer;
 use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
-use crate::gossip::neighbours::other_cluster;
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::platform::{Os, Platform};
+use crate::quic::tls::clusters::other_cluster;
 use crate::quic::tls::{ClusterSecret, PemFiles};
 
 /// A hook that runs once the server has started.

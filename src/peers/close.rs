@@ -75,6 +75,9 @@ impl End {
 
 /// Converts the QUIC error that ended a connection.
 pub(crate) fn connection_error(error: &ConnectionError) -> LinkError {
+    if tls::is_for_neighbour(error) {
+        return LinkError::Neighbour;
+    }
     if let Some([ours, theirs]) = tls::cluster_names(error) {
         return LinkError::Cluster { ours: ours.to_string(), theirs: theirs.to_string() };
     }

@@ -51,7 +51,7 @@ pub enum LinkError {
     /// The other server is in another cluster.
     #[error(
         "the other server is in the cluster {theirs:?}, this one in {ours:?}: give both the same cluster name. If one process \
-         runs both clusters, give ROOMCAST_LISTEN and ROOMCAST_SEEDS a range of ports"
+         runs both clusters, give ROOMCAST_LISTEN and ROOMCAST_SEEDS a range of ports, and start the new cluster last"
     )]
     Cluster {
         /// The cluster name of this server.
@@ -112,7 +112,7 @@ pub enum LinkError {
     /// The other server closed the link for this reason.
     #[error("closed by the other server: {0}")]
     Closed(String),
-    /// The other server is in another cluster that this process also runs, and that shares the range of ports.
+    /// The other server is in another cluster on the same range of ports, and its process or this one runs both clusters.
     #[error("the port belongs to another cluster of this application")]
     Neighbour,
 }

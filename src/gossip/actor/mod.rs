@@ -207,7 +207,7 @@ impl Membership {
             let on_closed = || membership.do_send(PortClosed(addr));
             match dial_and_probe(dial, &*platform, &probes, addr, on_closed).await {
                 Err(error) if neighbours.may_explain(&error) => {
-                    Err(neighbours.judge(error, addr, &discovery.addresses()).await)
+                    Err(neighbours.judge(error, addr, &discovery.addresses()))
                 }
                 result => result,
             }

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";
 import { keepUp } from "../dist/client.js";
+import { Node } from "../dist/index.js";
 import { Machine, untilCluster } from "./application.mjs";
 import { SECRET, listen, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
@@ -25,7 +26,10 @@ async function start(t) {
     CLUSTERS: NAMES.join(),
   };
   const get = (index, route) => fetch(`http://127.0.0.1:${first + index}/${route}`);
-  return { application: new Machine(t).start(env, SCRIPT), get };
+  const warnings = [];
+  const logger = { warn: (text) => warnings.push(text), error: (text) => warnings.push(text) };
+  const options = { secret: SECRET, listen: range, seeds: [range], logger };
+  return { application: new Machine(t).start(env, SCRIPT), get, options, warnings };
 }
 
 test("the clusters stay apart and healthy through a reload that swaps their ports", OPTIONS, async (t) => {
@@ -81,14 +85,35 @@ test("the clusters stay apart and healthy through a reload that swaps their port
     );
 });
 
-test("a misspelt name is reported on both sides, and its server is not ready", OPTIONS, async (t) => {
-  const { application, get } = await start(t);
+test("a misspelt name fails the start, and is reported on the other side too", OPTIONS, async (t) => {
+  const { application, options } = await start(t);
   const right = await application.fork();
-  const wrong = await application.fork({ CLUSTERS: "public,staf" });
-  const warns = (worker, pattern) =>
-    until(`a warning: ${pattern}`, async () => pattern.test((await worker.ask("warnings")).join("\n")));
-  await warns(wrong, /cannot join the cluster.*staff.*staf\b/);
-  await warns(right, /rejected an incoming connection.*"staf", this one in "staff"/);
-  assert.equal((await get(3, "readyz")).status, 503);
-  await untilCluster([right, wrong]);
+  const errorOfStart = async () => {
+    try {
+      await new Node({ ...options, cluster: "staf" }).drain();
+    } catch (error) {
+      return error.message;
+    }
+  };
+  // A start waits for half a second, which a busy machine can miss. The other side is silent in its own first seconds.
+  await until("the start fails", async () =>
+    /cannot join the cluster.*this one in "staf"/.test(await errorOfStart()),
+  );
+  await until("the other side warns", async () => {
+    await errorOfStart();
+    return /rejected an incoming connection.*"staf", this one in "staff"/.test(await right.ask("warnings"));
+  });
+});
+
+test("a process starts while its predecessor has only its other cluster left", OPTIONS, async (t) => {
+  const { application, options, warnings } = await start(t);
+  const old = await application.fork();
+  await old.ask("drain", "public");
+  const node = new Node({ ...options, cluster: "public" });
+  t.after(() => node.drain());
+  await until("it is ready", () => !node.whyNotReady());
+  assert.deepEqual(
+    warnings.filter((text) => text.includes("staff")),
+    [],
+  );
 });

@@ -5,6 +5,7 @@
 //! and name. Only TLS 1.3 is supported, without resumption or early data, so that every connection is fully verified. PEM files can replace
 //! the secret.
 
+pub(crate) mod clusters;
 mod refused;
 mod secret;
 #[cfg(test)]
@@ -27,10 +28,12 @@ use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{CertificateError, RootCertStore};
 
-pub(crate) use refused::{OTHER_PROTOCOL, cluster_names, explain, verify_peer_name};
+use clusters::OwnCertificate;
+pub(crate) use refused::{OTHER_PROTOCOL, cluster_names, explain, is_for_neighbour, verify_peer_name};
 pub(crate) use secret::ClusterName;
 pub use secret::{ClusterSecret, SecretError};
 
@@ -115,7 +118,7 @@ impl Identity {
                     return Ok(None);
                 }
                 let (chain, key) = sign(issuer, &self.cluster, now)?;
-                Tls::new(chain, key, Arc::clone(authorities), now + LIFETIME).map(Some)
+                Tls::new(&self.cluster, chain, key, Arc::clone(authorities), now + LIFETIME).map(Some)
             }
             Source::Files(files, seen) => {
                 // Compare contents instead of modification times, because Kubernetes updates a mounted Secret by swapping a symbolic link.
@@ -147,7 +150,7 @@ impl Identity {
         let not_after = check_own(&chain, &authorities, &name, now)
             .with_context(|| format!("{} as {name}", unusable(&files.cert)))?;
         let key = PrivateKeyDer::from_pem_slice(key).with_context(|| unusable(&files.key))?;
-        Tls::new(chain, key, authorities, not_after).with_context(|| unusable(&files.key))
+        Tls::new(&self.cluster, chain, key, authorities, not_after).with_context(|| unusable(&files.key))
     }
 }
 
@@ -188,6 +191,7 @@ fn check_own(
 
 impl Tls {
     fn new(
+        cluster: &ClusterName,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         authorities: Arc<RootCertStore>,
@@ -197,10 +201,14 @@ impl Tls {
         // The verifier checks the issuer and the validity period. [`verify_peer_name`] checks the name.
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(&provider));
+        let certified = CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider)?;
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier.build()?)
-            .with_single_cert(chain.clone(), key.clone_key())?;
+            .with_cert_resolver(Arc::new(OwnCertificate {
+                cluster: cluster.clone(),
+                key: Arc::new(certified),
+            }));
         server.alpn_protocols = vec![ALPN.to_vec()];
         // A resumed session would skip certificate verification.
         server.send_tls13_tickets = 0;

@@ -24,6 +24,8 @@ pub(crate) const OTHER_PROTOCOL: &str = "the other side speaks a different proto
 const MAX_TEXT: usize = 200;
 /// The TLS alert for a trusted certificate with another name.
 const BAD_CERTIFICATE: u64 = 42;
+/// The TLS alert for a certificate that the acceptor has withheld.
+const ACCESS_DENIED: u64 = 49;
 
 /// Verifies that a dialler's certificate is for this cluster. The handshake itself verifies the acceptor's certificate.
 pub(crate) fn verify_peer_name(connection: &Connection, cluster: &ClusterName) -> anyhow::Result<()> {
@@ -63,6 +65,11 @@ pub(crate) fn cluster_names(error: &ConnectionError) -> Option<[ClusterName; 2]>
     let (dialler, acceptor) = (names.next()?, names.next()?);
     let is_dialler = matches!(error, ConnectionError::TransportError(_));
     Some(if is_dialler { [dialler, acceptor] } else { [acceptor, dialler] })
+}
+
+/// Whether the acceptor has rejected a connection because its process runs the dialler's cluster on another port.
+pub(crate) fn is_for_neighbour(error: &ConnectionError) -> bool {
+    alert(error).is_some_and(|(alert, _)| alert == ACCESS_DENIED)
 }
 
 /// Extracts the TLS alert from a QUIC error code (RFC 9001, section 4.8), with its text.
