@@ -38,6 +38,7 @@ ln -s "$ROOT/cluster-tests/tests/released/server.rs" today/server.rs
 example server . today/server.rs bin
 example emitter . examples/emitter.rs bin
 example returns . cluster-tests/tests/returns/server.rs bin
+example returns . cluster-tests/tests/fixtures/returns/server.rs bin
 example nodejs src/nodejs addon.rs cdylib
 example python src/python native/lib.rs cdylib
 # Only the tests of forwarding run a release's chat, from 0.3.0 on.

@@ -26,12 +26,12 @@ pub fn server() -> &'static Path {
     find(built(), "server")
 }
 
-/// The replay server: `tests/returns/server.rs`.
+/// The replay server: `tests/fixtures/returns/server.rs`.
 pub fn returns() -> &'static Path {
     find(built(), "returns")
 }
 
-/// A plain socketioxide program that was migrated to roomcast: `tests/moved/server.rs`.
+/// A plain socketioxide program that was migrated to roomcast: `tests/fixtures/moved/server.rs`.
 pub fn moved() -> &'static Path {
     find(built(), "moved")
 }

@@ -22,7 +22,7 @@ pub enum Release {
 pub struct Released {
     /// The build of `tests/released/server.rs`.
     pub server: PathBuf,
-    /// The release's own replay server, `tests/returns/server.rs`. Releases before 0.2.0 have none.
+    /// The release's own replay server, `returns/server.rs`. Releases before 0.2.0 have none.
     pub returns: Option<PathBuf>,
     /// The release's example `chat`, which forwards requests. It is built for 0.3.0 and newer.
     pub chat: Option<PathBuf>,

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// The Node.js counterpart of `cluster-tests/tests/returns/server.rs`: emits numbered messages to several rooms and to all clients.
+// The Node.js counterpart of `cluster-tests/tests/fixtures/returns/server.rs`: emits numbered messages to several rooms and to all clients.
 
 import { createServer } from "node:http";
 import { Server } from "socket.io";

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The Python counterpart of `cluster-tests/tests/returns/server.rs`: emits numbered messages to several rooms and to all clients.
+"""The Python counterpart of `cluster-tests/tests/fixtures/returns/server.rs`: emits numbered messages to several rooms and to all clients.
 
 The server `a` uses asyncio, `b` threads and `c` gevent. Each is a single process, so that SIGKILL ends all of it.
 

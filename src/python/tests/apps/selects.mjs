@@ -1,4 +1,4 @@
-// A Node.js server whose clients order operations, as those of `cluster-tests/tests/selects/server.rs` do.
+// A Node.js server whose clients order operations, as those of `cluster-tests/tests/fixtures/selects/server.rs` do.
 
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
