@@ -51,6 +51,10 @@ impl Signals {
                 install(*signal, &sigaction { sa_sigaction: own_handler(), sa_flags, ..current });
             }
         }
+        // A signal has interrupted the loop, which may then have undone the work of its handler.
+        if Self::is_pending() {
+            restore(companions(PENDING.load(SeqCst)));
+        }
     }
 
     /// From now on, SIGINT is never a second signal, because this master also sends it after all processes have got SIGTERM.
@@ -85,7 +89,7 @@ impl Signals {
     /// Holds nothing back any more, and delivers a pending signal.
     #[staticmethod]
     fn release() {
-        restore(None);
+        restore(&[]);
         if PROCESS.swap(0, SeqCst) == std::process::id() {
             deliver(PENDING.swap(0, SeqCst));
         }
@@ -112,7 +116,7 @@ extern "C" fn handle(signal: c_int, info: *const siginfo_t, _context: *mut c_voi
         return;
     }
     if PROCESS.load(SeqCst) != std::process::id() {
-        restore(None);
+        restore(&[]);
         return deliver(signal);
     }
     let master = MASTER.load(SeqCst);
@@ -123,13 +127,25 @@ extern "C" fn handle(signal: c_int, info: *const siginfo_t, _context: *mut c_voi
         // A positive code stands for the kernel.
         IS_MASTER_INTERRUPTED.fetch_or(sender == master || code > 0, SeqCst);
     }
-    restore((master != 0).then_some(libc::SIGINT));
+    restore(companions(signal));
     let _ = PENDING.compare_exchange(0, signal, SeqCst, SeqCst);
 }
 
+/// The signals that do not count as a second one after this one. If all processes get SIGTERM, the master adds SIGINT, which a busy worker
+/// handles first.
+fn companions(signal: c_int) -> &'static [c_int] {
+    if MASTER.load(SeqCst) == 0 {
+        &[]
+    } else if signal == libc::SIGINT && IS_MASTER_INTERRUPTED.load(SeqCst) {
+        &[libc::SIGINT, libc::SIGTERM]
+    } else {
+        &[libc::SIGINT]
+    }
+}
+
 /// Puts the previous actions back, except where another one has replaced this module's.
-fn restore(except: Option<c_int>) {
-    for (signal, previous) in PREVIOUS.iter().filter(|(signal, _)| Some(*signal) != except) {
+fn restore(except: &[c_int]) {
+    for (signal, previous) in PREVIOUS.iter().filter(|(signal, _)| !except.contains(signal)) {
         // SAFETY: the pointer is null or comes from a leaked box.
         let previous = unsafe { previous.load(SeqCst).as_ref() };
         if let Some(previous) = previous.filter(|_| current(*signal).sa_sigaction == own_handler()) {

@@ -137,6 +137,8 @@ def test_a_tornado_handler_whose_client_has_left_finishes(witness, ending):
         *((name, "SIGTERM") for name in ["uwsgi", *UWSGI]),
         *((name, cause) for name in ["uwsgi", "uwsgi-gevent"] for cause in ["SIGTERM to all", "SIGINT to all", "SIGHUP"]),
         ("uwsgi-hook", "SIGHUP"),
+        # A busy worker handles the master's SIGINT before its own SIGTERM.
+        *((name, "SIGTERM to each") for name in ["uwsgi", "uwsgi-gevent"]),
         # The reload that SIGTERM causes without `--die-on-term`.
         ("uwsgi", "SIGQUIT"),
         ("uwsgi", "SIGINT to the worker"),
@@ -149,8 +151,10 @@ def test_a_running_request_of_uwsgi_finishes_and_emits(witness, name, cause):
     [client] = js_clients(server.url, transports=["polling"])
     request, link = begin_request(server, worker)
     number, _, target = cause.partition(" to ")
-    os.kill({"": server.pid, "all": -server.pid, "the worker": worker}[target], signal.Signals[number])
+    os.kill({"": server.pid, "each": server.pid, "all": -server.pid, "the worker": worker}[target], signal.Signals[number])
     server.wait_for(f"disconnected {client.sid}")
+    if target == "each":
+        os.kill(worker, signal.SIGTERM)
     # The worker must not end meanwhile.
     time.sleep(1)
     stays = number in ("SIGHUP", "SIGQUIT") or target == "the worker"
