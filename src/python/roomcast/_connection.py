@@ -91,6 +91,13 @@ class Connection:
         )
         return self._deadline
 
+    async def close(self, **options: Any) -> None:
+        """Replaces the driver's `close`. eventlet passes options when it answers a close frame."""
+        if options:
+            await call(lambda: self._close(**options))
+        else:
+            await self.hang_up()
+
     async def hang_up(self, confirms: bool = True) -> None:
         """Ends the connection after its messages, so that every client reconnects.
 
@@ -159,10 +166,10 @@ class Connection:
             await self._node.runtime.sleep(STEP_SECONDS)
         return True
 
-    def _count_ping(self, message: str | bytes) -> Any:
+    def _count_ping(self, message: str | bytes, *args: Any, **options: Any) -> Any:
         if isinstance(message, str) and message == PING:
             self._open_pings += 1
-        return self._send(message)
+        return self._send(message, *args, **options)
 
     async def _count_pong(self) -> str | bytes | None:
         message: str | bytes | None = None

@@ -9,7 +9,7 @@ from . import _replay
 from ._adapter import Adapter
 from ._codec import frames_of
 from ._disconnects import HANDLER_SECONDS
-from ._errors import Error, logger
+from ._errors import Error, StartError, logger, warn_once
 from ._private import Environ, Function, Internals
 from ._running import Server
 from ._runtime import call
@@ -34,7 +34,12 @@ class ServerHooks:
     async def on_request(self, environ: Environ, start_response: Any) -> Any:
         if file := _replay.client_file(environ):
             return await self._internals.respond(*file, environ, start_response)
-        running = await self._core.serve(self._internals, environ)
+        try:
+            running = await self._core.serve(self._internals, environ)
+        except StartError as error:
+            # Some web servers do not log the exceptions of requests.
+            warn_once(f"roomcast cannot start: {error}")
+            raise
         if running is None:
             return await refuse(self._internals, "503 Service Unavailable", environ, start_response)
         running.node.runtime.enter(is_serving=True)

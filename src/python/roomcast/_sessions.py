@@ -97,7 +97,7 @@ class Session:
         self.is_closed = True
         if (connection := self.connection) and not connection.is_aborted:
             # Engine.IO calls this when it has written the last message.
-            connection.websocket.close = self._internals.adapt(connection.hang_up)
+            connection.websocket.close = self._internals.adapt(connection.close)
             connection.start_timeout()
         self._before_other_packet()
         self.socket.put(None)

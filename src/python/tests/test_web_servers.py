@@ -1,13 +1,16 @@
 """Runs every web server in the README's table through the same scenes."""
 
+import contextlib
 import json
 import re
 import secrets
 from concurrent.futures import ThreadPoolExecutor
+from urllib.error import HTTPError
 
 import pytest
-from harness import TESTS, cluster_name, free_port, js_clients, until
-from web_servers import SETUPS, complaints, start
+import websocket
+from harness import DEADLINE_SECONDS, TESTS, cluster_name, free_port, js_clients, until
+from web_servers import SETUPS, complaints, slow, start
 
 CLUSTER = cluster_name("scenes")
 TABLE = {
@@ -87,6 +90,28 @@ def test_an_emit_before_the_first_client_arrives_and_joins(name, witness):
     server.signal()
     server.wait()
     assert complaints(server) == []
+
+
+@pytest.mark.parametrize("web_server", slow(*(row[0] for row in TABLE.values() if row != ["uwsgi"])))
+def test_the_control_frames_of_a_websocket_are_answered(web_server):
+    server = start(web_server, workers=1)
+    url = f"ws://127.0.0.1:{server.port}/socket.io/?EIO=4&transport=websocket"
+    with contextlib.closing(websocket.create_connection(url, DEADLINE_SECONDS)) as client:
+        client.recv()
+        client.send("40")
+        sid = json.loads(client.recv()[2:])["sid"]
+        client.ping("probe")
+        assert client.recv_data(control_frame=True) == (websocket.ABNF.OPCODE_PONG, b"probe")
+    server.wait_for(f"disconnected {sid}")
+    assert "TypeError" not in server.output
+
+
+@pytest.mark.slow
+def test_eventlet_without_monkey_patching_logs_the_remedy():
+    server = start("werkzeug", workers=1, env={"ASYNC_MODE": "eventlet"})
+    with pytest.raises(HTTPError, match="500"):
+        server.get("/socket.io/?EIO=4&transport=polling")
+    server.wait_for("roomcast cannot start: eventlet works only after")
 
 
 def test_a_second_port_neither_mixes_applications_nor_splits_workers(name):
