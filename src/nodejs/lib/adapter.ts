@@ -20,6 +20,7 @@ import { fromJson, toJson } from "./values";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
 import { clearTimeout, performance, setTimeout } from "./timers";
+import { warnIfInPrimary } from "./workers";
 
 /** `server` is the id of a Socket.IO server, if only one is meant. */
 type Options = BroadcastOptions & { server?: string };
@@ -223,6 +224,9 @@ export class RoomcastAdapter extends ServingAdapter {
     // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
     const isAsking = id !== undefined;
     const isLocal = isAsking || !this.native || opts.flags?.local || this.isOwn(opts);
+    if (!isLocal && this.sids.size === 0 && this.node.hasDefaultDiscovery) {
+      warnIfInPrimary(this.nsp.server);
+    }
     this.recovery?.socketEmits.end();
     const isKept = !isAsking && !opts.flags?.volatile;
     const recovery = isKept ? this.recovery : undefined;

@@ -158,6 +158,8 @@ export class Node extends EventEmitter {
   private emitterOptions: NodeOptions | undefined;
   private readonly workerSlot: WorkerSlot | undefined;
   private readonly reportsPorts: boolean;
+  /** @internal */
+  readonly hasDefaultDiscovery: boolean = false;
   private readonly closeLog: () => void;
 
   /**
@@ -202,6 +204,7 @@ export class Node extends EventEmitter {
     if (!isEmitter && !this.engine.hasSettings()) {
       watchLateVariables();
       if (findWorkers === true) {
+        this.hasDefaultDiscovery = true;
         warnOfOtherInstances();
       }
     }

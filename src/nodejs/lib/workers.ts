@@ -3,6 +3,7 @@
 import cluster from "node:cluster";
 import { isAbsolute } from "node:path";
 import { threadId } from "node:worker_threads";
+import type { Server } from "socket.io";
 import { warn } from "./log";
 
 /** A worker's place for one of its servers. The first server of each worker joins the first of the others, and so on. */
@@ -21,6 +22,7 @@ const TAKEN = Symbol.for("roomcast.workerSlots");
 const PM2_FORK = /[\\/]ProcessContainerFork\w*\.js$/;
 
 let hasWarned = false;
+let hasWarnedOfPrimary = false;
 
 /** The key for `findWorkers: "name"`, which Python's named managers have, too. The engine adds the cluster name. */
 export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
@@ -75,6 +77,20 @@ export function warnOfOtherInstances(): void {
       "roomcast cannot find the other instances of this PM2 application, so broadcasts reach only some clients: let PM2 run the script itself, with " +
         'its option instances, or give createAdapter a cluster name and findWorkers: "name", ' +
         "or set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS. The option findWorkers: false hides this warning",
+    );
+  }
+}
+
+/** For a broadcast of a server without settings. One that was created before the fork also exists in the primary, where it has no clients. */
+export function warnIfInPrimary(server: Server): void {
+  if (!cluster.isPrimary || hasWarnedOfPrimary || server.httpServer?.listening) {
+    return;
+  }
+  if (Object.keys(cluster.workers ?? {}).length > 0) {
+    hasWarnedOfPrimary = true;
+    warn(
+      "a broadcast of the node:cluster primary does not reach the clients of its workers: give createAdapter a cluster name and " +
+        'findWorkers: "name" in all of them. The option findWorkers: false hides this warning',
     );
   }
 }
