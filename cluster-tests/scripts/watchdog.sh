@@ -12,7 +12,7 @@ suite=$(printf '%s\n' "${1##*/}" | sed -n 's/-[0-9a-f]\{16\}$//p')
 for argument; do
     case $argument in --bench | --list | --nocapture | --no-capture | -q | --quiet | --format*) exec "$@" ;; esac
 done
-[ -z "${ROOMCAST_SEEDS:-}${ROOMCAST_CLIENTS:-}${ROOMCAST_SERVERS:-}" ] || exec "$@"
+[ -z "${ROOMCAST_SEED_COUNT:-}${ROOMCAST_CLIENTS:-}${ROOMCAST_SERVERS:-}" ] || exec "$@"
 
 limit=180
 [ "${ROOMCAST_SLOW:-}" != 1 ] || limit=540
