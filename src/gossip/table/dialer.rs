@@ -1,6 +1,6 @@
 //! Schedules dials: per-address backoff, and a concurrency limit that adapts to load (pure).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::base::hash::HashMap;
@@ -361,9 +361,15 @@ impl Dialer {
     /// Why every server at the seeds refuses this one. `None` while a server of this cluster may be among them, which includes
     /// servers of another protocol version during a rolling update.
     pub(crate) fn strangers(&self, seeds: &[Seed], own: SocketAddr) -> Option<&LinkError> {
+        let addresses = || seeds.iter().flat_map(|seed| &seed.addresses).filter(|addr| **addr != own);
+        let is_open = |addr: &&SocketAddr| self.failed(addr) != Some(&LinkError::Deserted);
+        let open_hosts: BTreeSet<_> =
+            addresses().filter(is_open).map(SocketAddr::ip).chain([own.ip()]).collect();
         let mut reason = None;
-        for addr in seeds.iter().flat_map(|seed| &seed.addresses).filter(|addr| **addr != own) {
+        for addr in addresses() {
             match &self.addresses.get(addr)?.failed {
+                // A spare port of a range. A host without any open port may be restarting, or behind a firewall.
+                Some(LinkError::Deserted) if open_hosts.contains(&addr.ip()) => {}
                 Some(LinkError::Own | LinkError::Neighbour) => {}
                 Some(error @ LinkError::Cluster { .. }) => reason = Some(error),
                 Some(error @ LinkError::Tls(text)) if text != OTHER_PROTOCOL => reason = Some(error),
@@ -628,8 +634,14 @@ mod tests {
         assert_eq!(found(2, LinkError::Tls(OTHER_PROTOCOL.into()), &seeds), None);
         assert_eq!(found(2, LinkError::Lost("no answer".into()), &seeds), None);
         assert_eq!(found(2, LinkError::Own, &seeds), Some(stranger()));
+        assert_eq!(found(2, LinkError::Deserted, &seeds), Some(stranger()), "a spare port");
         seeds[1].answer = Answer::None;
         assert_eq!(found(1, stranger(), &seeds), None, "more may come");
+        let closed = SocketAddr::from(([10, 9, 9, 9], 1));
+        (seeds[1].answer, seeds[1].addresses) = (Answer::Addresses, BTreeSet::from([closed]));
+        dialer.begin(vec![closed], u64::MAX, addr(0));
+        dialer.ended(closed, Err(LinkError::Deserted), 0, 0.5);
+        assert_eq!(dialer.strangers(&seeds, addr(9)), None, "a host without an open port");
     }
 
     #[test]

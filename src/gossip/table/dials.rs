@@ -44,7 +44,10 @@ impl MemberTable {
             reached.into_iter().for_each(|addr| self.dialer.begin_try(addr, now.ms));
             // An emitter with a link learns of new servers from the member lists.
             let any_cluster = self.own.is_emitter && !linked.is_empty();
-            let is_due = |addr: &SocketAddr| !self.dialer.is_foreign(addr, any_cluster, now.ms);
+            // One without has to find the successor at a neighbour's port by itself.
+            let is_searching = self.own.is_emitter && linked.is_empty();
+            let is_due =
+                |addr: &SocketAddr| is_searching || !self.dialer.is_foreign(addr, any_cluster, now.ms);
             wanted.extend(unreached.into_iter().filter(now.can_dial).filter(is_due));
         }
         let mut begun = self.dialer.begin(wanted, now.ms, now.addr);

@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";
 import { keepUp } from "../dist/client.js";
-import { Node } from "../dist/index.js";
+import { Emitter, Node } from "../dist/index.js";
 import { Machine, untilCluster } from "./application.mjs";
 import { SECRET, listen, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
@@ -116,4 +117,29 @@ test("a process starts while its predecessor has only its other cluster left", O
     warnings.filter((text) => text.includes("staff")),
     [],
   );
+});
+
+test("spare ports behind a host name do not make a refused server ready", OPTIONS, async (t) => {
+  const { application, options } = await start(t);
+  await application.fork();
+  const seeds = [options.listen.replace("127.0.0.1", "localhost")];
+  const node = new Node({ ...options, seeds, cluster: "staf" });
+  t.after(() => node.drain());
+  await until("it is refused", () => /cannot join the cluster/.test(node.whyNotReady()));
+});
+
+test("an emitter finds a successor at the port of the other cluster", OPTIONS, async (t) => {
+  const { application, options } = await start(t);
+  const old = await application.fork();
+  const emitter = new Emitter({ ...options, listen: "127.0.0.1:0", cluster: "staff" });
+  t.after(() => emitter.close());
+  emitter.emit("said", "before");
+  await emitter.flush();
+  await old.ask("drain", "staff");
+  // Meanwhile, the emitter dials the port of the other cluster.
+  await sleep(2000);
+  await old.end("SIGTERM");
+  await application.fork({ CLUSTERS: NAMES.toReversed().join() });
+  emitter.emit("said", "after");
+  await assert.doesNotReject(emitter.flush());
 });
