@@ -302,8 +302,9 @@ test(
   "a stalled server does not block the others, and its clients reconnect",
   { timeout: 250_000 },
   async (t) => {
-    const options = { pingInterval: 500, pingTimeout: 4000 };
-    const [home, other, frozen] = await startServers([options, options, options]);
+    // On the other servers, the short timeout would disconnect clients whenever the machine is busy.
+    const options = { pingInterval: 500 };
+    const [home, other, frozen] = await startServers([options, options, { ...options, pingTimeout: 4000 }]);
     const closing = await startHere([home.address]);
     t.after(() => closing.io.close());
     await until("all are linked", () => closing.node.members().length === 4 && !closing.node.whyNotReady());

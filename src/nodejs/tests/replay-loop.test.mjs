@@ -44,7 +44,7 @@ function decided(reasons) {
   return Object.keys(reasons).filter((room) => reasons[room] !== "pending");
 }
 
-describe("rejoin in a loop", { timeout: 200_000, concurrency: true }, () => {
+describe("rejoin in a loop", { timeout: 200_000 }, () => {
   for (const place of ["handler", "middleware"]) {
     test(`replays each room once in a ${place}, and none that it omits`, async (t) => {
       const { server, sender, page, comeBack } = await startAway(t, place);

@@ -8,8 +8,9 @@ import { createAdapter } from "../dist/index.js";
 
 const [host, port] = process.env.ROOMCAST_HTTP.split(":");
 const http = createServer();
-// Short ping intervals let clients detect a frozen server quickly.
-const io = new Server(http, { adapter: createAdapter(), pingInterval: 2000, pingTimeout: 3000 });
+// Clients detect quickly that "c" is frozen. On the other servers, such a timeout would disconnect them whenever the machine is busy.
+const pingTimeout = process.env.ROOMCAST_ID === "c" ? 3000 : 20_000;
+const io = new Server(http, { adapter: createAdapter(), pingInterval: 2000, pingTimeout });
 io.on("connection", (socket) => {
   socket.on("join", (room, ack) => {
     socket.join(room);
