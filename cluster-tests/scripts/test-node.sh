@@ -11,7 +11,7 @@ internals-uses release-scripts replay-guarantees rolling testing-domains two-clu
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
 options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")
-if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=480000); else options+=(--test-timeout=240000); fi
+if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=1200000); else options+=(--test-timeout=240000); fi
 files=()
 for argument; do
     case $argument in

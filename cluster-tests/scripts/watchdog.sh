@@ -20,7 +20,7 @@ case $suite in
 # The first build is as slow as the machine and its network.
 build) limit=1740 ;;
 # Each of its tests is a whole run of `node --test` or pytest, which end their own tests sooner.
-packages) limit=$((limit * 5)) ;;
+packages) if [ "${ROOMCAST_SLOW:-}" = 1 ]; then limit=10800; else limit=900; fi ;;
 esac
 limit=${HANG_SECONDS:-$limit}
 # The harness sees a pipe instead of the terminal.
