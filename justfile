@@ -52,9 +52,9 @@ lint-python:
 lint-scripts:
     actionlint && shellcheck --external-sources --source-path=SCRIPTDIR .ci/run .ci/full .ci/*.sh cluster-tests/scripts/*.sh
 
-# Builds all that `test`, `test-released` and `kubernetes-e2e` need. Each of them also builds what it lacks.
+# Builds all that `test` needs, which otherwise does that itself.
 build:
-    cargo test --workspace --locked --no-run && for part in programs node python "release 236a18a"; do cluster-tests/scripts/prepare.sh $part || exit; done
+    cargo test --workspace --locked --no-run && for part in programs node python; do cluster-tests/scripts/prepare.sh $part || exit; done
 
 # Runs the quick tests of all three languages. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
 test:

@@ -1,4 +1,4 @@
-# Runs the gate on pushes and pull requests, and the full run every night. `docs/CONTRIBUTING.md` describes both.
+# Runs the gate and the part `update` on pushes and pull requests, and the full run every night. `docs/CONTRIBUTING.md` describes both.
 name: ci
 
 on:
@@ -52,8 +52,10 @@ jobs:
       # Kubernetes, and say so. A self-hosted runner with cgroup v1 runs them.
       - name: Run the checks
         env:
-          SCRIPT: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && '.ci/run' || '.ci/full' }}
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "$SCRIPT"
+          PARTS: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate update' || '' }}
+        run: |
+          read -ra parts <<<"$PARTS"
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full "${parts[@]}"
 
   oracle:
     name: new seeds of the oracle

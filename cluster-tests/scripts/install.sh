@@ -12,9 +12,5 @@ pinned=(--constraint src/python/tests/requirements.txt --constraint src/python/t
     "$prepare" manifest-tools
 ) &
 "$prepare" requirements
-"$prepare" python-example
 "$prepare" site-tools
-# The release keeps its own versions of the crates that affect the wire format.
-"$prepare" source 236a18a
-cargo fetch --quiet --manifest-path "$BUILT/release-236a18a/Cargo.toml"
 wait $!
