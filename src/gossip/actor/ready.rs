@@ -14,6 +14,8 @@ use crate::quic::own_address::ip_towards;
 /// How long a server is alone before it logs a warning, and how long before it logs the next one.
 pub(super) const ALONE_MS: u64 = 10_000;
 const STILL_ALONE_MS: u64 = 600_000;
+/// The time that the first seed of a server has to respond before that warning, if it appears late.
+const LATE_SEED_MS: u64 = 3_000;
 
 impl Membership {
     /// Whether this server has no link, or is new and has reached only the other workers of its pod while other pods may be running.
@@ -137,10 +139,19 @@ impl Membership {
         } else if !self.peers.is_alone() || waits_for_dns {
             self.warn_ms = now_ms + ALONE_MS;
         }
-        if now_ms < self.warn_ms || self.stage() != Stage::Running || self.servers.conflict().is_some() {
+        if now_ms + LATE_SEED_MS < self.warn_ms
+            || self.stage() != Stage::Running
+            || self.servers.conflict().is_some()
+        {
             return;
         }
-        let Some(tried) = self.servers.dialer().tried(&self.deps.discovery.seeds(), own) else { return };
+        let Some(tried) = self.servers.dialer().tried(&self.deps.discovery.seeds(), own) else {
+            self.warn_ms = now_ms + LATE_SEED_MS;
+            return;
+        };
+        if now_ms < self.warn_ms {
+            return;
+        }
         self.warn_ms = now_ms + STILL_ALONE_MS;
         let node = &self.router().id;
         if let Readiness::Unanswered(reason) = readiness {
