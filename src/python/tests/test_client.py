@@ -49,7 +49,7 @@ def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, kind, t
     bot = Bot(kind, transport, prepare=lambda sio: roomcast.keep_up(roomcast.keep_up(sio))).connect(first.url, auth=auth)
     bot.until(lambda: bot.verdicts(room))
     expected = []
-    for server, count in [(second, 2000), (first, 3)]:
+    for verdicts, server, count in [(2, second, 2000), (3, first, 3)]:
         bot.disconnect()
         missed = [number.to_bytes(2, "big") if number % 2 else number for number in range(count)]
         # As arguments, they would be too many attachments for one packet.
@@ -58,7 +58,8 @@ def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, kind, t
         first.do("say", room, ["live"])
         expected += [*missed, "live"]
         bot.until(lambda: bot.said()[-1:] == ["live"] and len(bot.said()) >= len(expected))  # noqa: B023
-    bot.until(lambda: bot.verdicts(room) == [None] * 3)
+        # Messages do not wait for the verdict.
+        bot.until(lambda verdicts=verdicts: bot.verdicts(room) == [None] * verdicts)
     assert bot.said() == expected
     assert auth == {"rejoin": room}
 

@@ -563,7 +563,9 @@ def use_up(link):
 
 @pytest.mark.parametrize("name", slow("uvicorn", "threads-preload"))
 def test_a_killed_worker_costs_one_reconnect(name):
-    server = start(name, workers=3)
+    # uvicorn notices a killed worker only after the timeout of a ping that it has just sent.
+    args = ["--timeout-worker-healthcheck=20"] if name == "uvicorn" else []
+    server = start(name, *args, workers=3)
     clients = js_clients(server.url, 10, **RECONNECTING) + js_clients(server.url, 10, transports=["polling"], **RECONNECTING)
     owners = [client.call("describe")["pid"] for client in clients]
     # The kernel picks the worker of each client, and may leave one without any.

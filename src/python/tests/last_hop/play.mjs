@@ -148,6 +148,7 @@ async function act(room, plan, network, reader) {
     if (fault) await sleep(3 * roundTripMs);
     await publish(room, plan, count, count + 1);
     await reader.until("a message after the upgrade", () => reader.numbers.at(-1) === count);
+    await reader.until("the end of the connect handler", () => reader.isReady);
     await reader.until("the verdict", () => reader.isSettled);
     if (reader.numbers.length <= count && !reader.isTold) await sleep(GRACE_MS);
   } finally {
