@@ -74,3 +74,10 @@ def test_a_ping_that_is_due_during_an_upgrade_disconnects_nobody(owner):
     plan = {"hasKeepUp": True, "count": 600, "missed": 600, "meanBytes": 3000, "roundTripMs": 40, "bytesPerSecond": 100_000}
     scenes = [{"owner": owner, "plan": plan | {"setupMs": setup_ms}} for setup_ms in (4500, 5500, 6500)]
     assert play(scenes, [], PING_INTERVAL_MS=8000, PING_TIMEOUT_MS=8000) == []
+
+
+@pytest.mark.slow
+def test_a_replay_that_just_fills_the_buffer_of_a_rust_server_gets_its_verdict():
+    plan = {"hasKeepUp": True, "meanBytes": 4, "roundTripMs": 1500, "transports": ["polling"]}
+    scenes = [{"owner": "Rust", "plan": plan | {"count": count, "missed": count}} for count in range(4080, 4091)]
+    assert play(scenes, [], ROOMCAST_MISSED_MEMORY_BYTES="1GiB") == []
