@@ -89,6 +89,7 @@ impl NodeBuilder {
         builder.failure_domain = get("ROOMCAST_FAILURE_DOMAIN");
         builder.is_pod = get("POD_IP").is_some();
         builder.cluster = get("ROOMCAST_CLUSTER").unwrap_or(builder.cluster);
+        builder = builder.other_clusters(get("ROOMCAST_OTHER_CLUSTERS"));
         if let Some(listen) = get("ROOMCAST_LISTEN") {
             (builder.listen, builder.has_env_listen) = (listen, true);
         }

@@ -7,7 +7,6 @@ use serde::Deserialize;
 use super::workers::scripts::Script;
 use super::{Queue, Result};
 use crate::base::variables::Variables;
-use crate::gossip::neighbours::Neighbours;
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::quic::tls::{ClusterName, ClusterSecret};
@@ -17,9 +16,11 @@ use crate::quic::tls::{ClusterName, ClusterSecret};
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
     cluster: Option<String>,
-    /// The further clusters of this process, whose servers may start much later.
     #[serde(default)]
     other_clusters: Vec<String>,
+    /// The clusters of the further servers that the application has created, which may start much later.
+    #[serde(default)]
+    created_clusters: Vec<String>,
     id: Option<String>,
     listen: Option<String>,
     advertise: Option<String>,
@@ -78,9 +79,8 @@ impl Options {
         let mut builder = NodeBuilder::from_variables(&self.variables, &replaced.collect::<Vec<_>>())?;
         builder = builder.seeds(self.seeds.unwrap_or_default());
         // An invalid name fails the start of its own server.
-        for name in self.other_clusters.iter().filter_map(|name| ClusterName::new(name).ok()) {
-            Neighbours::register(name.as_str());
-        }
+        let created = self.created_clusters.into_iter().filter(|name| ClusterName::new(name).is_ok());
+        builder = builder.other_clusters(created.chain(self.other_clusters));
         if let Some(cluster) = self.cluster {
             builder = builder.cluster(cluster);
         }

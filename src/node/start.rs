@@ -99,10 +99,13 @@ impl NodeBuilder {
         #[cfg(feature = "events")]
         let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
+        let other_clusters: Result<Vec<_>, _> =
+            self.other_clusters.iter().map(|it| ClusterName::new(it)).collect();
+        let other_clusters = other_clusters.map_err(unusable)?;
         let begun = Instant::now();
         let Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
-        let neighbours = self.neighbours(&identity, is_simulated);
+        let neighbours = self.neighbours(&identity, &other_clusters, is_simulated);
         let (engine, gossip, member_lists) = self.engine(&identity);
         let setup_time = begun.elapsed();
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
@@ -276,13 +279,19 @@ impl NodeBuilder {
     }
 
     /// Simulated servers stand for separate processes, so they have no neighbours.
-    fn neighbours(&self, identity: &ServerIdentity, is_simulated: bool) -> Neighbours {
+    fn neighbours(
+        &self,
+        identity: &ServerIdentity,
+        others: &[ClusterName],
+        is_simulated: bool,
+    ) -> Neighbours {
         let has_range = self.seeds.iter().chain([&self.listen]).any(|text| each_port(text).len() > 1);
         if !has_range || is_simulated {
             Neighbours::None
         } else if identity.is_emitter {
             Neighbours::Any
         } else {
+            others.iter().for_each(|name| _ = Neighbours::register(name.as_str()));
             Neighbours::register(identity.cluster.as_str())
         }
     }

@@ -86,6 +86,35 @@ test("the clusters stay apart and healthy through a reload that swaps their port
     );
 });
 
+test("a rolling update adds a listed cluster that starts first", OPTIONS, async (t) => {
+  const { application } = await start(t);
+  const old = await application.fork({ CLUSTERS: "public" });
+  const env = { CLUSTERS: "staff,public", ROOMCAST_OTHER_CLUSTERS: "public, Staff" };
+  const first = await application.fork(env);
+  await untilCluster([old, first], 0);
+  await old.end("SIGTERM");
+  const second = await application.fork(env);
+  await Promise.all([0, 1].map((index) => untilCluster([first, second], index)));
+  for (const worker of [first, second])
+    assert.deepEqual(
+      (await worker.ask("warnings")).filter((text) => /cluster|link/.test(text)),
+      [],
+    );
+});
+
+test("a server is ready beside a listed cluster that its process starts later", OPTIONS, async (t) => {
+  const { application, options, warnings } = await start(t);
+  await application.fork({ CLUSTERS: "late" });
+  const node = new Node({ ...options, cluster: "early", otherClusters: ["late"] });
+  t.after(() => node.drain());
+  await until("it is ready", () => !node.whyNotReady());
+  assert.deepEqual(
+    warnings.filter((text) => text.includes('"late"')),
+    [],
+  );
+  assert.throws(() => new Node({ ...options, otherClusters: ["a_b"] }), /cluster name.*a_b/);
+});
+
 test("a misspelt name fails the start, and is reported on the other side too", OPTIONS, async (t) => {
   const { application, options } = await start(t);
   const right = await application.fork();

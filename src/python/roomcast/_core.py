@@ -378,7 +378,7 @@ class Core:
                 application.warn_if_apart()
         engine: dict[str, object] = {"id": self._moved_id} if self._moved_id else {}
         if others := set(_clusters) - {self._cluster()}:
-            engine["otherClusters"] = sorted(others)
+            engine["createdClusters"] = sorted(others)
         self._moved_id = None
         self._drain_error = None
         self.job.forget_unheard()
