@@ -116,6 +116,10 @@ pub(super) enum Message<'a, 'h> {
     Evict {
         session: &'a str,
     },
+    /// The binding must send a `noop` after the queued messages of this session.
+    Flush {
+        session: &'a str,
+    },
     Exchange {
         exchange: u64,
         #[serde(flatten)]

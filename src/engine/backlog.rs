@@ -87,6 +87,8 @@ struct Queue {
     writer: Option<Waker>,
     /// Closes a session with long-polling.
     close: Option<Box<dyn FnOnce() + Send>>,
+    /// Begins the graceful end of the session's WebSocket.
+    hang_up: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// Sessions by key. Entries of ended sessions are pruned whenever the map has doubled.
@@ -125,7 +127,7 @@ impl Backlogs {
     }
 
     pub(crate) fn take_upgrade(&self) -> Option<Arc<Backlog>> {
-        let backlog = self.upgrades.lock().entries.remove(&task::try_id()?)?.upgrade()?;
+        let backlog = self.upgrades.lock().remove(&task::try_id()?)?;
         backlog.begin_upgrade();
         Some(backlog)
     }
@@ -305,6 +307,19 @@ impl Backlog {
         self.queue.lock().close = Some(Box::new(close));
     }
 
+    /// Sets what [`hang_up`](Self::hang_up) does, which must not wait.
+    pub(crate) fn set_hang_up(&self, hang_up: impl FnOnce() + Send + 'static) {
+        self.queue.lock().hang_up = Some(Box::new(hang_up));
+    }
+
+    /// Ends the session's WebSocket after its queued messages.
+    pub(crate) fn hang_up(&self) {
+        let hang_up = self.queue.lock().hang_up.take();
+        if let Some(hang_up) = hang_up {
+            hang_up();
+        }
+    }
+
     /// Stops counting until [`begin_upgrade`](Self::begin_upgrade).
     fn suspend(&self) {
         let mut queue = self.queue.lock();
@@ -419,6 +434,10 @@ impl<K: Hash + Eq, V> WeakMap<K, V> {
 
     pub(crate) fn get(&self, key: &K) -> Option<Arc<V>> {
         self.entries.get(key)?.upgrade()
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<Arc<V>> {
+        self.entries.remove(key)?.upgrade()
     }
 }
 

@@ -13,11 +13,19 @@ use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
+use crate::engine::forwarding::flush::Flushable;
 use crate::engine::forwarding::{Stream, splice};
 use crate::node::Node;
 
 /// How many connections may wait for a binding whose event loop is blocked. Further ones are reset.
 const MAX_UNACCEPTED: usize = 16_384;
+
+impl Flushable for Queue {
+    /// A WebSocket causes at most five of these messages.
+    fn flush(&self, session: &str) {
+        self.put(&Message::Flush { session }, &[]);
+    }
+}
 
 /// The suffix for the client-facing session id, which encodes this server as the owner.
 pub fn name_session(node: &Node, id: &str) -> String {
@@ -36,6 +44,7 @@ pub fn is_elsewhere(node: &Node, id: &str) -> Option<bool> {
 
 /// Queues a message for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
 pub fn take_requests(node: &Node, queue: Arc<Queue>) {
+    node.forwarder().flushes.register(&queue);
     let mut streams = node.forwarder().listen();
     tasks::spawn(async move {
         while let Some((stream, client)) = streams.recv().await {
@@ -68,6 +77,7 @@ impl PipeListener {
     pub fn start(node: &Node, queue: Arc<Queue>) -> Self {
         let unaccepted = Arc::new(Mutex::new(Unaccepted::new()));
         let listener = Self { unaccepted: Arc::downgrade(&unaccepted), queue: Arc::clone(&queue) };
+        node.forwarder().flushes.register(&queue);
         let mut streams = node.forwarder().listen();
         tasks::spawn(async move {
             while let Some((stream, client)) = streams.recv().await {

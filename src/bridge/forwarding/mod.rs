@@ -32,6 +32,7 @@ use self::sockets::{Connection, Socket, open, pair};
 use super::messages::{Message, ResponsePart};
 use super::{Queue, Result};
 use crate::base::tasks;
+use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
@@ -48,13 +49,16 @@ pub struct ForwardedRequest {
     /// For a WebSocket upgrade: hands the task the client's connection, and the bytes that the client sent after its request.
     client_sender: Option<oneshot::Sender<(Client, Vec<u8>)>>,
     /// For a WebSocket: its request to end gracefully, and the channel for it.
-    hang_up: Option<(HangUp, oneshot::Sender<HangUp>)>,
+    hang_up: Option<(HangUp, Option<oneshot::Sender<HangUp>>)>,
     task: AbortHandle,
 }
 
 impl Drop for ForwardedRequest {
     fn drop(&mut self) {
         self.task.abort();
+        if self.hang_up.as_ref().is_some_and(|(hang_up, _)| hang_up.unconfirmed() > 0) {
+            tracing::info!("closed a client that has not confirmed its last messages");
+        }
     }
 }
 
@@ -66,9 +70,11 @@ impl ForwardedRequest {
 
     /// Ends a WebSocket when its client has read the last messages. The binding is notified as of any end.
     pub fn hang_up(&mut self) {
-        if let Some((hang_up, closer)) = self.hang_up.take() {
+        if let Some((hang_up, closer)) = &mut self.hang_up
+            && let Some(closer) = closer.take()
+        {
             // Fails if the WebSocket has ended.
-            let _ = closer.send(hang_up);
+            let _ = closer.send(hang_up.clone());
         }
     }
 
@@ -203,16 +209,22 @@ pub fn forward_upgrade(
             let forwarder = forwarder.ok_or("this server has stopped")?;
             let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
             let (stream, response) = forwarder.upgrade(owner, origin.client, &request).await?;
-            Ok::<_, String>((stream, response, Arc::downgrade(&forwarder.router)))
+            Ok::<_, String>((
+                stream,
+                response,
+                Flush::new(&forwarder, owner, id),
+                Arc::downgrade(&forwarder.router),
+            ))
         };
         match upgrade.await {
-            Ok((mut stream, response, router)) => {
+            Ok((mut stream, response, flush, router)) => {
                 origin.send(ResponsePart::Next { more: true }, &[]);
                 let Ok((client, early)) = client.await else {
                     router.upgrade().iter().for_each(|router| count(&router.counters.forwarding_failures, 1));
                     return origin.send(ResponsePart::Failed { failed: true }, &[]);
                 };
                 let mut client = Closable::new(client, closing);
+                client.flush = Some(flush);
                 let begun = async {
                     client.write_all(&response).await?;
                     stream.write_all(&early).await
@@ -231,7 +243,7 @@ pub fn forward_upgrade(
     ForwardedRequest {
         wants_more: Arc::default(),
         client_sender: Some(client_sender),
-        hang_up: node.map(|node| (HangUp::new(hang_up_timeout(node.config())), closer)),
+        hang_up: node.map(|node| (HangUp::new(hang_up_timeout(node.config())), Some(closer))),
         task: task.abort_handle(),
     }
 }

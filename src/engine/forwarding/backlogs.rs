@@ -1,6 +1,6 @@
 //! Gives each session a [`Backlog`], and finds those that began with long-polling by their ids.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,6 +12,8 @@ use axum::response::Response;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use super::Forwarder;
+use super::flush::Flushable;
 use super::polling::PollingSession;
 use crate::base::tasks;
 use crate::engine::backlog::{Backlogs, WeakMap};
@@ -22,11 +24,14 @@ pub(super) struct Sessions {
     pub(super) all: Arc<Backlogs>,
     /// The sessions that began with long-polling, by engineioxide id.
     by_id: Mutex<WeakMap<String, PollingSession>>,
+    forwarder: Weak<Forwarder>,
 }
 
 impl Sessions {
-    pub(super) fn new(all: Arc<Backlogs>) -> Self {
-        Self { all, by_id: Mutex::default() }
+    pub(super) fn new(all: Arc<Backlogs>, forwarder: &Arc<Forwarder>) -> Arc<Self> {
+        let sessions = Arc::new(Self { all, by_id: Mutex::default(), forwarder: Arc::downgrade(forwarder) });
+        forwarder.flushes.register(&sessions);
+        sessions
     }
 
     /// Registers a long-polling session. `head` is its handshake, whose headers let a later close request pass the same layers.
@@ -56,6 +61,16 @@ impl Sessions {
             self.all.offer_upgrade(&session.backlog);
         }
         response
+    }
+}
+
+/// engineioxide sends no `noop` over a WebSocket, so a flush ends it.
+impl Flushable for Sessions {
+    fn flush(&self, id: &str) {
+        let plain = self.forwarder.upgrade().and_then(|it| Some(it.ids.read(id)?.0.to_owned()));
+        if let Some(session) = plain.and_then(|plain| self.by_id.lock().get(&plain)) {
+            session.backlog.hang_up();
+        }
     }
 }
 

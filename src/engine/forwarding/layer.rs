@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use tower_layer::Layer;
 
 use super::backlogs::{Sessions, close_request};
+use super::flush::Flush;
 use super::polling::PollingSession;
 use super::polls::PollCheck;
 use super::receipts::confirm_when_written;
@@ -69,7 +70,7 @@ impl AnyServer {
     ) -> Self {
         Self {
             forwarder: Arc::clone(forwarder),
-            sessions: Arc::new(Sessions::new(Arc::clone(backlogs))),
+            sessions: Sessions::new(Arc::clone(backlogs), forwarder),
             is_displaced,
         }
     }
@@ -203,10 +204,12 @@ impl AnyServer {
     async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let upgrade = upgrade_of(&mut request);
-        let mut response = self.forwarder.forward(owner, id, client, request).await?;
+        let mut response = self.forwarder.forward(owner, id.clone(), client, request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let router = Arc::downgrade(&self.forwarder.router);
-            tasks::spawn(join(upgrade, upgrade_of(&mut response), router));
+            let flush = Flush::new(&self.forwarder, owner, id);
+            self.forwarder.flushes.offer(&flush);
+            tasks::spawn(join(upgrade, upgrade_of(&mut response), router, flush));
         }
         Ok(confirm_when_written(response))
     }
@@ -245,8 +248,8 @@ fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Splices a WebSocket between the client and the session's owner until one of them closes it.
-async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>) {
+/// Splices a WebSocket between the client and the session's owner until one of them closes it. It keeps the offered flush alive.
+async fn join(client: OnUpgrade, server: OnUpgrade, router: Weak<Router>, _flush: Arc<Flush>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     if !splice(TokioIo::new(client), TokioIo::new(server)).await.unwrap_or(true) {
         count_stalled(&router);

@@ -7,6 +7,7 @@
 
 #[cfg(feature = "status")]
 mod backlogs;
+pub(crate) mod flush;
 #[cfg(feature = "status")]
 pub(crate) mod layer;
 #[cfg(feature = "status")]
@@ -37,6 +38,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::flush::Flushes;
 use self::polls::DuplicatePollDetector;
 #[cfg(feature = "status")]
 use self::pool::ConnectionPool;
@@ -100,6 +102,7 @@ pub(crate) struct Forwarder {
     has_left: watch::Sender<bool>,
     pub(crate) upgrades: Upgrades,
     pub(crate) polls: Arc<DuplicatePollDetector>,
+    pub(crate) flushes: Arc<Flushes>,
     #[cfg(feature = "status")]
     pub(crate) handlers: running::RunningHandlers,
     #[cfg(feature = "status")]
@@ -129,6 +132,7 @@ impl Forwarder {
             has_left,
             upgrades: Upgrades::default(),
             polls: Arc::default(),
+            flushes: Arc::default(),
             #[cfg(feature = "status")]
             pool: Arc::default(),
             has_warned,
@@ -316,7 +320,8 @@ impl Forwarder {
                 stream = established.conn.accept_bi() => match stream {
                     Ok(stream) => {
                         let server = established.conn.remote_address();
-                        let dispatched = dispatch(stream, server, self.acceptors(), Arc::clone(&self.polls));
+                        let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
+                        let dispatched = dispatch(stream, server, self.acceptors(), polls, flushes);
                         streams.spawn(timeout(DISPATCH_TIMEOUT, dispatched));
                     }
                     Err(_) => return,
@@ -354,9 +359,14 @@ async fn dispatch(
     server: SocketAddr,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
+    flushes: Arc<Flushes>,
 ) {
-    let Ok((stream, client)) = Stream::accept(stream, &polls).await else { return };
-    if acceptors.is_empty() {
+    let Ok((stream, Preamble { client, is_flush, .. })) = Stream::accept(stream, &polls).await else {
+        return;
+    };
+    if is_flush {
+        flushes.serve(stream).await;
+    } else if acceptors.is_empty() {
         stream.refuse();
     } else if let Some(acceptor) = acceptors.iter().find(|acceptor| !acceptor.is_closed()) {
         let _ = acceptor.send((stream, client.unwrap_or(server))).await;

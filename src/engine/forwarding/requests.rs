@@ -60,7 +60,7 @@ impl Forwarder {
         };
         let request = Request::from_parts(head, body);
         let (connection, response) =
-            self.send_request(owner, Preamble { client, receipt }, &key, request).await?;
+            self.send_request(owner, Preamble { client, receipt, is_flush: false }, &key, request).await?;
         if let Some(error) = broken {
             return Err(error);
         }
@@ -138,7 +138,7 @@ impl Forwarder {
         client: Option<SocketAddr>,
         request: &[u8],
     ) -> Result<(Stream, Vec<u8>), String> {
-        let preamble = Preamble { client, receipt: None };
+        let preamble = Preamble { client, ..Preamble::default() };
         let mut stream = self.open(owner, preamble).await.map_err(|error| error.to_string())?;
         let mut response = Vec::with_capacity(4096);
         let exchange = async {

@@ -25,6 +25,8 @@ pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
 const REFUSED: VarInt = VarInt::from_u32(1);
 /// In the preamble, a session key follows this byte.
 const HAS_RECEIPT: u8 = 1;
+/// In the place of that byte, this one marks a [flush](super::flush).
+const IS_FLUSH: u8 = 2;
 
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
@@ -53,6 +55,8 @@ pub(crate) struct Preamble {
     pub(crate) client: Option<SocketAddr>,
     /// Set if the stream carries one poll of this session, whose response will be confirmed.
     pub(crate) receipt: Option<SessionKey>,
+    /// Set if the stream carries the id of a session to flush, instead of HTTP.
+    pub(crate) is_flush: bool,
 }
 
 impl Preamble {
@@ -64,6 +68,8 @@ impl Preamble {
         if let Some(SessionKey(key)) = self.receipt {
             bytes.push(HAS_RECEIPT);
             bytes.extend_from_slice(&key.to_le_bytes());
+        } else if self.is_flush {
+            bytes.push(IS_FLUSH);
         }
         bytes[0] = (bytes.len() - 1) as u8;
         bytes
@@ -78,6 +84,7 @@ impl Preamble {
         Self {
             client: std::str::from_utf8(client).ok().and_then(|client| client.parse().ok()),
             receipt: key.map(|key| SessionKey(u64::from_le_bytes(*key))),
+            is_flush: rest.starts_with(&[IS_FLUSH]),
         }
     }
 }
@@ -94,18 +101,18 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Reads the preamble of an incoming stream, and returns the client address in it.
+    /// Reads the preamble of an incoming stream.
     pub(super) async fn accept(
         halves: (quinn::SendStream, RecvStream),
         polls: &DuplicatePollDetector,
-    ) -> io::Result<(Self, Option<SocketAddr>)> {
+    ) -> io::Result<(Self, Preamble)> {
         let mut stream = Self::new(halves, None);
         let length = stream.read_u8().await?;
         let mut bytes = vec![0; usize::from(length)];
         AsyncReadExt::read_exact(&mut stream, &mut bytes).await?;
-        let Preamble { client, receipt } = Preamble::decode(&bytes);
-        stream.incoming().poll = receipt.map(|session| polls.expect_receipt(session));
-        Ok((stream, client))
+        let preamble = Preamble::decode(&bytes);
+        stream.incoming().poll = preamble.receipt.map(|session| polls.expect_receipt(session));
+        Ok((stream, preamble))
     }
 
     fn new((send, stream): (quinn::SendStream, RecvStream), permit: Option<OwnedSemaphorePermit>) -> Self {
@@ -270,11 +277,13 @@ mod tests {
     #[test]
     fn a_preamble_names_the_client_and_the_session_of_a_receipt() {
         let client = "10.0.0.1:80".parse().ok();
-        let plain = Preamble { client, receipt: None };
+        let plain = Preamble { client, ..Preamble::default() };
         assert_eq!(plain.encode(), b"\x0c\x0b10.0.0.1:80");
-        let poll = Preamble { client: None, receipt: Some(SessionKey::of("")) };
+        let poll = Preamble { receipt: Some(SessionKey::of("")), ..Preamble::default() };
         assert_eq!(poll.encode(), b"\x0a\x00\x01\xc2\x94\xd3\x38\x05\x80\x06\x2d");
-        for preamble in [plain, poll, Preamble { client, ..poll }, Preamble::default()] {
+        let flush = Preamble { is_flush: true, ..Preamble::default() };
+        assert_eq!(flush.encode(), b"\x02\x00\x02");
+        for preamble in [plain, poll, flush, Preamble { client, ..poll }, Preamble::default()] {
             let longer = [&preamble.encode()[1..], b"\x07later"].concat();
             assert_eq!(Preamble::decode(&longer), preamble);
         }
@@ -287,7 +296,7 @@ mod tests {
     fn the_refusal_and_the_preamble_match_the_released_bytes() {
         let mut recording = Recording::of("forwarding");
         recording.check_body("refusal code", &REFUSED.into_inner());
-        let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), receipt: None };
+        let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), ..Preamble::default() };
         let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
         for (name, preamble) in [("preamble", plain), ("preamble with a receipt", poll)] {
             let recorded = recording.check_bytes(name, preamble.encode());

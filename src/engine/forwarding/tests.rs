@@ -6,6 +6,7 @@ use quinn::udp::Transmit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, advance, sleep};
 
+use super::flush::{Flush, Flushable};
 use super::*;
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::node::Node;
@@ -33,7 +34,7 @@ async fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     let client: Option<SocketAddr> = Some("[2001:db8::7]:65535".parse().unwrap());
     let mut streams = a.forwarder().listen();
     for client in [client, None] {
-        let mut near = b.forwarder().open(owner, Preamble { client, receipt: None }).await.unwrap();
+        let mut near = b.forwarder().open(owner, Preamble { client, ..Preamble::default() }).await.unwrap();
         let (mut far, from) = streams.recv().await.unwrap();
         assert_eq!(from, client.unwrap_or(b.local_addr()));
         let sent: Vec<u8> = (0..3_000_000).map(|i| i as u8).collect();
@@ -268,7 +269,7 @@ fn first_requests_fail_within_8_s_of_the_failure_of_their_owner() {
 #[test]
 fn a_dial_does_not_outlast_either_server() {
     for stopped in [0, 1] {
-        simulate(async |network, nodes| {
+        simulate(async |network, nodes: [Node; 2]| {
             network.set_rule(|write| (!is_handshake(write)).then_some(LATENCY));
             let began = Instant::now();
             let stop = async {
@@ -298,8 +299,80 @@ fn unanswered_dials_are_shared_and_limited() {
     });
 }
 
-/// Runs a test with two linked servers, in virtual time.
-fn simulate(test: impl AsyncFnOnce(Network, [Node; 2])) {
+#[test]
+fn a_frozen_owner_delays_neither_requests_nor_broadcasts_to_others() {
+    for is_dialled in [false, true] {
+        simulate(async |network, [a, b, frozen]| {
+            if is_dialled {
+                request(&b, &frozen).await.unwrap();
+            }
+            let (sender, mut messages) = mpsc::unbounded_channel();
+            let [on_a, on_b, on_frozen] = [&a, &b, &frozen].map(|node| node.namespace("/").unwrap());
+            let clients = [on_a.connect(move |_| _ = sender.send(())), on_frozen.connect(|_| ())];
+            clients.iter().for_each(|client| _ = client.join("lobby").unwrap());
+            sleep(Duration::from_secs(1)).await;
+            network.set_rule(|write| (write.destination != addr(3)).then_some(LATENCY));
+            // Until long after it counts as dead.
+            for _ in 0..200 {
+                let (forwarder, owner) = (Arc::clone(b.forwarder()), frozen.forwarder().owner());
+                tokio::spawn(async move {
+                    let mut stream = forwarder.open(owner, Preamble::default()).await.ok()?;
+                    stream.write_all(&vec![0; 1 << 20]).await.ok()
+                });
+                sleep(Duration::from_millis(100)).await;
+                on_b.to("lobby").emit(vec![b' '; 10_000]).unwrap();
+                let both = async { tokio::join!(request(&b, &a), messages.recv()) };
+                assert_eq!(timeout(25 * LATENCY, both).await, Ok((Ok(()), Some(()))));
+            }
+        });
+    }
+}
+
+impl Flushable for Mutex<Vec<String>> {
+    fn flush(&self, id: &str) {
+        self.lock().push(id.to_owned());
+    }
+}
+
+#[test]
+fn a_flush_is_repeated_until_its_end_or_its_limit() {
+    simulate(async |_, [a, b]| {
+        let requests = Arc::<Mutex<Vec<String>>>::default();
+        a.forwarder().flushes.register(&requests);
+        let [answered, ignored, dropped, _long] = ["answered", "ignored", "dropped", &"x".repeat(20_000)]
+            .map(|id| {
+                let flush = Flush::new(b.forwarder(), a.forwarder().owner(), id.to_owned());
+                flush.request(Duration::from_millis(4500));
+                flush
+            });
+        sleep(Duration::from_millis(1500)).await;
+        assert!(answered.is_pending());
+        answered.end();
+        drop(dropped);
+        sleep(Duration::from_millis(2900)).await;
+        assert!(ignored.is_pending());
+        sleep(Duration::from_secs(5)).await;
+        assert!(!ignored.is_pending());
+        let count = |id: &str| requests.lock().iter().filter(|it| *it == id).count();
+        assert_eq!(["answered", "ignored", "dropped", &"x".repeat(16 << 10)].map(count), [2, 5, 2, 5]);
+        assert_eq!(b.engine().router.counters.forwarded.load(Ordering::Relaxed), 0);
+    });
+}
+
+#[test]
+fn a_flush_does_not_wait_for_an_owner_that_has_gone() {
+    simulate(async |_, [a, b]| {
+        let flush = Flush::new(b.forwarder(), a.forwarder().owner(), "id".to_owned());
+        a.drain().await;
+        sleep(Duration::from_secs(1)).await;
+        flush.request(Duration::from_secs(5));
+        sleep(LATENCY).await;
+        assert!(!flush.is_pending());
+    });
+}
+
+/// Runs a test with linked servers, in virtual time.
+fn simulate<const N: usize>(test: impl AsyncFnOnce(Network, [Node; N])) {
     let runtime =
         || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     actix::System::with_tokio_rt(runtime).block_on(async {
@@ -309,11 +382,13 @@ fn simulate(test: impl AsyncFnOnce(Network, [Node; 2])) {
             let builder = Node::builder().secret(secret.clone()).platform(Arc::new(NoMachine));
             builder.id(format!("host-{host}")).simulated(network.socket(host), host.into(), Incarnation(1))
         };
-        let a = builder(1).start().await.unwrap();
-        let b = builder(2).seeds([addr(1)]).start().await.unwrap();
+        let mut nodes = vec![builder(1).start().await.unwrap()];
+        for host in 2..=N as u8 {
+            nodes.push(builder(host).seeds([addr(1)]).start().await.unwrap());
+        }
         // The failure detector needs some rounds of gossip.
         sleep(Duration::from_secs(10)).await;
-        timeout(Duration::from_secs(120), test(network, [a, b])).await.unwrap();
+        timeout(Duration::from_secs(120), test(network, nodes.try_into().unwrap())).await.unwrap();
     });
 }
 

@@ -1,6 +1,7 @@
 //! Decides when a WebSocket that is to be closed has written its backlog (pure).
 //!
-//! The backlog is out of sight: in a queue of engineioxide, or on the server that owns the session. So this judges by the writes.
+//! The backlog is out of sight: in a queue of engineioxide, or on an owner that is too old for a
+//! [flush](crate::engine::forwarding::flush). So this judges by the writes.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Takes the bytes of a period, and whether a write is waiting for the client at its end.
+    /// Takes the bytes of a period, and whether more is known to follow at its end.
     pub(crate) fn is_over_after(&mut self, bytes: usize, is_blocked: bool) -> bool {
         // The last of the backlog may have been released so late in this period that none of it is written yet.
         let was_blocked = std::mem::replace(&mut self.was_blocked, is_blocked);

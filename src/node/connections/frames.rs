@@ -1,6 +1,10 @@
-//! Follows the bytes of a WebSocket just far enough to insert a ping, and to recognize its pong (pure). RFC 6455, section 5.2, has the format.
+//! Follows the bytes of a WebSocket just far enough to insert a ping, and to recognize its pong and a `noop` (pure). RFC 6455, section 5.2,
+//! has the format.
 
-/// The first byte of a ping and of a pong.
+use crate::engine::forwarding::flush::NOOP;
+
+/// The first byte of an uncompressed text, of a ping and of a pong.
+const TEXT: u8 = 0x81;
 const PING: u8 = 0x89;
 const PONG: u8 = 0x8a;
 const MASKED: u8 = 0x80;
@@ -19,7 +23,9 @@ pub(super) enum Position {
     /// Between two frames.
     Boundary,
     /// Before the second byte of a frame.
-    Length,
+    Length { is_text: bool },
+    /// Before the only byte of a text.
+    Character,
     /// In an extended length, with its value so far.
     LongLength { left: u8, length: u64 },
     /// With this many bytes left.
@@ -44,16 +50,22 @@ impl Position {
             .then_some(Self::Head(0))
     }
 
-    /// Passes bytes that were written.
-    pub(super) fn advance(&mut self, mut bytes: &[u8]) {
+    /// Passes bytes that were written. Returns whether a `noop` ends in them.
+    pub(super) fn advance(&mut self, mut bytes: &[u8]) -> bool {
+        let mut has_noop = false;
         while let Some(&byte) = bytes.first() {
             let step = self.step().min(bytes.len());
             *self = match *self {
                 Self::Head(matched) if byte != END_OF_HEAD[matched] => Self::Head(0),
                 Self::Head(matched) if matched + 1 < END_OF_HEAD.len() => Self::Head(matched + 1),
                 Self::Head(_) => Self::Boundary,
-                Self::Boundary => Self::Length,
-                Self::Length => match byte {
+                Self::Boundary => Self::Length { is_text: byte == TEXT },
+                Self::Character => {
+                    has_noop |= byte == NOOP;
+                    Self::Boundary
+                }
+                Self::Length { is_text } => match byte {
+                    1 if is_text => Self::Character,
                     126 => Self::LongLength { left: 2, length: 0 },
                     127 => Self::LongLength { left: 8, length: 0 },
                     length => Self::payload(length.into()),
@@ -66,6 +78,7 @@ impl Position {
             };
             bytes = &bytes[step..];
         }
+        has_noop
     }
 
     /// How many bytes can be written without passing a boundary.
@@ -144,6 +157,16 @@ pub(super) mod tests {
             }
             Ok(())
         });
+    }
+
+    #[test]
+    fn only_a_whole_text_frame_is_a_noop() {
+        let mut position = Position::Boundary;
+        for other in [&b"\x81\x012"[..], b"\x82\x016", b"\x81\x0266", b"\x82\x03\x81\x016", b"\x81\x01"] {
+            assert!(!position.advance(other), "{other:?}");
+        }
+        assert!(position.advance(b"6\x81\x012"));
+        assert_eq!(position, Position::Boundary);
     }
 
     #[test]

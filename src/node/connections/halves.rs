@@ -170,12 +170,21 @@ impl<I: AsyncWrite> Writer<I> {
     fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match (&self.backlog, &written) {
             (Some(backlog), Poll::Ready(Ok(bytes))) => backlog.credit_websocket(*bytes),
-            (None, _) if start.starts_with(b"HTTP/1.1 101") => {
-                self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
-            }
+            (None, _) if start.starts_with(b"HTTP/1.1 101") => self.find_session(),
             _ => {}
         }
         written
+    }
+
+    /// Called when a WebSocket is accepted, whose session is either here or on another server.
+    fn find_session(&mut self) {
+        self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
+        if let Some(backlog) = &self.backlog {
+            let (open, number) = (Arc::clone(&self.connections.open), self.number);
+            backlog.set_hang_up(move || open.lock().flush(number));
+        } else if let Some(flush) = self.connections.forwarder.upgrade().and_then(|it| it.flushes.take()) {
+            self.io.0.lock().io.flush = Some(flush);
+        }
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::catch_up::{CatchUp, PERIOD};
 use super::frames::{Pongs, Position, Token, ping};
+use crate::engine::forwarding::flush::Flush;
 use crate::node::config::Config;
 
 /// How long a client may take to read its last messages. Most deploys have a client that has vanished, and wait this long.
@@ -51,6 +52,8 @@ pub(crate) struct Closable<I: ?Sized> {
     pub(super) expects_more: bool,
     /// Whether the writer has messages, and waits for its [turn](super::turns).
     pub(super) awaits_turn: bool,
+    /// Set if another server owns the session of this WebSocket.
+    pub(crate) flush: Option<Arc<Flush>>,
     io: I,
 }
 
@@ -79,6 +82,12 @@ enum Stage {
     Confirm { unsent_ping: Vec<u8>, token: Token, pongs: Pongs, reader: Waker },
 }
 
+impl Default for HangUp {
+    fn default() -> Self {
+        Self::new(MAX_TIMEOUT)
+    }
+}
+
 impl HangUp {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self { timeout, unconfirmed: Arc::default() }
@@ -88,7 +97,7 @@ impl HangUp {
         Arc::strong_count(&self.unconfirmed) > 1
     }
 
-    pub(super) fn unconfirmed(&self) -> usize {
+    pub(crate) fn unconfirmed(&self) -> usize {
         self.unconfirmed.load(Ordering::Relaxed)
     }
 }
@@ -101,6 +110,7 @@ impl<I> Closable<I> {
             is_blocked: false,
             expects_more: false,
             awaits_turn: false,
+            flush: None,
             io,
         }
     }
@@ -147,6 +157,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
                 None => (Stage::Pause { has_data: false, is_extended: false }, REQUEST_TIME),
             };
             let (deadline, timer) = (Instant::now() + hang_up.timeout, sleep(time.min(hang_up.timeout)));
+            self.flush.iter().for_each(|flush| flush.request(hang_up.timeout));
             State::Ending(Box::new(Ending { hang_up, deadline, timer: Box::pin(timer), stage }))
         });
     }
@@ -154,11 +165,12 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
     /// Takes the next steps of the end, after a read.
     fn advance(&mut self, cx: &mut Context<'_>, received: &[u8]) {
         let State::Ending(ending) = &mut self.state else { return };
+        let awaits_owner = self.flush.as_ref().is_some_and(|flush| flush.is_pending());
         let is_over = ending.receive(received)
             || ending.poll_timer(
                 cx,
                 self.position.is_some(),
-                self.is_blocked || self.expects_more || self.awaits_turn,
+                self.is_blocked || self.expects_more || self.awaits_turn || awaits_owner,
             );
         if !is_over {
             // A blocked writer has the connection's waker, and sends the ping itself. An error ends the reads too.
@@ -217,7 +229,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
             let mut left = written;
             for buf in bufs {
                 let part = &buf[..left.min(buf.len())];
-                position.advance(part);
+                if position.advance(part)
+                    && let Some(flush) = &self.flush
+                {
+                    flush.end();
+                }
                 left -= part.len();
             }
         }

@@ -89,6 +89,17 @@ struct Open {
     /// How many stalled connections were closed since the last warning.
     stuck: u64,
     warning: Warning,
+    /// Counts the WebSockets that are ending because their forwarding server does.
+    flushing: HangUp,
+}
+
+impl Open {
+    fn flush(&mut self, number: u64) {
+        if let Some(closer) = self.closers.remove(&number) {
+            // It fails if the connection has ended.
+            let _ = closer.send(self.flushing.clone());
+        }
+    }
 }
 
 impl Default for Connections {
@@ -212,10 +223,11 @@ impl Connections {
         }
         self.hang_up(usize::MAX, &hang_up);
         let handlers_end = Instant::now() + node.config().drain_timeout;
+        let have_ended = || !hang_up.is_pending() && !self.open.lock().flushing.is_pending();
         let gone = async {
             // Pending polls can still take messages, and until the last connection has ended, clients can open sessions.
             for time in [HANDLERS_TIME.min(limit), limit.saturating_sub(HANDLERS_TIME) + POLL_INTERVAL] {
-                let _ = timeout(time, until(|| !hang_up.is_pending())).await;
+                let _ = timeout(time, until(have_ended)).await;
                 node.engine().backlogs.close_polling_sessions();
             }
             let gone = timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await;

@@ -52,7 +52,7 @@ interface IncomingHost {
   readonly receivers: ReadonlyMap<number, Receiver>;
   /** The pending requests, by id. */
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
-  readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe"> | undefined;
+  readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe" | "flush"> | undefined;
   readonly displacement: Displacement;
   readonly writes: Pick<Writes, "holdsRemote" | "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
@@ -134,6 +134,8 @@ export class Incoming {
         return node.anyServer?.accept(head.socket, head.address, head.port);
       case "pipeConnection":
         return node.anyServer?.acceptPipe(head.connection, head.address, head.port);
+      case "flush":
+        return node.anyServer?.flush(head.session);
       case "pipe":
         return node.anyServer?.pipes.signal(head.pipe, head.readiness);
       case "seeds":

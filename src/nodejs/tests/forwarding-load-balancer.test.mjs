@@ -337,6 +337,33 @@ test(
   },
 );
 
+test("requests that wait for a blocked owner hold no others back", { timeout: 250_000 }, async (t) => {
+  const [home, other, blocked] = await startServers([{}, {}, {}]);
+  t.after(() => blocked.child.kill("SIGKILL"));
+  const urls = [blocked.url];
+  const url = await balance(urls);
+  const waiting = await startClients(url, 1);
+  urls.splice(0, 1, home.url, other.url);
+  // Its engine keeps running, so no timeout ends a wait for it.
+  blocked.child.send("block");
+  await once(blocked.child, "message");
+  const address = `/socket.io/?EIO=4&transport=polling&sid=${waiting[0].io.engine.id}`;
+  let ended = 0;
+  for (let index = 0; index < 20; index++) {
+    const body = "6".repeat(500_000);
+    const end = () => ended++;
+    fetch(new URL(address, urls[index % 2]), { method: "POST", body }).then(end, end);
+  }
+  for (const server of [home, other]) {
+    await until("it has forwarded them", async () => (await counter(server, "detours")) >= 10);
+  }
+  const staying = await startClients(url, 6);
+  const got = staying.map((client) => listen(client, "said"));
+  staying.forEach((client, index) => client.emit("say", index));
+  await until("each has the messages of all others", () => got.every(({ length }) => length === 5));
+  assert.equal(ended, 0);
+});
+
 test(
   "a server with a blocked event loop keeps forwarding WebSocket traffic",
   { timeout: 250_000 },

@@ -22,7 +22,7 @@ const TO_ALL = 10;
 const http = createServer((request, response) =>
   request.resume().on("end", () => response.writeHead(404).end()),
 );
-const adapter = createAdapter({ keepMissed: true });
+const adapter = createAdapter({ keepMissed: true, ...(process.env.LOGS_INFO && { logger: console }) });
 const pings = PING_INTERVAL_MS
   ? { pingInterval: Number(PING_INTERVAL_MS), pingTimeout: Number(PING_TIMEOUT_MS) }
   : {};

@@ -44,6 +44,8 @@ class Connection:
         self._receive = websocket.wait
         self._is_lost = False
         self._open_pings = 0
+        # Whether the client has confirmed its last messages, or the log says that it has not.
+        self._is_settled = False
         # When the client's time to confirm its last messages is up, or was no longer needed.
         self._deadline: float | None = None
         self._wire: Wire | None = None
@@ -133,6 +135,11 @@ class Connection:
             self.websocket.close = lambda: asyncio.sleep(0)
             task.cancel()
 
+    def give_up(self) -> None:
+        """Aborts a connection whose time for its last messages is over."""
+        self._settle(self._is_lost or self.is_aborted)
+        self.abort()
+
     def forget(self) -> None:
         """The handler of the WebSocket has returned."""
         self._is_lost = True
@@ -142,9 +149,15 @@ class Connection:
         deadline = self.start_timeout()
         if self._is_lost or self.is_aborted:
             return
+        # After the deadline, a stalled owner may still have messages.
+        is_in_time = time.monotonic() < deadline
         await call(self._count_ping, PING)
-        if not await self._wait(lambda: self._open_pings == 0, deadline):
+        self._settle(is_in_time and await self._wait(lambda: self._open_pings == 0, deadline))
+
+    def _settle(self, is_confirmed: bool) -> None:
+        if not (is_confirmed or self._is_settled):
             logger.info("closed a client that has not confirmed its last messages")
+        self._is_settled = True
 
     async def _end(self) -> None:
         if getattr(self.websocket, "is_forwarded", False):

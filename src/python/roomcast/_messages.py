@@ -37,6 +37,10 @@ class Displaced(TypedDict):
     displaced: bool
 
 
+class Flush(TypedDict):
+    session: str
+
+
 class Evict(TypedDict):
     session: str
 

@@ -199,7 +199,7 @@ class Serving:
             while any(it.is_hanging_up for it in self.sessions.connections.copy()):
                 await self._node.runtime.sleep(STEP_SECONDS)
             for connection in self.sessions.connections.copy():
-                connection.abort()
+                connection.give_up()
             await self.sessions.wait_for_handlers()
         except Error:
             pass  # the process exits, and has drained

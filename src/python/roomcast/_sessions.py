@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from engineio.exceptions import QueueEmpty
+from engineio.packet import NOOP, Packet
 
 from . import _disconnects, _messages, _native
 from ._codec import Frame, Ping
@@ -91,6 +92,13 @@ class Session:
 
     def forgo_wire(self) -> None:
         self._seeks_wire = False
+
+    def flush(self) -> None:
+        """Marks the end of the queued messages for the server that forwards the WebSocket."""
+        if not self.is_closed:
+            with self._lock:
+                self._before_other_packet()
+                self.socket.put(Packet(NOOP))
 
     async def close(self) -> None:
         """Ends the session as a broken connection does, so that its client reconnects."""
@@ -188,6 +196,7 @@ class Sessions:
         self._deadlines: dict[Connection, float] = {}
         self._handlers_deadline: float | None = None
         node.handlers["evict"] = self._on_evict
+        node.handlers["flush"] = self._on_flush
         node.tickers.append(self._abort_overdue)
 
     def open(self, eio_sid: str) -> Session:
@@ -252,6 +261,10 @@ class Sessions:
     def _on_evict(self, header: _messages.Evict, _: bytes) -> None:
         if session := self.by_id.get(header["session"]):
             self.evict(session)
+
+    def _on_flush(self, header: _messages.Flush, _: bytes) -> None:
+        if session := self.by_id.get(header["session"]):
+            session.flush()
 
     def _abort_overdue(self) -> None:
         for connection, deadline in self._deadlines.copy().items():

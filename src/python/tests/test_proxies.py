@@ -21,6 +21,8 @@ from web_servers import start as start_web_server
 pytestmark = [needs_nginx, needs_rust]
 QUICK = ["Rust", "Node.js", "asyncio"]
 LANGUAGES = [*QUICK, *slow(*(name for name in SERVERS if name not in QUICK))]
+# Each language is an owner once, and a forwarder once.
+RING = list(itertools.pairwise([*QUICK, QUICK[0]]))
 # uWSGI's threads have no WebSockets.
 WEB_SERVERS = [name for name in [*SETUPS, *UNPINNED, *TRACED] if name not in ("uvicorn", "uwsgi") and "preload" not in name]
 # The system's buffers hold the first backlog. Most of the second one is still in the server.
@@ -33,6 +35,7 @@ UWSGI = ["uwsgi*2", "uwsgi-hook*2", "uwsgi-gevent*2"]
 MESSAGES = 100
 # Longer than a forwarding server waits for its last upgrade.
 LAG_SECONDS = 1.5
+STALL_SECONDS = 0.7
 
 
 def connect(url, **options):
@@ -49,12 +52,17 @@ def lag_through_shutdown(client, server):
         client.emit("typing")
         time.sleep(0.05)
     client.resume()
+    assert_confirms(client, server)
+
+
+def assert_confirms(client, server):
     until(lambda: client.emit("typing") or not client.connected, lambda: client)
     server.wait()
     assert "not confirmed" not in server.output
 
 
-def assert_lagging_client_gets_all(url, owner, ending, size):
+def fall_behind(url, owner, size):
+    """Returns a paused client, and one that has all messages."""
     client = connect(url, auth=AUTH)
     author, witness = js_clients(f"http://{owner.address}", 2, auth=AUTH, transports=["websocket"])
     until(lambda: witness.received("joined") and author.received("joined"))
@@ -62,7 +70,16 @@ def assert_lagging_client_gets_all(url, owner, ending, size):
     for number in range(MESSAGES):
         author.emit("say", "chat", f"{number:0{size}}")
     until(lambda: len(witness.received("other")) == MESSAGES, lambda: witness)
+    return client, witness
+
+
+def assert_lagging_client_gets_all(url, owner, ending, size):
+    client, witness = fall_behind(url, owner, size)
     lag_through_shutdown(client, ending)
+    assert_has_all(client, witness)
+
+
+def assert_has_all(client, witness):
     # With threads, the author's events can overtake each other.
     assert [text[-9:] for text in client.received("other")] == [text[-9:] for text in witness.received("other")]
     assert client.disconnects == ["transport close"]
@@ -71,7 +88,7 @@ def assert_lagging_client_gets_all(url, owner, ending, size):
 @pytest.mark.parametrize("size", BACKLOGS)
 @pytest.mark.parametrize("name", LANGUAGES)
 def test_a_lagging_client_gets_its_last_messages(name, size):
-    [server] = start_servers(name)
+    [server] = start_servers(name, LOGS_INFO=1)
     assert_lagging_client_gets_all(nginx(server.address).url, server, server, size)
 
 
@@ -80,9 +97,39 @@ def test_a_lagging_client_gets_its_last_messages(name, size):
 @pytest.mark.parametrize("ending", ["owner", "forwarder"])
 @pytest.mark.parametrize(("owner", "forwarder"), PAIRS)
 def test_a_lagging_client_of_two_servers_gets_its_last_messages(owner, forwarder, ending, size):
-    owner, forwarder = start_servers(owner, forwarder)
+    owner, forwarder = start_servers(owner, forwarder, LOGS_INFO=1)
     proxy = nginx(owner.address, via=forwarder.address)
     assert_lagging_client_gets_all(proxy.url, owner, owner if ending == "owner" else forwarder, size)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("owner", "forwarder"), [*RING, *((name, "Node.js") for name in SERVERS if name not in QUICK)])
+def test_an_ending_forwarder_waits_for_the_backlog_of_a_stalled_owner(owner, forwarder):
+    owner, forwarder = start_servers(owner, forwarder, LOGS_INFO=1)
+    client, witness = fall_behind(nginx(owner.address, via=forwarder.address).url, owner, 90_000)
+    # Longer than the wait for the last upgrade, so the forwarder begins to close at its signal.
+    time.sleep(LAG_SECONDS)
+    stall(owner.pid)
+    client.resume()
+    forwarder.signal()
+    time.sleep(STALL_SECONDS)
+    assert client.connected
+    os.kill(owner.pid, signal.SIGCONT)
+    assert_confirms(client, forwarder)
+    assert_has_all(client, witness)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("owner", "forwarder"), RING)
+def test_a_forwarder_reports_the_client_of_an_owner_that_stays_stalled(owner, forwarder):
+    owner, forwarder = start_servers(owner, forwarder, LOGS_INFO=1, ROOMCAST_DRAIN_TIMEOUT="1s")
+    client = connect(nginx(owner.address, via=forwarder.address).url, auth=AUTH)
+    stall(owner.pid)
+    forwarder.signal()
+    until(lambda: not client.connected, lambda: client)
+    os.kill(owner.pid, signal.SIGCONT)
+    forwarder.wait()
+    assert "not confirmed" in forwarder.output
 
 
 @pytest.mark.parametrize("name", slow(*WEB_SERVERS))

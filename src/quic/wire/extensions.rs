@@ -47,6 +47,8 @@ pub(crate) enum Extension {
     /// The value is the name of the server's failure domain, or empty. Heartbeats to the server may carry the sender's standing, and
     /// backfills the domains of third servers.
     FailureDomain = 17,
+    /// The server [flushes](crate::engine::forwarding::flush) a session whose WebSocket another server is about to end.
+    SessionFlush = 18,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -99,6 +101,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::Substitute, b""),
         (Extension::Witness, b""),
         (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
+        (Extension::SessionFlush, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE};
@@ -31,11 +32,13 @@ use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::messages::{Message, Step};
 use crate::bridge::{Queue, Result};
+use crate::engine::forwarding::flush::{Flush, NOOP};
 use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
 use crate::engine::router::Router;
 use crate::node::Node;
 use crate::node::connections::catch_up::{CatchUp, PERIOD};
+use crate::node::connections::hang_up::hang_up_timeout;
 
 /// How much of a WebSocket's data may wait for the binding, and as much for the other server. One message may be larger.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -94,6 +97,8 @@ struct Exchange {
     all: Arc<Exchanges>,
     number: u64,
     windows: Arc<Windows>,
+    /// Set if this server forwards a WebSocket, with the time that the owner has.
+    flush: Option<(Arc<Flush>, Duration)>,
 }
 
 type Inbox = mpsc::UnboundedReceiver<FromBinding>;
@@ -110,6 +115,7 @@ impl Exchanges {
             max_upload_bytes,
         });
         let all = Arc::clone(&exchanges);
+        node.forwarder().flushes.register(&all.queue);
         let mut streams = node.forwarder().listen();
         tasks::spawn(async move {
             while let Some((mut stream, client)) = streams.recv().await {
@@ -127,10 +133,12 @@ impl Exchanges {
         let mut request =
             Request::builder().method(&*from.method).uri(from.uri).body(Body::from(from.body))?;
         *request.headers_mut() = header_map(from.headers);
+        let (mut exchange, mut inbox) = self.begin();
         if request.headers().contains_key(UPGRADE) {
+            let flush = Flush::new(&forwarder, owner, from.session.clone());
+            exchange.flush = Some((flush, hang_up_timeout(node.config())));
             request.headers_mut().insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static(KEY));
         }
-        let (exchange, mut inbox) = self.begin();
         let number = exchange.number;
         tasks::spawn(async move {
             let abandoned = async {
@@ -224,7 +232,7 @@ impl Exchanges {
             hang_up: Notify::new(),
         });
         self.open.lock().insert(number, Handle { sender, windows: Arc::clone(&windows) });
-        (Exchange { all: Arc::clone(self), number, windows }, inbox)
+        (Exchange { all: Arc::clone(self), number, windows, flush: None }, inbox)
     }
 
     async fn serve_stream(
@@ -304,6 +312,11 @@ impl Exchange {
                     end => break !has_pinged && matches!(end, Some(Err(FrameError::Io(_)))),
                 };
                 has_pinged = frame.is_ping();
+                if let (Frame::Text(text), Some((flush, _))) = (&frame, &self.flush)
+                    && text.as_bytes() == [NOOP]
+                {
+                    flush.end();
+                }
                 if (frame.is_text() || frame.is_binary()) && self.reserve(permits(frame.len())).await? {
                     received_bytes.fetch_add(frame.len(), Ordering::Relaxed);
                     self.tell(Step::Message { is_text: frame.is_text() }, &frame.into_data());
@@ -349,12 +362,14 @@ impl Exchange {
     /// Serves [`Exchanges::hang_up`]. `received_bytes` counts the messages for the binding.
     async fn end_after_backlog(&self, received_bytes: &AtomicUsize) -> Infallible {
         self.windows.hang_up.notified().await;
+        self.flush.iter().for_each(|(flush, limit)| flush.request(*limit));
         let mut catch_up = CatchUp::default();
         received_bytes.store(0, Ordering::Relaxed);
         loop {
             sleep(PERIOD).await;
             let is_blocked = self.windows.to_binding.available_permits() < WINDOW_BYTES as usize / 2;
-            if catch_up.is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked) {
+            let awaits_owner = self.flush.as_ref().is_some_and(|(flush, _)| flush.is_pending());
+            if catch_up.is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked || awaits_owner) {
                 break;
             }
         }

@@ -99,6 +99,12 @@ export class AnyServer implements InterceptorHost {
     }
   }
 
+  /** Marks the end of a session's queued messages for the server that forwards its WebSocket, and is about to end it. */
+  flush(encodedId: string): void {
+    const id = decodeURIComponent(encodedId);
+    this.sessions.get(id)?.engine.clients[id]?.sendPacket?.("noop", undefined, { compress: false });
+  }
+
   /** The suffix of a session id that names this node. Only the client sees it. */
   nameSession(id: string): string {
     // Encoded as Rust servers read it.

@@ -61,7 +61,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     upgrading: ["adapter"],
     writeBuffer: ["adapter"],
     id: ["anyServer"],
-    sendPacket: ["keepMissed"],
+    sendPacket: ["keepMissed", "anyServer"],
     flush: ["connectionStateRecovery"],
     onClose: ["connectionStateRecovery"],
   },

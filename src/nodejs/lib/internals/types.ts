@@ -75,7 +75,7 @@ export interface Private {
     server: EventEmitter;
     upgrading?: boolean;
     writeBuffer: Packet[];
-    sendPacket?(type: "ping"): void;
+    sendPacket?(type: "ping" | "noop", data?: undefined, options?: { compress: boolean }): void;
     flush(): void;
     onClose(reason: string): void;
   };

@@ -149,6 +149,8 @@ def address_of(listener):
 
 
 logging.basicConfig(format="%(asctime)s %(name)s %(levelname)s %(message)s")
+if os.environ.get("LOGS_INFO"):
+    logging.getLogger("roomcast").setLevel(logging.INFO)
 clients = listen("ROOMCAST_HTTP")
 # The manager does not report the port that it would get for port 0.
 with listen("ROOMCAST_ADMIN") as probe:

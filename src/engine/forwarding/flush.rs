@@ -1,0 +1,127 @@
+//! Finds the end of a backlog that is on another server.
+//!
+//! A server that ends a forwarded WebSocket cannot tell a stalled owner from one that has nothing to send. So it requests a *flush*: after the
+//! session's queued messages, the owner sends a [`NOOP`], or ends the WebSocket as in its own shutdown.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task;
+use tokio::time::{sleep, timeout};
+
+use super::{Forwarder, Preamble, Stream};
+use crate::base::ids::InstanceId;
+use crate::base::tasks;
+use crate::engine::backlog::WeakMap;
+use crate::quic::wire::extensions::Extension;
+
+/// The Engine.IO packet that clients ignore.
+pub(crate) const NOOP: u8 = b'6';
+/// A request is repeated at this interval, because a poll takes the [`NOOP`] of a session that has not completed its upgrade.
+const REPEAT_TIME: Duration = Duration::from_secs(1);
+/// An owner reads this much of a session id. A longer one names no session.
+const MAX_ID_BYTES: u64 = 16 << 10;
+
+/// Holds sessions of this server.
+pub(crate) trait Flushable: Send + Sync {
+    /// Flushes the session with this client-facing id, if it is one of them. Must not wait.
+    fn flush(&self, id: &str);
+}
+
+/// Both sides of the flushes of a server.
+#[derive(Default)]
+pub(crate) struct Flushes {
+    owners: Mutex<Vec<Weak<dyn Flushable>>>,
+    /// The WebSockets whose response a task is about to write.
+    offered: Mutex<WeakMap<task::Id, Flush>>,
+}
+
+impl Flushes {
+    pub(crate) fn register(&self, sessions: &Arc<impl Flushable + 'static>) {
+        let mut owners = self.owners.lock();
+        owners.retain(|it| it.strong_count() > 0);
+        owners.push(Arc::downgrade(sessions) as _);
+    }
+
+    /// Serves the request of another server.
+    pub(super) async fn serve(&self, stream: Stream) {
+        let mut id = String::new();
+        if stream.take(MAX_ID_BYTES).read_to_string(&mut id).await.is_ok() {
+            let owners: Vec<_> = self.owners.lock().iter().filter_map(Weak::upgrade).collect();
+            owners.iter().for_each(|sessions| sessions.flush(&id));
+        }
+    }
+
+    /// Records that the current task has forwarded a WebSocket. hyper writes the response in the same task, which is how the connection's
+    /// writer [finds](Self::take) the flush.
+    pub(super) fn offer(&self, flush: &Arc<Flush>) {
+        if let Some(task) = task::try_id() {
+            self.offered.lock().insert(task, flush);
+        }
+    }
+
+    pub(crate) fn take(&self) -> Option<Arc<Flush>> {
+        self.offered.lock().remove(&task::try_id()?)
+    }
+}
+
+/// The flush of one WebSocket that this server forwards.
+pub(crate) struct Flush {
+    forwarder: Weak<Forwarder>,
+    owner: InstanceId,
+    id: String,
+    is_pending: AtomicBool,
+}
+
+impl Flush {
+    pub(crate) fn new(forwarder: &Arc<Forwarder>, owner: InstanceId, id: String) -> Arc<Self> {
+        Arc::new(Self { forwarder: Arc::downgrade(forwarder), owner, id, is_pending: false.into() })
+    }
+
+    /// Asks the owner. The flush is pending for at most `limit`, and not if the owner is too old or has gone.
+    pub(crate) fn request(self: &Arc<Self>, limit: Duration) {
+        self.is_pending.store(true, Ordering::Relaxed);
+        let weak = Arc::downgrade(self);
+        tasks::spawn(async move {
+            let can_complete = async || match weak.upgrade().filter(|it| it.is_pending()) {
+                Some(flush) => timeout(REPEAT_TIME, flush.send()).await.unwrap_or(true),
+                None => false,
+            };
+            let repeat = async {
+                while can_complete().await {
+                    sleep(REPEAT_TIME).await;
+                }
+            };
+            let _ = timeout(limit, repeat).await;
+            weak.upgrade().iter().for_each(|it| it.end());
+        });
+    }
+
+    /// Whether the owner may have messages from before the request.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Relaxed)
+    }
+
+    /// Call it for each [`NOOP`] from the owner.
+    pub(crate) fn end(&self) {
+        self.is_pending.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns false if the owner will never flush. After other errors, the next request may succeed.
+    async fn send(&self) -> bool {
+        let Some(forwarder) = self.forwarder.upgrade() else { return false };
+        let Some(peer) = forwarder.peer(self.owner).filter(|it| it.knows(Extension::SessionFlush)) else {
+            return false;
+        };
+        let preamble = Preamble { is_flush: true, ..Preamble::default() };
+        if let Ok(mut stream) = forwarder.try_open(&peer, preamble).await
+            && stream.write_all(self.id.as_bytes()).await.is_ok()
+        {
+            let _ = stream.shutdown().await;
+        }
+        true
+    }
+}
