@@ -17,7 +17,7 @@ use crate::quic::tls::{ClusterSecret, PemFiles};
 
 impl Node {
     /// Returns a builder configured from environment variables. A missing or empty variable leaves the default. Builder methods override
-    /// the variables, except `seeds` and `also_accept`, which add to them.
+    /// the variables, except `seeds`, `also_accept` and `all_clusters`, which add to them.
     ///
     #[doc = include_str!("env.md")]
     ///
@@ -89,7 +89,7 @@ impl NodeBuilder {
         builder.failure_domain = get("ROOMCAST_FAILURE_DOMAIN");
         builder.is_pod = get("POD_IP").is_some();
         builder.cluster = get("ROOMCAST_CLUSTER").unwrap_or(builder.cluster);
-        builder = builder.other_clusters(get("ROOMCAST_OTHER_CLUSTERS"));
+        builder = builder.all_clusters(get("ROOMCAST_ALL_CLUSTERS"));
         if let Some(listen) = get("ROOMCAST_LISTEN") {
             (builder.listen, builder.has_env_listen) = (listen, true);
         }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::workers::scripts::Script;
 use super::{Queue, Result};
 use crate::base::variables::Variables;
+use crate::gossip::neighbours::Neighbours;
 use crate::node::NodeBuilder;
 use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::quic::tls::{ClusterName, ClusterSecret};
@@ -17,7 +18,7 @@ use crate::quic::tls::{ClusterName, ClusterSecret};
 pub struct Options {
     cluster: Option<String>,
     #[serde(default)]
-    other_clusters: Vec<String>,
+    all_clusters: Vec<String>,
     /// The clusters of the further servers that the application has created, which may start much later.
     #[serde(default)]
     created_clusters: Vec<String>,
@@ -79,8 +80,10 @@ impl Options {
         let mut builder = NodeBuilder::from_variables(&self.variables, &replaced.collect::<Vec<_>>())?;
         builder = builder.seeds(self.seeds.unwrap_or_default());
         // An invalid name fails the start of its own server.
-        let created = self.created_clusters.into_iter().filter(|name| ClusterName::new(name).is_ok());
-        builder = builder.other_clusters(created.chain(self.other_clusters));
+        for name in self.created_clusters.iter().filter_map(|name| ClusterName::new(name).ok()) {
+            Neighbours::register(name.as_str());
+        }
+        builder = builder.all_clusters(self.all_clusters);
         if let Some(cluster) = self.cluster {
             builder = builder.cluster(cluster);
         }

@@ -89,7 +89,7 @@ pub(crate) enum IdSource {
 /// Builds a [`Node`](crate::Node). See the crate documentation for an example.
 pub struct NodeBuilder {
     pub(crate) cluster: String,
-    pub(super) other_clusters: Vec<String>,
+    pub(super) all_clusters: Vec<String>,
     pub(crate) id: Option<String>,
     pub(crate) id_source: IdSource,
     pub(crate) listen: String,
@@ -128,7 +128,7 @@ impl NodeBuilder {
             has_memory_limit: false,
             advertise: None,
             failure_domain: None,
-            other_clusters: Vec::new(),
+            all_clusters: Vec::new(),
             seeds: Vec::new(),
             seed_function: None,
             is_pod: false,
@@ -153,11 +153,11 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds clusters that this process runs on the same range of ports, so that they can start in any order and at any time. Otherwise, a
-    /// server that finds only a cluster that its process has not started yet takes its own name for a mistake, and is refused. One string
-    /// may hold several names, separated by commas or white space.
-    pub fn other_clusters(mut self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        self.other_clusters.extend(names.into_iter().flat_map(|text| list(text.as_ref())));
+    /// Lists the clusters that this process runs on one range of ports, including this one, so that they can start in any order and at any
+    /// time. Otherwise, a server that finds only a cluster that its process has not started yet takes its own name for a mistake, and is
+    /// refused. One string may hold several names, separated by commas or white space. Each call adds to the list.
+    pub fn all_clusters(mut self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        self.all_clusters.extend(names.into_iter().flat_map(|text| list(text.as_ref())));
         self
     }
 

@@ -99,13 +99,11 @@ impl NodeBuilder {
         #[cfg(feature = "events")]
         let ticket_keys = self.ticket_keys()?;
         let has_secret = self.secret.is_some() || self.pem.is_some();
-        let other_clusters: Result<Vec<_>, _> =
-            self.other_clusters.iter().map(|it| ClusterName::new(it)).collect();
-        let other_clusters = other_clusters.map_err(unusable)?;
+        let all_clusters = self.listed_clusters(is_emitter).map_err(unusable)?;
         let begun = Instant::now();
         let Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed } =
             self.network(is_emitter).await?;
-        let neighbours = self.neighbours(&identity, &other_clusters, is_simulated);
+        let neighbours = self.neighbours(&identity, &all_clusters, is_simulated);
         let (engine, gossip, member_lists) = self.engine(&identity);
         let setup_time = begun.elapsed();
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
@@ -278,11 +276,24 @@ impl NodeBuilder {
         Ok(Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed })
     }
 
+    /// A server passes over all listed clusters, so with a misspelt name it would be alone without a warning.
+    fn listed_clusters(&self, is_emitter: bool) -> anyhow::Result<Vec<ClusterName>> {
+        let listed: Vec<_> =
+            self.all_clusters.iter().map(|it| ClusterName::new(it)).collect::<Result<_, _>>()?;
+        anyhow::ensure!(
+            listed.is_empty() || is_emitter || listed.contains(&ClusterName::new(&self.cluster)?),
+            "the cluster name {:?} is not among {:?}: correct it, or add it to ROOMCAST_ALL_CLUSTERS",
+            self.cluster,
+            self.all_clusters
+        );
+        Ok(listed)
+    }
+
     /// Simulated servers stand for separate processes, so they have no neighbours.
     fn neighbours(
         &self,
         identity: &ServerIdentity,
-        others: &[ClusterName],
+        listed: &[ClusterName],
         is_simulated: bool,
     ) -> Neighbours {
         let has_range = self.seeds.iter().chain([&self.listen]).any(|text| each_port(text).len() > 1);
@@ -291,7 +302,7 @@ impl NodeBuilder {
         } else if identity.is_emitter {
             Neighbours::Any
         } else {
-            others.iter().for_each(|name| _ = Neighbours::register(name.as_str()));
+            listed.iter().for_each(|name| _ = Neighbours::register(name.as_str()));
             Neighbours::register(identity.cluster.as_str())
         }
     }

@@ -51,7 +51,7 @@ pub enum LinkError {
     /// The other server is in another cluster.
     #[error(
         "the other server is in the cluster {theirs:?}, this one in {ours:?}: give both the same cluster name. If one process \
-         runs both clusters, give ROOMCAST_LISTEN and ROOMCAST_SEEDS a range of ports, and list both in ROOMCAST_OTHER_CLUSTERS"
+         runs both clusters, give ROOMCAST_LISTEN and ROOMCAST_SEEDS a range of ports, and list both in ROOMCAST_ALL_CLUSTERS"
     )]
     Cluster {
         /// The cluster name of this server.

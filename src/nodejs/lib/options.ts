@@ -13,11 +13,11 @@ export interface RoomcastOptions {
    */
   cluster?: string | undefined;
   /**
-   * The clusters that this process runs on the same range of ports, so that they can start in any order and at any time. It adds to
-   * `ROOMCAST_OTHER_CLUSTERS`.
+   * The clusters that this process runs on one range of ports, including this one, so that they can start in any order and at any time.
+   * It adds to `ROOMCAST_ALL_CLUSTERS`.
    * @default those that it has started
    */
-  otherClusters?: string[] | undefined;
+  allClusters?: string[] | undefined;
   /**
    * The name of this server, unique in the cluster. Give a stable one, for example the pod name, so that a restart replaces
    * the earlier run at once. `ROOMCAST_ID`
@@ -177,7 +177,7 @@ const BOOLEAN: Kind = ["a boolean", (value) => typeof value === "boolean", readJ
 
 const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   cluster: TEXT,
-  otherClusters: TEXTS,
+  allClusters: TEXTS,
   id: TEXT,
   listen: TEXT,
   advertise: TEXT,

@@ -89,7 +89,7 @@ test("the clusters stay apart and healthy through a reload that swaps their port
 test("a rolling update adds a listed cluster that starts first", OPTIONS, async (t) => {
   const { application } = await start(t);
   const old = await application.fork({ CLUSTERS: "public" });
-  const env = { CLUSTERS: "staff,public", ROOMCAST_OTHER_CLUSTERS: "public, Staff" };
+  const env = { CLUSTERS: "staff,public", ROOMCAST_ALL_CLUSTERS: "public, Staff" };
   const first = await application.fork(env);
   await untilCluster([old, first], 0);
   await old.end("SIGTERM");
@@ -105,14 +105,18 @@ test("a rolling update adds a listed cluster that starts first", OPTIONS, async 
 test("a server is ready beside a listed cluster that its process starts later", OPTIONS, async (t) => {
   const { application, options, warnings } = await start(t);
   await application.fork({ CLUSTERS: "late" });
-  const node = new Node({ ...options, cluster: "early", otherClusters: ["late"] });
+  const node = new Node({ ...options, cluster: "early", allClusters: ["early", "late"] });
   t.after(() => node.drain());
   await until("it is ready", () => !node.whyNotReady());
   assert.deepEqual(
     warnings.filter((text) => text.includes('"late"')),
     [],
   );
-  assert.throws(() => new Node({ ...options, otherClusters: ["a_b"] }), /cluster name.*a_b/);
+  assert.throws(() => new Node({ ...options, allClusters: ["a_b"] }), /cluster name.*a_b/);
+  assert.throws(
+    () => new Node({ ...options, cluster: "erly", allClusters: ["early", "late"] }),
+    /"erly" is not among/,
+  );
 });
 
 test("a misspelt name fails the start, and is reported on the other side too", OPTIONS, async (t) => {
