@@ -35,7 +35,7 @@ pub fn name_session(node: &Node, id: &str) -> String {
 /// Whether a session id encodes another server as its owner. `None` if no server of this cluster has issued it.
 pub fn is_elsewhere(node: &Node, id: &str) -> Option<bool> {
     let forwarder = node.forwarder();
-    let owner = forwarder.ids.read(id).map(|(_, owner)| owner);
+    let owner = forwarder.ids.read(&forwarder.ids.respell(id)).map(|(_, owner)| owner);
     if owner.is_none() {
         forwarder.unknown();
     }

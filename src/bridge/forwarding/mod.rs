@@ -142,6 +142,7 @@ pub fn forward(
     let task = tasks::spawn(async move {
         let forwarding = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
+            let id = forwarder.ids.respell(&id).into_owned();
             let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
             let response = forwarder.forward(owner, id, origin.client, request?).await?;
             // So that a slow client does not keep this server running.
@@ -207,6 +208,7 @@ pub fn forward_upgrade(
     let task = tasks::spawn(async move {
         let upgrade = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
+            let id = forwarder.ids.respell(&id).into_owned();
             let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
             let (stream, response) = forwarder.upgrade(owner, origin.client, &request).await?;
             Ok::<_, String>((

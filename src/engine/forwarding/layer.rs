@@ -85,6 +85,7 @@ impl AnyServer {
                 .into_response();
         }
         let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
+        let id = &*self.forwarder.ids.respell(id);
         match self.forwarder.ids.read(id) {
             // Other servers only forward requests that this one owns, so no request is forwarded twice.
             Some((session, owner)) if owner == self.forwarder.owner() => {

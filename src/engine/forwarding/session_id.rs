@@ -4,8 +4,11 @@
 //! incarnation. The second is a checksum: HMAC-SHA256 with a cluster key. So every server can route a request, and reject an invalid id,
 //! without contacting another server.
 
+use std::borrow::Cow;
+
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
@@ -22,6 +25,17 @@ pub(crate) struct SessionIds {
 const PART_BYTES: usize = InstanceId::BYTES;
 /// The characters of one part.
 const PART_CHARS: usize = 8;
+/// What JavaScript's `encodeURIComponent` escapes.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'!')
+    .remove(b'~')
+    .remove(b'*')
+    .remove(b'\'')
+    .remove(b'(')
+    .remove(b')');
 
 impl SessionIds {
     pub(crate) fn new(keys: Vec<hmac::Key>) -> Self {
@@ -37,6 +51,19 @@ impl SessionIds {
             BASE64URL.encode_string(&sum.as_ref()[..PART_BYTES], &mut id);
         }
         id
+    }
+
+    /// An id as its owner has spelt it. An application's own ids may need escaping: Node.js names the escaped form and Python the plain one,
+    /// and clients differ in what they escape.
+    pub(crate) fn respell<'a>(&self, id: &'a str) -> Cow<'a, str> {
+        let escape = |id| Cow::from(utf8_percent_encode(id, ESCAPED));
+        if escape(id) == id || self.read(id).is_some() {
+            return id.into();
+        }
+        let plain = percent_decode_str(id).decode_utf8_lossy();
+        let spellings = [escape(id), escape(&plain), plain.clone()];
+        let issued = spellings.into_iter().find(|it| self.read(it).is_some());
+        issued.map_or(id.into(), |it| it.into_owned().into())
     }
 
     /// Splits an id into the Engine.IO id and the session's owner. `None` if no server of the cluster issued the id.
@@ -79,6 +106,19 @@ mod tests {
         assert_ne!(a, owner("a", 2), "another incarnation");
         // Servers of all versions must encode and decode the same ids.
         assert_eq!(id, "AAAAAAAAAAAAAAHsbsVy7viKX_LVzAu-");
+    }
+
+    #[test]
+    fn an_id_is_recognized_however_it_is_escaped() {
+        let ids = ids(&["key"]);
+        let spellings = ["é's:%41", "%C3%A9's%3A%2541", "%c3%a9%27s:%2541"];
+        for session in &spellings[..2] {
+            let id = ids.name(session, owner("a", 1));
+            for spelling in spellings {
+                assert_eq!(ids.respell(&id.replace(session, spelling)), id);
+            }
+        }
+        assert_eq!(ids.respell("%ff unknown"), "%ff unknown");
     }
 
     #[test]

@@ -309,7 +309,7 @@ fn a_frozen_owner_delays_neither_requests_nor_broadcasts_to_others() {
             let (sender, mut messages) = mpsc::unbounded_channel();
             let [on_a, on_b, on_frozen] = [&a, &b, &frozen].map(|node| node.namespace("/").unwrap());
             let clients = [on_a.connect(move |_| _ = sender.send(())), on_frozen.connect(|_| ())];
-            clients.iter().for_each(|client| _ = client.join("lobby").unwrap());
+            clients.iter().for_each(|client| client.join("lobby").unwrap());
             sleep(Duration::from_secs(1)).await;
             network.set_rule(|write| (write.destination != addr(3)).then_some(LATENCY));
             // Until long after it counts as dead.

@@ -12,6 +12,7 @@ const LIBRARIES = /node_modules\/(socket\.io|engine\.io|socket\.io-adapter)\/(?!
 const HOMONYMS = [
   "shutdown/connections.ts: destroy",
   "adapter.ts: maxDisconnectionDuration",
+  "incoming.ts: session",
   "alongside/legacy-hooks.ts: parser",
 ];
 

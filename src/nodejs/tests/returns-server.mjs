@@ -26,7 +26,17 @@ const adapter = createAdapter({ keepMissed: true, ...(process.env.LOGS_INFO && {
 const pings = PING_INTERVAL_MS
   ? { pingInterval: Number(PING_INTERVAL_MS), pingTimeout: Number(PING_TIMEOUT_MS) }
   : {};
-const io = new Server(http, { adapter, ...pings, ...(PARSER === "msgpack" ? { parser: msgpack } : {}) });
+const perMessageDeflate = Boolean(process.env.COMPRESSES);
+const io = new Server(http, {
+  adapter,
+  perMessageDeflate,
+  ...pings,
+  ...(PARSER === "msgpack" ? { parser: msgpack } : {}),
+});
+if (process.env.ID_PREFIX) {
+  let count = 0;
+  io.engine.generateId = () => process.env.ID_PREFIX + count++;
+}
 const { node } = io.of("/").adapter;
 io.on("connection", async (socket) => {
   socket.on("say", (room, text) => socket.to(room).emit("other", text));

@@ -132,6 +132,14 @@ def test_a_forwarder_reports_the_client_of_an_owner_that_stays_stalled(owner, fo
     assert "not confirmed" in forwarder.output
 
 
+@pytest.mark.parametrize("name", ["Rust", *slow("asyncio")])
+def test_a_forwarder_ends_a_session_with_compression_and_an_id_that_needs_escaping(name):
+    owner, forwarder = start_servers("Node.js", name, LOGS_INFO=1, COMPRESSES=1, ID_PREFIX="user's é:")
+    client = connect(nginx(owner.address, via=forwarder.address).url, auth=AUTH)
+    forwarder.signal()
+    assert_confirms(client, forwarder)
+
+
 @pytest.mark.parametrize("name", slow(*WEB_SERVERS))
 def test_a_lagging_client_gets_its_last_messages_from_each_web_server(name):
     server = launch(name, workers=1)

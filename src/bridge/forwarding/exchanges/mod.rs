@@ -129,13 +129,14 @@ impl Exchanges {
     /// Sends a request to the owner of its session, and returns the number of the exchange. Must be called in the server's runtime.
     pub fn forward(self: &Arc<Self>, node: &Node, from: ClientRequest) -> Result<u64> {
         let forwarder = Arc::clone(node.forwarder());
-        let (_, owner) = forwarder.ids.read(&from.session).ok_or("the session id encodes no owner")?;
+        let id = forwarder.ids.respell(&from.session).into_owned();
+        let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
         let mut request =
             Request::builder().method(&*from.method).uri(from.uri).body(Body::from(from.body))?;
         *request.headers_mut() = header_map(from.headers);
         let (mut exchange, mut inbox) = self.begin();
         if request.headers().contains_key(UPGRADE) {
-            let flush = Flush::new(&forwarder, owner, from.session.clone());
+            let flush = Flush::new(&forwarder, owner, id.clone());
             exchange.flush = Some((flush, hang_up_timeout(node.config())));
             request.headers_mut().insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static(KEY));
         }
@@ -149,7 +150,7 @@ impl Exchanges {
                 }
             };
             let response = tokio::select! {
-                response = forwarder.forward(owner, from.session, from.client, request) => response,
+                response = forwarder.forward(owner, id, from.client, request) => response,
                 () = abandoned => return,
             };
             drop(forwarder);

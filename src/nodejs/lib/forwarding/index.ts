@@ -8,6 +8,7 @@ import type { TLSSocket } from "node:tls";
 import type { Engine, Server as SocketIoServer } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeNode, NativePipeListener } from "../native";
+import { NOOP } from "../shutdown/hang-up";
 import { type Handlers, sessionId } from "./engine-io";
 import { Forwarder, openSocket } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
@@ -102,7 +103,19 @@ export class AnyServer implements InterceptorHost {
   /** Marks the end of a session's queued messages for the server that forwards its WebSocket, and is about to end it. */
   flush(encodedId: string): void {
     const id = decodeURIComponent(encodedId);
-    this.sessions.get(id)?.engine.clients[id]?.sendPacket?.("noop", undefined, { compress: false });
+    const session = this.sessions.get(id)?.engine.clients[id];
+    const webSocket = session?.transport?.socket;
+    if (webSocket) {
+      // That server reads no compressed frames, and some versions of engine.io ignore a packet's own option.
+      wrap(
+        webSocket,
+        "send",
+        (send) =>
+          (data, ...rest) =>
+            data === NOOP ? send(data, { compress: false }, rest.at(-1)) : send(data, ...rest),
+      );
+    }
+    session?.sendPacket?.("noop");
   }
 
   /** The suffix of a session id that names this node. Only the client sees it. */

@@ -75,7 +75,7 @@ export interface Private {
     server: EventEmitter;
     upgrading?: boolean;
     writeBuffer: Packet[];
-    sendPacket?(type: "ping" | "noop", data?: undefined, options?: { compress: boolean }): void;
+    sendPacket?(type: "ping" | "noop"): void;
     flush(): void;
     onClose(reason: string): void;
   };
@@ -198,7 +198,7 @@ export interface WebSocket extends PrivateOf<"WebSocket"> {
   bufferedAmount?: number;
   /** In uWebSockets.js only. */
   getBufferedAmount?(): number;
-  send(data: string): unknown;
+  send(data: string, ...optionsAndCallback: unknown[]): unknown;
   ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
   on?(event: "pong", listener: (data: Buffer) => void): unknown;
   once?(event: "close", listener: () => void): unknown;

@@ -15,7 +15,7 @@ const CLOSE_MS = 30_000;
 export const CONFIRM_MS = 5000;
 /** The close packet at the end of a payload, and the packet that only ends a poll. */
 const CLOSE = "\x1e1";
-const NOOP = "6";
+export const NOOP = "6";
 
 const prepared = new WeakSet<Connection>();
 /** The sessions that have lost messages. */
