@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     has_drained: Mutex<bool>,
     local: SocketAddr,
     stage: watch::Sender<Stage>,
+    /// Each task of [`Node::run_until_stopped`] has a receiver.
+    running_tasks: watch::Sender<()>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -287,7 +289,12 @@ impl Node {
     /// Afterwards, another server can bind the port.
     pub async fn stop(&self) {
         self.inner.shut_down(End::Stopped);
-        let _ = timeout(STOP_TIMEOUT, self.inner.endpoint.closed()).await;
+        let released = async {
+            self.inner.endpoint.closed().await;
+            // They hold ports and files, and the process may exit next.
+            self.inner.running_tasks.closed().await;
+        };
+        let _ = timeout(STOP_TIMEOUT, released).await;
     }
 
     /// Whether this server is leaving or has left.
@@ -320,7 +327,9 @@ impl Node {
     /// Runs a task until the server stops. The task must not keep the server running.
     pub(crate) fn run_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stage = self.inner.stage.subscribe();
+        let running = self.inner.running_tasks.subscribe();
         tasks::spawn(async move {
+            let _running = running;
             tokio::select! {
                 () = task => {}
                 _ = stage.wait_for(|stage| *stage == Stage::Stopped) => {}
@@ -401,6 +410,24 @@ mod tests {
     use crate::gossip::discovery::Resolver;
     use crate::quic::endpoint;
     use crate::quic::tls::ClusterSecret;
+
+    #[tokio::test]
+    async fn a_stop_waits_until_its_tasks_have_released_what_they_hold() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        // Nothing drives this runtime, like a thread that gets no CPU.
+        let starved = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let context = starved.enter();
+        node.run_until_stopped(std::future::pending());
+        drop(context);
+        let has_stopped = tokio::select! {
+            biased;
+            () = tokio::time::sleep(STOP_TIMEOUT / 5) => false,
+            () = node.stop() => true,
+        };
+        starved.shutdown_background();
+        assert!(!has_stopped);
+        timeout(Duration::from_secs(60), node.inner.running_tasks.closed()).await.unwrap();
+    }
 
     #[tokio::test]
     async fn a_server_without_one_of_its_actors_is_not_ready_and_can_leave() {

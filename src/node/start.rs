@@ -210,6 +210,7 @@ impl NodeBuilder {
             has_drained: Default::default(),
             local,
             stage,
+            running_tasks: watch::Sender::default(),
             tasks: running,
         };
         let node = Node { inner: Arc::new(inner) };
