@@ -117,7 +117,6 @@ def test_the_wheel_has_types_and_metadata(wheel):
 
 @pytest.mark.slow
 @needs_cargo
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.11")
 def test_the_wheel_of_a_release_matches_that_of_maturin(wheel, tmp_path):
     binaries = tmp_path / "linux-x64"
     binaries.mkdir()
