@@ -12,10 +12,15 @@ const TOKEN: &str = "change-me";
 
 /// Two servers with the Redis port, each with a client in the lobby, and the URL for emitters.
 async fn servers() -> Option<([Server; 2], Clients, String)> {
+    servers_with(&[]).await
+}
+
+async fn servers_with(variables: &[(&str, &str)]) -> Option<([Server; 2], Clients, String)> {
     let ip = own_ip();
     let ports = format!("{ip}:6379-6380");
     let mut clients = Clients::start()?;
-    let servers = Server::cluster(&[("ROOMCAST_REDIS", &ports), ("ROOMCAST_EMIT_TOKEN", TOKEN)]).await;
+    let redis = [("ROOMCAST_REDIS", ports.as_str()), ("ROOMCAST_EMIT_TOKEN", TOKEN)];
+    let servers = Server::cluster(&[&redis, variables].concat()).await;
     for (client, server) in ["ann", "bob"].into_iter().zip(&servers) {
         clients.connect(client, server.http, json!({})).await;
         clients.emit_with_ack(client, "join", "lobby").await;
@@ -122,10 +127,12 @@ async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
 
     const ITEMS: usize = 4 << 20;
     let Some(()) = processes::slow() else { return };
-    let Some(([a, _b], clients, url)) = servers().await else { return };
+    // Otherwise glibc keeps freed buffers for each thread, and the scheduler decides how many threads have had one.
+    let allocator = [("MALLOC_MMAP_THRESHOLD_", "131072")];
+    let Some(([a, _b], clients, url)) = servers_with(&allocator).await else { return };
     let status = std::fs::read_to_string(format!("/proc/{}/status", a.process.id())).unwrap();
     let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
-    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (96 << 20));
+    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (64 << 20));
     prlimit(
         Pid::from_raw(a.process.id().cast_signed()),
         Resource::Data,
