@@ -94,6 +94,8 @@ struct Instance {
     witnesses: Vec<InstanceId>,
     /// The servers that have none either, last heard it pledged, and have not declared it lost.
     seconders: Vec<InstanceId>,
+    /// The linked servers whose ledgers count it as recently crashed.
+    crash_reporters: Vec<InstanceId>,
     /// Whether rounds have completed without it while it ran, and it has not responded since.
     is_owing: bool,
     /// Its own [`Horizon::single_copy_until`].
@@ -379,6 +381,18 @@ impl Ledger {
         }
     }
 
+    /// Like [`merge`](Self::merge), for a record in a response of the server `from`.
+    pub(super) fn merge_from(&mut self, from: InstanceId, record: Record, now: Stamp) {
+        self.merge(record, now);
+        let Some(instance) = self.instances.get_mut(&record.id) else { return };
+        let mut reporters = std::mem::take(&mut instance.crash_reporters);
+        reporters.retain(|it| *it != from && self.is_linked(*it));
+        if matches!(record.ended, Some((End::Crashed, at)) if now.us_since(at) < RECENT_US) {
+            reporters.push(from);
+        }
+        self.instance(record.id).crash_reporters = reporters;
+    }
+
     /// The records that have changed after a version.
     pub(super) fn records(&self, after: u64) -> impl Iterator<Item = Record> {
         self.instances.iter().filter(move |(_, instance)| instance.version > after).filter_map(
@@ -560,6 +574,9 @@ impl Ledger {
 
     /// Whether an instance has gone silent together with a crashed one on another host and in another domain. The two may be one side of a rejecting firewall, even
     /// if two servers have each found just one of their ports closed.
+    ///
+    /// A server that never had a link to the instance follows one that counts both as crashed, as it would have if that response had been
+    /// its first. It has no evidence of its own, such as a newer process with the same id.
     fn may_be_firewalled(&self, id: InstanceId) -> bool {
         let Some(instance @ Instance { host: Some(_), ran_until, has_certainly_ended: false, .. }) =
             self.instances.get(&id)
@@ -568,7 +585,12 @@ impl Ledger {
         };
         self.instances.values().any(|other| {
             let is_elsewhere = other.host.is_some() && !instance.fails_with(other);
-            is_elsewhere && matches!(other.status, Status::Ended(End::Crashed, _)) && other.gone > *ran_until
+            let is_decided = instance.first_link.is_none()
+                && instance.crash_reporters.iter().any(|it| other.crash_reporters.contains(it));
+            is_elsewhere
+                && !is_decided
+                && matches!(other.status, Status::Ended(End::Crashed, _))
+                && other.gone > *ran_until
         })
     }
 

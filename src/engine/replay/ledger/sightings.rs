@@ -164,6 +164,7 @@ impl Ledger {
         (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
         instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
         instance.seconders = Vec::new();
+        instance.crash_reporters = Vec::new();
         self.horizon.lost_until = now;
         tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
         self.touch(id);

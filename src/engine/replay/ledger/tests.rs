@@ -382,3 +382,36 @@ fn a_new_server_inherits_a_loss_with_its_stamp_and_tells_its_clients_if_that_ser
         assert_eq!(horizons(&new), [20, 20]);
     }
 }
+
+#[test]
+fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
+    const D: InstanceId = InstanceId([4; 6]);
+    for had_link in [false, true] {
+        let mut ledger = Ledger::default();
+        ledger.set_linked(A, true, Stamp(1));
+        ledger.set_linked(B, true, Stamp(1));
+        ledger.set_linked(D, had_link, Stamp(1));
+        ledger.set_linked(D, false, Stamp(2));
+        let mut waits_after = |from, crashed: &[InstanceId]| {
+            for id in [C, D] {
+                let ended = crashed.contains(&id).then_some((End::Crashed, Stamp(10)));
+                let host = Some(Host { ip: [10, 0, 0, id.0[0]].into(), until: Stamp::ZERO });
+                let record = Record {
+                    id,
+                    ended,
+                    gone: Stamp(10),
+                    has_replay: Some(true),
+                    epoch: None,
+                    host,
+                    site: None,
+                };
+                ledger.merge_from(from, record, Stamp(20));
+            }
+            ledger.set_linked(D, false, Stamp(20));
+            ledger.is_alive(D)
+        };
+        assert!(waits_after(A, &[C]));
+        assert!(waits_after(B, &[D]), "each may have met a firewall");
+        assert_eq!(waits_after(A, &[C, D]), had_link);
+    }
+}
