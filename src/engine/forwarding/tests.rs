@@ -372,7 +372,7 @@ fn a_flush_does_not_wait_for_an_owner_that_has_gone() {
 }
 
 /// Runs a test with linked servers, in virtual time.
-fn simulate<const N: usize>(test: impl AsyncFnOnce(Network, [Node; N])) {
+pub(crate) fn simulate<const N: usize>(test: impl AsyncFnOnce(Network, [Node; N])) {
     let runtime =
         || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     actix::System::with_tokio_rt(runtime).block_on(async {
