@@ -34,7 +34,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def _replace_killed_workers(request: pytest.FixtureRequest) -> Generator[None, None, None]:
-    """uvicorn notices a killed worker only after the timeout of a ping that it has just sent. The releases' own outlasts their deadline."""
+    """uvicorn may notice a killed worker only when its health check times out, which these tests set to twice their deadline."""
     with pytest.MonkeyPatch.context() as patch:
         if request.path.name in ("test_shutdown.py", "test_status.py"):
             commands = sys.modules["harness"].WEB_SERVERS
