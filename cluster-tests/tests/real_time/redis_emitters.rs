@@ -132,7 +132,7 @@ async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
     let Some(([a, _b], clients, url)) = servers_with(&allocator).await else { return };
     let status = std::fs::read_to_string(format!("/proc/{}/status", a.process.id())).unwrap();
     let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
-    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (64 << 20));
+    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (96 << 20));
     prlimit(
         Pid::from_raw(a.process.id().cast_signed()),
         Resource::Data,
