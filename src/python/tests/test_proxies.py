@@ -254,8 +254,8 @@ def test_nginx_fails_no_request_in_a_shutdown(name, keeps_alive):
             thread.start()
         goal = statuses.total() + 200
         until(lambda goal=goal: statuses.total() > goal, lambda: statuses)
-        if name in SUPERVISED and "sanic" not in name and number % 2:
-            # As systemd does. Sanic's manager can crash at that.
+        if name in SUPERVISED and number % 2:
+            # As systemd does.
             os.killpg(server.pid, signal.SIGTERM)
         else:
             server.signal()

@@ -447,6 +447,21 @@ def test_a_supervisors_port_closes_while_a_request_still_runs(name):
     assert complaints(server) == []
 
 
+@pytest.mark.parametrize("how", slow("kill", "killpg"))
+def test_sanics_manager_survives_sigterm_while_it_reads_the_states_of_its_workers(how):
+    server = start("sanic", workers=2, env={"INTERRUPT": how})
+    clients = js_clients(server.url, 10)
+    request, link = begin_request(server, server.pids[0])
+    Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
+    until(lambda: not any(client.connected for client in clients), lambda: clients)
+    finish_request(request)
+    assert link.getresponse().status == 200
+    link.close()
+    assert server.wait() == 0
+    assert all(f"disconnected {client.sid}" in server.output for client in clients)
+    assert complaints(server) == []
+
+
 @pytest.mark.slow
 def test_sigterm_to_a_worker_of_hypercorn_ends_it_after_its_clients():
     server = start("hypercorn", workers=1)

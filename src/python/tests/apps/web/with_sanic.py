@@ -1,5 +1,9 @@
 import os
 import signal
+import time
+import traceback
+from multiprocessing.connection import Connection
+from pathlib import Path
 
 from sanic import Sanic, response
 
@@ -36,16 +40,19 @@ if __name__ == "__main__":
         wait_for_ack(manager)
         print("the manager has seen its workers")
 
-    sync_states = WorkerManager._sync_states
+    receive = Connection.recv
 
-    def sync_without_signal(manager):
-        """The manager crashes if its signal handler interrupts this, because both use one connection."""
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-        try:
-            sync_states(manager)
-        finally:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    def receive_after_signal(connection):
+        """Once the file exists, SIGTERM arrives while the manager waits for the state of a worker."""
+        cue = Path(os.environ["TMPDIR"], f"interrupt-{os.getpid()}")
+        if cue.exists() and any(it.name == "_sync_states" for it in traceback.extract_stack()):
+            cue.unlink()
+            getattr(os, os.environ["INTERRUPT"])(os.getpid(), signal.SIGTERM)
+            # For the end of the process that keeps the states.
+            time.sleep(0.5)
+        return receive(connection)
 
+    if "INTERRUPT" in os.environ:
+        Connection.recv = receive_after_signal
     WorkerManager.wait_for_ack = report_ack
-    WorkerManager._sync_states = sync_without_signal
     app.run("127.0.0.1", int(os.environ["PORT"]), workers=int(os.environ["WORKERS"]), motd=False)
