@@ -59,10 +59,23 @@ impl Replay {
 
     /// Notifies every client that messages were lost.
     pub(super) fn report_gap(&self, state: &mut State) {
+        self.report_gap_until(state, Stamp(u64::MAX));
+    }
+
+    /// Sends the report that the rate limit has delayed. The horizon covers that gap, so a client that has first joined later lacks nothing.
+    pub(super) fn report_delayed_gap(&self, state: &mut State) {
+        self.report_gap_until(state, state.ledger.horizon.lost_until);
+    }
+
+    fn report_gap_until(&self, state: &mut State, until: Stamp) {
         state.log.whole_after = state.clock.next(self.router.clock.now_us());
         if self.may_report(state) {
             for id in state.sessions.ids() {
-                self.with_session(state, id, |session, cx| session.report_gap(Incomplete::Lost, cx));
+                self.with_session(state, id, |session, cx| {
+                    if session.rooms.values().any(|room| room.range.since <= until) {
+                        session.report_gap(Incomplete::Lost, cx);
+                    }
+                });
             }
         }
     }
@@ -137,7 +150,7 @@ impl Replay {
         }
     }
 
-    /// Limits the reports to one a second. Otherwise the driver notifies every client at the end of that second.
+    /// Limits the reports to one a second. Otherwise the driver notifies the clients of all rooms at the end of that second.
     fn may_report(&self, state: &mut State) -> bool {
         state.has_unreported_gap = !state.timers.fire(Timer::GapReport, self.router.clock.now_ms());
         if state.has_unreported_gap {

@@ -151,6 +151,26 @@ fn a_domain_that_is_cut_off_is_fenced_until_it_returns() {
     });
 }
 
+/// Each of the two links reports a gap, and the rate limit delays the second report.
+#[test]
+fn a_page_that_opens_just_after_a_partition_is_not_told_of_its_gaps() {
+    directed(NODES, async |world| {
+        assert!(is_complete_on(world, 0, 0).await);
+        world.disconnect(1, 1_000 * SECOND);
+        let silence = world.isolate(0).await;
+        world.run(GIVEN_UP).await;
+        world.resume(silence).await;
+        world.cluster.converged().await;
+        world.run_ms(200..201).await;
+        let told = world.clients[0].witness.reasons().len();
+        world.clients[1] = world::Client::default();
+        world.clients[1].back.1 = Some(0);
+        world.run(2 * SECOND).await;
+        assert!(world.clients[0].witness.reasons().len() > told, "an older page gets the delayed report");
+        assert_eq!(reconnect(world, 1).await, [""; 0]);
+    });
+}
+
 #[test]
 fn a_new_pod_inherits_the_fence_and_an_emitter_cannot_flush_behind_it() {
     let Some(()) = support::slow() else { return };
