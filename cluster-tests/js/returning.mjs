@@ -21,6 +21,7 @@ let options = {};
 let from = new Map();
 let returns = 0;
 let incomplete = 0;
+const reasons = new Set();
 let waits = [];
 
 const proxy = net.createServer((client) => {
@@ -42,6 +43,8 @@ class Client {
   tickets = new Map();
   // The rooms that have a verdict on this connection.
   decided = new Set();
+  // The rooms that have ever had an incomplete verdict.
+  reloaded = new Set();
   // The number of messages with a corrupted payload.
   broken = 0;
   hasReturned = false;
@@ -68,7 +71,9 @@ class Client {
       this.tickets.set(room, ticket);
       this.decided.add(room);
       incomplete += !isComplete;
-      if (!isComplete) console.error(`the replay of ${room} is incomplete: ${reason}`);
+      if (isComplete) return;
+      this.reloaded.add(room ?? "all");
+      reasons.add(reason);
     });
     socket.on("other", (text) => {
       this.others.push(text);
@@ -144,6 +149,8 @@ const operations = {
     from = newest();
     for (const [key, last] of Object.entries(said)) from.set(key, Math.max(from.get(key) ?? -1, last));
     [returns, incomplete, waits] = [0, 0, []];
+    reasons.clear();
+    clients.forEach(({ reloaded }) => reloaded.clear());
     clients.forEach((client) => (client.hasReturned = false));
     return Object.fromEntries(from);
   },
@@ -253,17 +260,19 @@ const operations = {
     const ledger = {
       expected: 0,
       missed: 0,
+      unreported: 0,
       twice: 0,
       disordered: 0,
       own: 0,
       broken: 0,
       returns,
       incomplete,
+      reasons: [...reasons],
     };
     const returned = clients.filter(({ hasReturned }) => hasReturned).length;
     const expectedFrom = {};
     const missedFrom = {};
-    for (const { rooms, got, own, others, broken } of clients) {
+    for (const { rooms, got, own, others, broken, reloaded } of clients) {
       for (const [key, last] of Object.entries(until)) {
         const [room, sender] = key.split(" ");
         if (!["all", ...rooms].includes(room)) continue;
@@ -274,6 +283,7 @@ const operations = {
           expectedFrom[sender] = (expectedFrom[sender] ?? 0) + 1;
           if (set.has(count)) continue;
           ledger.missed += 1;
+          ledger.unreported += count < list.at(-1) && !reloaded.has(room);
           (missedFrom[key] ??= []).push(`${count} (up to ${list.at(-1)})`);
         }
         ledger.twice += list.length - set.size;

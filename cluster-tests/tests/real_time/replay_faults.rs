@@ -21,7 +21,7 @@ const CLIENTS: usize = 24;
 const ROOMS: usize = 3;
 const IDS: [&str; 3] = ["a", "b", "c"];
 /// The interval between a server's messages, for each client. The servers do not wait for the clients, so the rate must leave a slow machine
-/// with spare CPU time: clients that fall behind for longer than the retention time rightly get an incomplete verdict.
+/// with spare CPU time: once the servers are 15 s behind, clients rightly get the verdict `lost`.
 const PAUSE_US: usize = 1600;
 /// The same with Python servers, which need several times the CPU time for a delivery.
 #[cfg(unix)]
@@ -40,6 +40,8 @@ struct Ledger {
     /// The expected deliveries, by server incarnation.
     expected_from: BTreeMap<String, usize>,
     missed: u64,
+    /// The missed messages that later ones have passed, in rooms without an incomplete verdict. A slow machine does not explain these.
+    unreported: u64,
     twice: u64,
     disordered: u64,
     own: u64,
@@ -48,6 +50,7 @@ struct Ledger {
     /// The clients that have returned at least once.
     returned: usize,
     incomplete: usize,
+    reasons: Vec<String>,
     wait_ms: [u64; 3],
     missed_from: Vec<String>,
 }
@@ -286,15 +289,16 @@ impl ReplayCluster {
         loop {
             let ledger: Value = self.clients.call("ledger", json!({ "until": until })).await;
             let ledger: Ledger = serde_json::from_value(ledger).unwrap();
-            let Ledger { expected, missed, twice, disordered, own, broken, .. } = ledger;
+            let Ledger { expected, missed, unreported, twice, disordered, own, broken, .. } = ledger;
             let faults = missed + twice + disordered + own + broken;
             if (faults == 0 && ledger.returned == self.all) || Instant::now() > end {
                 let (returns, seconds) = (ledger.returns, self.began.elapsed().as_secs());
                 let _ = writeln!(
                     std::io::stderr(),
-                    "clients come back: {scenario:<10} {returns:>6} returns, missed {missed} of {expected}, twice {twice}, out of order \
-                     {disordered}, own {own}, broken {broken}, incomplete {}, waited {:?} ms, after {seconds} s",
+                    "clients come back: {scenario:<10} {returns:>6} returns, missed {missed} of {expected}, unreported {unreported}, twice {twice}, \
+                     out of order {disordered}, own {own}, broken {broken}, incomplete {} {:?}, waited {:?} ms, after {seconds} s",
                     ledger.incomplete,
+                    ledger.reasons,
                     ledger.wait_ms
                 );
                 assert_eq!(faults, 0, "{:?}", ledger.missed_from);

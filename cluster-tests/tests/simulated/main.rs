@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
 mod gap_oracle;
+mod logs;
 mod new_servers;
 #[path = "../real_time/reports.rs"]
 mod reports;

@@ -1,7 +1,5 @@
 //! Every scenario with simulated servers, and directed tests. More seeds: `just sim`.
 
-use std::cell::RefCell;
-use std::io::Write;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +16,7 @@ use roomcast_testing::scenarios::{ALL, Scenario};
 use roomcast_testing::simulation::Simulation;
 use roomcast_testing::{Cluster, Rule, Setup};
 
-use crate::seeded;
+use crate::{logs, seeded};
 
 /// One scenario for each kind of fault. The others belong to the slow tests.
 const QUICK: [&str; 8] =
@@ -113,35 +111,14 @@ fn a_simulation_on_several_threads_repeats() {
     });
 }
 
-thread_local! {
-    /// The log output of the servers that are simulated on this thread.
-    static LOG: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
-
-struct Log;
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        LOG.with_borrow_mut(|log| log.write(bytes))
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 /// Servers that start at the same time dial each other at the same time.
 #[test]
 fn a_healthy_start_logs_no_warnings() {
     seeded::play(4..=8, |seed| {
-        tracing_subscriber::fmt()
-            .with_env_filter("roomcast=info")
-            .with_ansi(false)
-            .with_writer(|| Log)
-            .init();
+        logs::capture("roomcast=info");
         let start = async |cluster: &mut Cluster| {
             cluster.sleep(Duration::from_secs(2)).await;
-            let log = String::from_utf8(LOG.take()).unwrap();
+            let log = logs::take();
             assert_eq!(log.matches("link up").count(), 5 * 4, "seed {seed}:\n{log}");
             let alarms = ["WARN", "ERROR", "link down", "suspect"];
             let is_alarming = |line: &&str| alarms.iter().any(|alarm| line.contains(alarm));
@@ -157,7 +134,7 @@ fn a_healthy_start_logs_no_warnings() {
 fn a_drain_waits_for_a_crashed_server_but_advises_more_time_only_for_a_silent_one() {
     const AWAY: usize = 2;
     seeded::play([1], |seed| {
-        tracing_subscriber::fmt().with_env_filter("roomcast=warn").with_writer(|| Log).init();
+        logs::capture("roomcast=warn");
         for has_crashed in [true, false] {
             Cluster::simulate(Setup { seed, ..Setup::default() }, async |cluster: &mut Cluster| {
                 cluster.join(AWAY, "lobby").await;
@@ -172,7 +149,7 @@ fn a_drain_waits_for_a_crashed_server_but_advises_more_time_only_for_a_silent_on
                 let began = cluster.now();
                 cluster.shut_down(0).await;
                 assert!(cluster.now() - began > roomcast::Config::default().drain_timeout / 2);
-                let log = String::from_utf8(LOG.take()).unwrap();
+                let log = logs::take();
                 assert!(log.contains("messages to another server were lost"), "{log}");
                 assert_eq!(log.contains("raise ROOMCAST_DRAIN_TIMEOUT"), !has_crashed, "{log}");
             });

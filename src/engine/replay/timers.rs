@@ -6,6 +6,8 @@ pub(super) enum Timer {
     Peers,
     /// Drops expired messages.
     Expiry,
+    /// Warns of a linked server that does not respond.
+    LagWarning,
     /// Reports message loss to the clients.
     GapReport,
 }
@@ -27,6 +29,7 @@ impl TimerTable {
                 + match timer {
                     Timer::Peers => 200,
                     Timer::Expiry | Timer::GapReport => 1_000,
+                    Timer::LagWarning => 10_000,
                 };
         }
         is_due
