@@ -449,7 +449,7 @@ def test_a_supervisors_port_closes_while_a_request_still_runs(name):
 
 @pytest.mark.parametrize("how", slow("kill", "killpg"))
 def test_sanics_manager_survives_sigterm_while_it_reads_the_states_of_its_workers(how):
-    server = start("sanic", workers=2, env={"INTERRUPT": how})
+    server = start("sanic", workers=2, env={"INTERRUPT": how, "DURING": "_sync_states"})
     clients = js_clients(server.url, 10)
     request, link = begin_request(server, server.pids[0])
     Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
@@ -460,6 +460,26 @@ def test_sanics_manager_survives_sigterm_while_it_reads_the_states_of_its_worker
     assert server.wait() == 0
     assert all(f"disconnected {client.sid}" in server.output for client in clients)
     assert complaints(server) == []
+
+
+@pytest.mark.parametrize("action", slow("restart", "overlap", "scale"))
+def test_sanics_workers_drain_if_sigterm_arrives_while_they_are_replaced(action):
+    server = start("sanic", workers=2, env={"INTERRUPT": "kill", "DURING": "_handle_message"})
+    clients = js_clients(server.url, 10)
+    sids = [client.sid for client in clients]
+    requests = [begin_request(server, pid) for pid in server.pids]
+    Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
+    server.get(f"/manager/{action}")
+    until(lambda: all(f"disconnected {sid}" in server.output for sid in sids), lambda: server.output)
+    for request, link in requests:
+        # For a manager that does not wait.
+        time.sleep(1)
+        assert not has_ended(server.pid)
+        finish_request(request)
+        assert link.getresponse().status == 200
+        link.close()
+    assert server.wait() == 0
+    assert "TimeoutError" not in server.output
 
 
 @pytest.mark.slow

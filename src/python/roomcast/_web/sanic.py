@@ -5,12 +5,11 @@ import contextlib
 import functools
 import os
 import signal
-from collections.abc import Callable
 from typing import Any
 
 from .. import _native
 from .._private import Environ
-from . import supervisor
+from . import sanic_manager, supervisor
 from .accept_queue import adopt
 from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded, workers
 from .outlet import Outlet
@@ -48,9 +47,7 @@ class Sanic(WebServer):
 
         kind._has_roomcast = True
         kind._server_event = on_event
-        # Another version may have other names.
-        with contextlib.suppress(AttributeError):
-            _defer_signals(loaded("sanic.worker.manager", "WorkerManager"))
+        sanic_manager.hook()
 
     def find(self, scene: Scene) -> Found | None:
         frame = scene.frame("sanic.server.runners", "_serve_http_1")
@@ -68,41 +65,6 @@ class Sanic(WebServer):
     def abort(self, websocket: Any) -> Abort | None:
         abort: Abort = websocket.environ["sanic.request"].transport.abort
         return abort
-
-
-def _defer_signals(kind: Any) -> None:
-    """Lets the manager handle a signal after it has read the states of its workers.
-
-    Its handler uses the same connection, and would crash it. It then shuts the listening socket
-    down, which makes uvloop abort the workers before they have drained.
-    """
-    sync_states, shutdown_signal = kind._sync_states, kind.shutdown_signal
-    deferred: list[Callable[[], None]] = []
-    is_syncing = is_signalled = False
-
-    def on_signal(*args: Any, **kwargs: Any) -> None:
-        nonlocal is_signalled
-        is_signalled = True
-        if is_syncing:
-            deferred.append(functools.partial(shutdown_signal, *args, **kwargs))
-        else:
-            shutdown_signal(*args, **kwargs)
-
-    def on_sync(manager: Any) -> None:
-        nonlocal is_syncing
-        is_syncing = True
-        try:
-            sync_states(manager)
-        except (EOFError, ConnectionError):
-            # A signal to all processes also ends the one that keeps the states.
-            if not is_signalled:
-                raise
-        finally:
-            is_syncing = False
-            while deferred:
-                deferred.pop(0)()
-
-    kind._sync_states, kind.shutdown_signal = on_sync, on_signal
 
 
 def _is_manager_ending(app: Any) -> bool | None:

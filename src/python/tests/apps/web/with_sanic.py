@@ -43,9 +43,9 @@ if __name__ == "__main__":
     receive = Connection.recv
 
     def receive_after_signal(connection):
-        """Once the file exists, SIGTERM arrives while the manager waits for the state of a worker."""
+        """Once the file exists, SIGTERM arrives while the manager waits for the state of a worker, in the method `DURING`."""
         cue = Path(os.environ["TMPDIR"], f"interrupt-{os.getpid()}")
-        if cue.exists() and any(it.name == "_sync_states" for it in traceback.extract_stack()):
+        if cue.exists() and any(it.name == os.environ["DURING"] for it in traceback.extract_stack()):
             cue.unlink()
             getattr(os, os.environ["INTERRUPT"])(os.getpid(), signal.SIGTERM)
             # For the end of the process that keeps the states.
