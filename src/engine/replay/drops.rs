@@ -1,6 +1,6 @@
 //! Tells connected clients of messages that they will never get: those that a server has dropped, and those that it may not have received.
 //!
-//! Invariant: the report precedes every later message and position on the connection, or else the horizon covers the loss.
+//! Invariant: the report precedes every later message and position on the connection, or else void tickets do, and the horizon covers the loss.
 
 use super::clock::Stamp;
 use super::session::{Room, SessionState};
@@ -60,6 +60,9 @@ impl Replay {
     /// Notifies every client that messages were lost.
     pub(super) fn report_gap(&self, state: &mut State) {
         self.report_gap_until(state, Stamp(u64::MAX));
+        if state.has_unreported_gap {
+            self.void_tickets(state, state.sessions.ids());
+        }
     }
 
     /// Sends the report that the rate limit has delayed. The horizon covers that gap, so a client that has first joined later lacks nothing.
@@ -69,13 +72,22 @@ impl Replay {
 
     fn report_gap_until(&self, state: &mut State, until: Stamp) {
         state.log.whole_after = state.clock.next(self.router.clock.now_us());
-        if self.may_report(state) {
-            for id in state.sessions.ids() {
-                self.with_session(state, id, |session, cx| {
-                    if session.rooms.values().any(|room| room.range.since <= until) {
-                        session.report_gap(Incomplete::Lost, cx);
-                    }
-                });
+        if !self.may_report(state) {
+            return;
+        }
+        for id in state.sessions.ids() {
+            self.with_session(state, id, |session, cx| {
+                if session.has_void_tickets || session.rooms.values().any(|room| room.range.since <= until) {
+                    session.report_gap(Incomplete::Lost, cx);
+                }
+            });
+        }
+    }
+
+    fn void_tickets(&self, state: &mut State, ids: Vec<SessionId>) {
+        for id in ids {
+            if state.sessions.get_mut(id).is_some_and(|session| !session.has_void_tickets) {
+                self.with_session(state, id, SessionState::void_tickets);
             }
         }
     }
@@ -93,10 +105,12 @@ impl Replay {
             return;
         }
         if state.has_unreported_gap {
-            return self.report_gap(state);
+            self.report_gap_until(state, Stamp(u64::MAX));
+        } else if self.may_report(state) {
+            return self.report_to(state, ids, rooms, reason);
         }
-        if self.may_report(state) {
-            self.report_to(state, ids, rooms, reason);
+        if state.has_unreported_gap {
+            self.void_tickets(state, ids);
         }
     }
 

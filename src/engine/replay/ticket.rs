@@ -14,6 +14,8 @@ use crate::base::ids::InstanceId;
 
 const TAG_BYTES: usize = 10;
 const SIGNED_BYTES: usize = InstanceId::BYTES + 8;
+/// A ticket in which every byte is 0. No server knows its issuer, so its verdict is "lost".
+pub(super) const VOID: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ticket {

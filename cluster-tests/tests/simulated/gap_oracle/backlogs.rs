@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+use roomcast_testing::Rule;
+
+use super::broken_links::{move_to, place};
 use super::domains::NODES;
-use super::world::{self, CLIENTS, World};
+use super::oracle::BUSY;
+use super::server::Source;
+use super::world::{self, CLIENTS, LOBBY, World};
 use super::{SECOND, directed, disturb_client, reconnect};
 use crate::{logs, seeded};
 
@@ -66,6 +71,57 @@ fn a_backlog_beyond_the_resume_window_is_a_loss_that_the_log_explains() {
         assert_eq!(log.matches("has a link, but has not responded").count(), 2, "{log}");
         assert!(log.contains("node=s1 peer=s0") && log.contains("node=s0 peer=s1"), "{log}");
     });
+}
+
+/// Overflows the queue from server 0 to server 1, and returns as soon as client 0 has a message from behind the gap.
+async fn overflow(world: &mut World<'_>) {
+    let burst: Vec<_> = (0..40).map(|_| world.say(0, Some(BUSY), Source::Adapter)).collect();
+    let end = world.now() + SECOND / 2;
+    world.history.overflows.push(world.now()..end);
+    loop {
+        assert!(world.now() < end, "no gap");
+        world.run_ms(20..21).await;
+        let later = world.say(0, Some(LOBBY), Source::Adapter);
+        let has = |id: &usize| world.clients[0].witness.got.contains_key(id);
+        if burst.iter().find(|id| !has(id)).is_some_and(|lost| (*lost..later).any(|id| has(&id))) {
+            return;
+        }
+    }
+}
+
+/// The rate limit delays the report of the second gap, and the other servers do not hear of that gap from server 1.
+fn crash_after_two_gaps(pause: Duration) {
+    seeded::play_and_sum([2], |seed| {
+        world::play_with_short_queues(seed, async |world| {
+            place(world).await;
+            world.disconnect(1, 1_000 * SECOND);
+            overflow(world).await;
+            world.run(SECOND / 5).await;
+            let reports = |world: &World<'_>| world.clients[0].witness.reasons().len();
+            let rooms = reports(world);
+            let silence = world.silence();
+            for other in [0, 2] {
+                world.cluster.disturb(1, other, Rule::cut()).await;
+            }
+            overflow(world).await;
+            assert!(rooms > 0 && reports(world) == rooms, "the second report is delayed");
+            world.run(pause).await;
+            world.kill(1).await;
+            world.resume(silence).await;
+            assert_eq!(move_to(world, 0, 0).await, ["lost"]);
+            assert_eq!(reports(world), 2 * rooms);
+        })
+    });
+}
+
+#[test]
+fn a_client_is_told_of_a_gap_whose_report_a_crash_has_prevented() {
+    crash_after_two_gaps(Duration::ZERO);
+}
+
+#[test]
+fn a_crash_after_a_delayed_report_costs_no_further_reload() {
+    crash_after_two_gaps(2 * SECOND);
 }
 
 #[test]

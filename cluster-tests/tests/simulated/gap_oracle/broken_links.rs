@@ -11,14 +11,14 @@ use super::world::{LOBBY, World};
 use super::{SECOND, directed, reconnect};
 
 /// Moves a client to a server, and waits for its verdicts.
-async fn move_to(world: &mut World<'_>, client: usize, server: usize) -> Vec<String> {
+pub(super) async fn move_to(world: &mut World<'_>, client: usize, server: usize) -> Vec<String> {
     world.disconnect(client, Duration::ZERO);
     world.clients[client].back.1 = Some(server);
     reconnect(world, client).await
 }
 
 /// Puts client 0 on server 1, client 1 on server 2, and client 2 on server 0, in a quiet cluster.
-async fn place(world: &mut World<'_>) {
+pub(super) async fn place(world: &mut World<'_>) {
     for client in 0..3 {
         move_to(world, client, (client + 1) % 3).await;
     }

@@ -71,6 +71,8 @@ pub(super) struct History {
     pub(super) partitions: Vec<usize>,
     /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
+    /// The periods in which the queue of a link dropped messages.
+    pub(super) overflows: Vec<Range<Duration>>,
     pub(super) clock_jumps: Vec<Duration>,
     /// The periods in which an emitter was partitioned from some servers.
     pub(super) emitter_cuts: Vec<Range<Duration>>,
@@ -487,6 +489,7 @@ impl History {
             (Excuse::NoSuccessor, during(&self.alone) && during(&self.drains)),
             (Excuse::DrainWhileCutOff, self.drains.iter().any(is_cut_off)),
             (Excuse::EmitterGaveUp, self.may_have_given_up(gap)),
+            (Excuse::QueueOverflowed, during(&self.overflows)),
         ])
     }
 }

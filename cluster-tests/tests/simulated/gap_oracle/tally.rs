@@ -64,6 +64,8 @@ pub(super) enum Excuse {
     DrainWhileCutOff,
     /// An emitter may have given up on a message in a long partition.
     EmitterGaveUp,
+    /// A link has dropped messages at its memory limit.
+    QueueOverflowed,
 
     /// A message that is not kept came twice after a clock jump.
     TwiceAfterClockJump,
@@ -169,6 +171,7 @@ const ROWS: [(&str, &[Excuse]); 7] = {
                 NoSuccessor,
                 DrainWhileCutOff,
                 EmitterGaveUp,
+                QueueOverflowed,
             ],
         ),
         (

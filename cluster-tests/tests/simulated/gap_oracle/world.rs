@@ -107,12 +107,31 @@ pub(super) fn play_on_hosts(
     hosts: &'static [&'static str],
     test: impl AsyncFnOnce(&mut World<'_>),
 ) -> Tally {
-    fn keep(config: &mut roomcast::Config, time: Duration) {
-        (config.missed.time, config.missed.memory_bytes) = (time, 1 << 20);
-    }
-    let mut tally = Tally::default();
     let configure: fn(&mut _) =
         if hosts.is_empty() { |it| keep(it, KEPT) } else { |it| keep(it, KEPT_ON_HOSTS) };
+    play_configured(seed, hosts, configure, test)
+}
+
+/// Like [`play`], with links that drop messages beyond 256 KiB.
+pub(super) fn play_with_short_queues(seed: u64, test: impl AsyncFnOnce(&mut World<'_>)) -> Tally {
+    let configure = |config: &mut roomcast::Config| {
+        keep(config, KEPT);
+        config.memory_bytes = 256 << 10;
+    };
+    play_configured(seed, &[], configure, test)
+}
+
+fn keep(config: &mut roomcast::Config, time: Duration) {
+    (config.missed.time, config.missed.memory_bytes) = (time, 1 << 20);
+}
+
+fn play_configured(
+    seed: u64,
+    hosts: &'static [&'static str],
+    configure: fn(&mut roomcast::Config),
+    test: impl AsyncFnOnce(&mut World<'_>),
+) -> Tally {
+    let mut tally = Tally::default();
     Cluster::simulate_on_hosts(
         Setup { servers: SERVERS, seed, configure, ..Setup::default() },
         hosts,
