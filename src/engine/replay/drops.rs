@@ -1,6 +1,6 @@
 //! Tells connected clients of messages that they will never get: those that a server has dropped, and those that it may not have received.
 //!
-//! Invariant: the report precedes every later message and position on the connection, or else void tickets do, and the horizon covers the loss.
+//! Invariant: the report precedes every later message and position on the connection, or else marked tickets do, and the horizon covers the loss.
 
 use super::clock::Stamp;
 use super::session::{Room, SessionState};
@@ -61,7 +61,7 @@ impl Replay {
     pub(super) fn report_gap(&self, state: &mut State) {
         self.report_gap_until(state, Stamp(u64::MAX));
         if state.has_unreported_gap {
-            self.void_tickets(state, state.sessions.ids());
+            self.mark_tickets(state, state.sessions.ids());
         }
     }
 
@@ -77,17 +77,17 @@ impl Replay {
         }
         for id in state.sessions.ids() {
             self.with_session(state, id, |session, cx| {
-                if session.has_void_tickets || session.rooms.values().any(|room| room.range.since <= until) {
+                if session.rooms.values().any(|room| room.is_marked || room.range.since <= until) {
                     session.report_gap(Incomplete::Lost, cx);
                 }
             });
         }
     }
 
-    fn void_tickets(&self, state: &mut State, ids: Vec<SessionId>) {
+    fn mark_tickets(&self, state: &mut State, ids: Vec<SessionId>) {
         for id in ids {
-            if state.sessions.get_mut(id).is_some_and(|session| !session.has_void_tickets) {
-                self.with_session(state, id, SessionState::void_tickets);
+            if state.sessions.get_mut(id).is_some_and(|it| it.rooms.values().any(|room| !room.is_marked)) {
+                self.with_session(state, id, SessionState::mark_tickets);
             }
         }
     }
@@ -110,7 +110,7 @@ impl Replay {
             return self.report_to(state, ids, rooms, reason);
         }
         if state.has_unreported_gap {
-            self.void_tickets(state, ids);
+            self.mark_tickets(state, ids);
         }
     }
 

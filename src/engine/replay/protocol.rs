@@ -9,7 +9,6 @@ use socketioxide_core::Value;
 
 use super::clock::Stamp;
 use super::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
-use super::ticket;
 use super::verdict::{Cursor, Incomplete};
 use crate::base::ids::InstanceId;
 use crate::quic::wire::PayloadKind;
@@ -170,12 +169,6 @@ impl Control {
         self.rejoined.remove(room);
         self.live.retain(|live| live != room);
         self.tickets.insert(room.clone(), ticket);
-    }
-
-    pub(super) fn void_tickets(&mut self) {
-        for text in self.tickets.values_mut().flatten().chain(self.renewed.values_mut()) {
-            ticket::VOID.clone_into(text);
-        }
     }
 
     /// Sends the pending updates with `send`, which returns false if the client's buffer is full. Returns whether all were sent.

@@ -14,8 +14,8 @@ use crate::base::ids::InstanceId;
 
 const TAG_BYTES: usize = 10;
 const SIGNED_BYTES: usize = InstanceId::BYTES + 8;
-/// A ticket in which every byte is 0. No server knows its issuer, so its verdict is "lost".
-pub(super) const VOID: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+/// The issuer of a ticket that is marked for an unreported gap. No server vouches for it, so its replay has the verdict "lost".
+pub(super) const MARKED: InstanceId = InstanceId([0; InstanceId::BYTES]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ticket {

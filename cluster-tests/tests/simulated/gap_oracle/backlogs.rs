@@ -108,8 +108,11 @@ fn crash_after_two_gaps(pause: Duration) {
             world.run(pause).await;
             world.kill(1).await;
             world.resume(silence).await;
+            let missed = world.say(2, Some(LOBBY), Source::Adapter);
+            world.run_ms(60..61).await;
             assert_eq!(move_to(world, 0, 0).await, ["lost"]);
             assert_eq!(reports(world), 2 * rooms);
+            assert!(world.clients[0].witness.got.contains_key(&missed), "the replay has what is left");
         })
     });
 }
