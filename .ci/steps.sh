@@ -31,7 +31,8 @@ print_times() {
     local status=$?
     printf '\n=== times\n'
     printf '%s\n' ${times[@]+"${times[@]}"} "$(printf '%6s s  since the start' "$SECONDS")"
-    if [ "$status" -eq 0 ]; then echo "=== passed"; else echo "=== FAILED: ${running:-see above}"; fi
+    # After a signal, the status can be 0 although a step was running.
+    if [ "$status" -eq 0 ] && [ -z "${running:-}" ]; then echo "=== passed"; else echo "=== FAILED: ${running:-see above}"; fi
 }
 
 # `recipe NAME ARGUMENT...` runs the indented line after a recipe's name in the justfile. This does not need `just` itself.
