@@ -80,7 +80,9 @@ def _join_replaced_workers(manager_kind: Any, process_kind: Any) -> None:
             os.kill(pid, signal.SIGINT)
         for child in replaced.values():
             child.join()
-        join(manager)
+        # It records the end of a worker, which fails after a signal to all processes.
+        with contextlib.suppress(EOFError, ConnectionError):
+            join(manager)
 
     def on_wait(process: Any) -> None:
         try:

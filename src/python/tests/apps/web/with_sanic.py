@@ -2,6 +2,7 @@ import os
 import signal
 import time
 import traceback
+from multiprocessing import active_children
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -50,6 +51,9 @@ if __name__ == "__main__":
             getattr(os, os.environ["INTERRUPT"])(os.getpid(), signal.SIGTERM)
             # For the end of the process that keeps the states.
             time.sleep(0.5)
+            # And for that of the worker without a request.
+            while os.environ["INTERRUPT"] == "killpg" and len(active_children()) > 1:
+                time.sleep(0.05)
         return receive(connection)
 
     if "INTERRUPT" in os.environ:
