@@ -451,7 +451,8 @@ def test_a_supervisors_port_closes_while_a_request_still_runs(name):
 def test_sanics_manager_survives_sigterm_while_it_reads_the_states_of_its_workers(how):
     server = start("sanic", workers=2, env={"INTERRUPT": how, "DURING": "_sync_states"})
     clients = js_clients(server.url, 10)
-    request, link = begin_request(server, server.pids[0])
+    # The manager is interrupted at its first worker, so it does not see the end of the other one.
+    request, link = begin_request(server, min(server.pids))
     Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
     until(lambda: not any(client.connected for client in clients), lambda: clients)
     finish_request(request)
