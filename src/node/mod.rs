@@ -549,8 +549,10 @@ mod tests {
             listen = node.local_addr();
             node.ready().await;
             node.forwarder().open(other.forwarder().owner(), Default::default()).await.unwrap();
+            let start = tokio::time::Instant::now();
             node.stop().await;
-            std::net::UdpSocket::bind(listen).unwrap();
+            let bound = std::net::UdpSocket::bind(listen);
+            assert!(bound.is_ok(), "{bound:?} after a stop of {:?}", start.elapsed());
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +21,7 @@ use super::dial_pacing::DialPacer;
 use super::driver::{DriverPriority, Drivers};
 use super::mtu::MtuDiscovery;
 use super::offload::ObservedCubicConfig;
+use super::release::Release;
 use super::tls::{Identity, Tls};
 use crate::base::forks;
 
@@ -178,7 +179,7 @@ pub(crate) struct Endpoint {
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,
     discovery: MtuDiscovery,
-    socket: Weak<dyn AsyncUdpSocket>,
+    release: Release,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
     /// The client configuration for forwarding connections, with the current certificate.
@@ -198,8 +199,8 @@ impl Endpoint {
         let mut endpoint_config = EndpointConfig::default();
         let discovery = MtuDiscovery::new(socket.local_addr()?.ip(), mtu);
         endpoint_config.max_udp_payload_size(discovery.accepted)?;
+        let (release, socket) = Release::track(socket);
         let socket = discovery.limit(socket);
-        let limited = Arc::downgrade(&socket);
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, Arc::new(Drivers))?;
         let endpoint = Self {
@@ -207,7 +208,7 @@ impl Endpoint {
             identity,
             accepts,
             discovery,
-            socket: limited,
+            release,
             current: Mutex::new((quinn, UNIX_EPOCH)),
             for_forwarding: Mutex::default(),
         };
@@ -278,7 +279,7 @@ impl Endpoint {
             let _ = quinn.rebind_abstract(Arc::new(NoSocket));
         }
         // A closed connection holds the socket until its last handle is dropped.
-        while self.accepts && self.socket.strong_count() > 0 {
+        while self.accepts && !self.release.is_complete() {
             sleep(CLOSE_POLL_INTERVAL).await;
         }
     }

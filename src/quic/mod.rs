@@ -9,6 +9,7 @@ pub(crate) mod fake_network;
 pub(crate) mod mtu;
 mod offload;
 pub(crate) mod own_address;
+mod release;
 pub(crate) mod stream;
 pub(crate) mod tls;
 pub(crate) mod wire;

@@ -1,0 +1,106 @@
+//! Tells when a socket has been closed, so that its port is free.
+//!
+//! The socket's own reference count cannot tell: it is zero while another thread is still closing the socket, and quinn's pollers bypass
+//! the socket's wrappers.
+
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+
+pub(super) struct Release(Weak<()>);
+
+impl Release {
+    pub(super) fn track(socket: Arc<dyn AsyncUdpSocket>) -> (Self, Arc<dyn AsyncUdpSocket>) {
+        let token = Arc::new(());
+        (Self(Arc::downgrade(&token)), Arc::new(Tracked { inner: socket, token }))
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+/// A socket or one of its pollers.
+#[derive(Debug)]
+struct Tracked<T> {
+    inner: T,
+    /// Declared last, so that it is dropped last.
+    token: Arc<()>,
+}
+
+impl AsyncUdpSocket for Tracked<Arc<dyn AsyncUdpSocket>> {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        let inner = Arc::clone(&self.inner).create_io_poller();
+        Box::pin(Tracked { inner, token: Arc::clone(&self.token) })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.inner.try_send(transmit)
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        self.inner.poll_recv(cx, buffers, meta)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.inner.local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.inner.max_transmit_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.inner.max_receive_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.inner.may_fragment()
+    }
+}
+
+impl UdpPoller for Tracked<Pin<Box<dyn UdpPoller>>> {
+    fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner.as_mut().poll_writable(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::endpoint::async_socket;
+
+    #[tokio::test]
+    async fn a_socket_with_a_poller_is_not_released() {
+        let socket = async_socket(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        let addr = socket.local_addr().unwrap();
+        let (release, socket) = Release::track(socket);
+        let poller = socket.create_io_poller();
+        assert!(std::net::UdpSocket::bind(addr).is_err());
+        assert!(!release.is_complete());
+        drop(poller);
+        assert!(release.is_complete());
+    }
+
+    #[test]
+    fn a_socket_that_is_being_closed_is_not_released() {
+        struct Closing(Release);
+        impl Drop for Closing {
+            fn drop(&mut self) {
+                assert!(!self.0.is_complete());
+            }
+        }
+        let token = Arc::new(());
+        drop(Tracked { inner: Closing(Release(Arc::downgrade(&token))), token });
+    }
+}
