@@ -31,5 +31,5 @@ export TEST_PYTHON=$folder/bin/python
 
 "$SCRIPTS/test-python.sh"
 if [ "$2" = newest ]; then
-    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_shutdown.py test_web_servers.py
+    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_sanic.py test_shutdown.py test_web_servers.py
 fi

@@ -28,7 +28,10 @@ from ._native import VERSION
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
 from ._replay import Verdict, VerdictReason
 from ._rooms import Rooms
+from ._web import sanic_manager as _sanic_manager
 from .client import IncompleteReason, keep_up, list_presence
+
+_sanic_manager.hook_on_import()
 
 if TYPE_CHECKING:
     from ._managers import AsyncManager, Manager

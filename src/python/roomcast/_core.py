@@ -31,8 +31,6 @@ NO_AUDIENCE = (
 BIND_SECONDS = 60
 # The pause between the attempts of a worker that cannot start yet.
 RETRY_SECONDS = 1
-# The longest time over which the engine spreads the batches of clients in a shutdown.
-CLIENTS_SECONDS = 15
 
 # The clusters of this process's managers. A manager may start only with its first request, and
 # until then, the others must not take the servers of its cluster for a mistake.
@@ -447,9 +445,9 @@ class Core:
     async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
         drain_seconds = _web.drain_seconds()
-        _process.allow_signal_delay(self, CLIENTS_SECONDS + 2 * drain_seconds)
+        _process.allow_signal_delay(self, _web.CLIENTS_SECONDS + 2 * drain_seconds)
         # The drain needs the rest of that time.
-        requests_deadline = time.monotonic() + CLIENTS_SECONDS + drain_seconds
+        requests_deadline = time.monotonic() + _web.CLIENTS_SECONDS + drain_seconds
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):

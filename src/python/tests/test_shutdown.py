@@ -15,7 +15,20 @@ import pytest
 import websocket
 from harness import APPS, DEADLINE_SECONDS, WebServer, cluster_name, free_port, js_clients, python_clients, serve, until
 from puppets import MODES
-from web_servers import SETUPS, UWSGI, PinnedClient, ask, complaints, find_workers, link_to, slow, start
+from web_servers import (
+    SETUPS,
+    UWSGI,
+    PinnedClient,
+    ask,
+    begin_request,
+    complaints,
+    find_workers,
+    finish_request,
+    has_ended,
+    link_to,
+    slow,
+    start,
+)
 
 CLUSTER = cluster_name("ending")
 QUICK = ["uvicorn"]
@@ -29,19 +42,6 @@ PATIENT = {"ROOMCAST_DRAIN_TIMEOUT": "5min"}
 def witness():
     """A worker that stays in the cluster."""
     return start("uvicorn", workers=1, cluster=CLUSTER)
-
-
-def finish_request(name):
-    Path(os.environ["TMPDIR"], name).touch()
-
-
-def begin_request(server, pid):
-    """Starts a request that emits its own name after `finish_request`."""
-    name = secrets.token_hex(4)
-    link = link_to(server, pid)
-    link.request("GET", f"/app/later/{name}")
-    server.wait_for(f"waiting for {name}")
-    return name, link
 
 
 def assert_all_get_a_broadcast(server, clients):
@@ -447,42 +447,6 @@ def test_a_supervisors_port_closes_while_a_request_still_runs(name):
     assert complaints(server) == []
 
 
-@pytest.mark.parametrize("how", slow("kill", "killpg"))
-def test_sanics_manager_survives_sigterm_while_it_reads_the_states_of_its_workers(how):
-    server = start("sanic", workers=2, env={"INTERRUPT": how, "DURING": "_sync_states"})
-    clients = js_clients(server.url, 10)
-    # The manager is interrupted at its first worker, so it does not see the end of the other one.
-    request, link = begin_request(server, min(server.pids))
-    Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
-    until(lambda: not any(client.connected for client in clients), lambda: clients)
-    finish_request(request)
-    assert link.getresponse().status == 200
-    link.close()
-    assert server.wait() == 0
-    assert all(f"disconnected {client.sid}" in server.output for client in clients)
-    assert complaints(server) == []
-
-
-@pytest.mark.parametrize("action", slow("restart", "overlap", "scale"))
-def test_sanics_workers_drain_if_sigterm_arrives_while_they_are_replaced(action):
-    server = start("sanic", workers=2, env={"INTERRUPT": "kill", "DURING": "_handle_message"})
-    clients = js_clients(server.url, 10)
-    sids = [client.sid for client in clients]
-    requests = [begin_request(server, pid) for pid in server.pids]
-    Path(os.environ["TMPDIR"], f"interrupt-{server.pid}").touch()
-    server.get(f"/manager/{action}")
-    until(lambda: all(f"disconnected {sid}" in server.output for sid in sids), lambda: server.output)
-    for request, link in requests:
-        # For a manager that does not wait.
-        time.sleep(1)
-        assert not has_ended(server.pid)
-        finish_request(request)
-        assert link.getresponse().status == 200
-        link.close()
-    assert server.wait() == 0
-    assert "TimeoutError" not in server.output
-
-
 @pytest.mark.slow
 def test_sigterm_to_a_worker_of_hypercorn_ends_it_after_its_clients():
     server = start("hypercorn", workers=1)
@@ -536,16 +500,6 @@ def test_a_supervisor_that_stays_keeps_its_port(kind, workers, cause, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("workers", "action"), [(1, "restart"), (2, "restart"), (1, "overlap"), (2, "scale")])
-def test_sanics_manager_keeps_its_port_when_it_replaces_workers(workers, action):
-    server = start("sanic", workers=workers)
-    server.get(f"/manager/{action}")
-    # A refused or reset connection raises an error.
-    until(lambda: server.get("/app/state/-") and sum(map(has_ended, server.pids)) >= (1 if action == "scale" else workers))
-    server.get("/app/state/-")
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -578,12 +532,6 @@ def is_listening(server):
         socket.create_connection(("127.0.0.1", server.port), DEADLINE_SECONDS).close()
     except ConnectionRefusedError:
         return False
-    return True
-
-
-def has_ended(pid):
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
     return True
 
 

@@ -4,8 +4,11 @@ import contextlib
 import http.client
 import itertools
 import json
+import os
 import re
+import secrets
 import socket
+from pathlib import Path
 
 import pytest
 import websocket
@@ -70,9 +73,6 @@ def start(name, *args, workers, **options):
     """Also waits until all workers respond."""
     server = launch(name, *args, workers=workers, **options)
     server.pids = sorted(find_workers(server, workers))
-    if name == "sanic":
-        # After an earlier signal, it would wait for them forever.
-        server.wait_for("the manager has seen its workers")
     return server
 
 
@@ -111,6 +111,25 @@ def link_to(server, pid, source="127.0.0.1"):
 def ask(server, pid, action="state", text="-"):
     with contextlib.closing(link_to(server, pid)) as link:
         return link.ask(action, text)
+
+
+def finish_request(name):
+    Path(os.environ["TMPDIR"], name).touch()
+
+
+def begin_request(server, pid):
+    """Starts a request that emits its own name after `finish_request`."""
+    name = secrets.token_hex(4)
+    link = link_to(server, pid)
+    link.request("GET", f"/app/later/{name}")
+    server.wait_for(f"waiting for {name}")
+    return name, link
+
+
+def has_ended(pid):
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
+    return True
 
 
 def complaints(server):

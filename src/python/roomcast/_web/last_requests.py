@@ -10,6 +10,8 @@ from .. import _native
 from .._errors import warn_once
 
 STEP_SECONDS = 0.02
+# The longest time over which the engine spreads the batches of clients in a shutdown.
+CLIENTS_SECONDS = 15
 
 
 def drain_seconds() -> float:

@@ -5,6 +5,7 @@ import contextlib
 import functools
 import os
 import signal
+import sys
 from typing import Any
 
 from .. import _native
@@ -16,6 +17,8 @@ from .outlet import Outlet
 
 # The states of a worker that its manager has told to end, or that has ended.
 ENDED = ("TERMINATED", "JOINED", "COMPLETED", "FAILED")
+# An event loop on Windows handles none.
+SIGNALS = () if sys.platform == "win32" else (signal.SIGINT, signal.SIGTERM)
 
 
 class Sanic(WebServer):
@@ -33,9 +36,10 @@ class Sanic(WebServer):
             is_ending = args[:2] == ("shutdown", "before")
             if is_supervised and args[:2] == ("init", "after"):
                 supervisor.enlist(getattr(main.get("http_server"), "sockets", ()))
+                if main.get("register_sys_signals"):
+                    _delay_signals(app)
             if is_supervised and is_ending:
-                # After a signal to all processes, the manager's own would abort a request.
-                signal.signal(signal.SIGINT, lambda *_: None)
+                _ignore_signals()
             for worker in workers.served(is_async=True) if is_ending else ():
                 await worker.release_clients()
             await server_event(app, *args, **kwargs)
@@ -65,6 +69,37 @@ class Sanic(WebServer):
     def abort(self, websocket: Any) -> Abort | None:
         abort: Abort = websocket.environ["sanic.request"].transport.abort
         return abort
+
+
+def _delay_signals(app: Any) -> None:
+    """During `after_server_start`, a stop is lost, or drops the connections without a shutdown."""
+    loop = asyncio.get_running_loop()
+    has_started = is_signalled = False
+
+    def on_signal() -> None:
+        nonlocal is_signalled
+        if has_started and not is_signalled:
+            app.stop(terminate=False)
+        is_signalled = True
+
+    def on_started() -> None:
+        nonlocal has_started
+        has_started = True
+        if is_signalled:
+            app.stop(terminate=False)
+
+    for number in SIGNALS:
+        loop.add_signal_handler(number, on_signal)
+    # The loop stops in the iteration that reports the end of this task, and then starts again.
+    if task := asyncio.current_task():
+        task.add_done_callback(lambda _: loop.call_soon(on_started))
+
+
+def _ignore_signals() -> None:
+    """The manager adds its own signal to one for all processes. The second would abort requests."""
+    for number in SIGNALS:
+        asyncio.get_running_loop().remove_signal_handler(number)
+        signal.signal(number, lambda *_: None)
 
 
 def _is_manager_ending(app: Any) -> bool | None:

@@ -6,19 +6,42 @@ from multiprocessing import active_children
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+# Before Sanic, so that roomcast has to notice that import.
+import roomcast  # noqa: F401
 from sanic import Sanic, response
 
-from . import chat
+from . import chat, probes
 
-sio, route = chat.create("sanic")
+Sanic.start_method = os.environ.get("START_METHOD", "spawn")
 app = Sanic("chat")
-app.config.update(GRACEFUL_SHUTDOWN_TIMEOUT=120, RESPONSE_TIMEOUT=300, WEBSOCKET_PING_INTERVAL=300)
-sio.attach(app)
+app.config.update(GRACEFUL_SHUTDOWN_TIMEOUT=int(os.environ.get("GRACEFUL", "120")), RESPONSE_TIMEOUT=300, WEBSOCKET_PING_INTERVAL=300)
+
+
+def attach(app):
+    sio, app.ctx.route = chat.create("sanic")
+    sio.attach(app)
+
+
+def block(_):
+    probes.report(os.getpid(), "is blocked")
+    while not Path(os.environ["TMPDIR"], f"unblock-{os.environ['PORT']}").exists():
+        time.sleep(0.02)
+
+
+if os.environ.get("CREATED_IN") == "listener":
+    app.enable_websocket()
+    app.before_server_start(attach)
+else:
+    attach(app)
+if event := os.environ.get("BLOCK_IN"):
+    app.register_listener(block, event)
+app.before_server_start(lambda app: probes.report(app.m.name, "is", os.getpid()))
+app.before_server_stop(lambda _: probes.report("before_server_stop"))
 
 
 @app.get("/app/<action>/<text>")
 async def handle(_, action, text):
-    return response.text(await route(action, text))
+    return response.text(await app.ctx.route(action, text))
 
 
 @app.get("/manager/<action>")
@@ -35,11 +58,11 @@ if __name__ == "__main__":
 
     # Tenths of a second for the start of the workers.
     WorkerManager.THRESHOLD = 1200
-    wait_for_ack = WorkerManager.wait_for_ack
+    shutdown = WorkerManager.shutdown
 
-    def report_ack(manager):
-        wait_for_ack(manager)
-        print("the manager has seen its workers")
+    def report_shutdown(manager):
+        shutdown(manager)
+        probes.report("the manager has told its workers")
 
     receive = Connection.recv
 
@@ -58,5 +81,5 @@ if __name__ == "__main__":
 
     if "INTERRUPT" in os.environ:
         Connection.recv = receive_after_signal
-    WorkerManager.wait_for_ack = report_ack
+    WorkerManager.shutdown = report_shutdown
     app.run("127.0.0.1", int(os.environ["PORT"]), workers=int(os.environ["WORKERS"]), motd=False)
