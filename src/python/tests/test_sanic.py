@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from harness import js_clients, until
+from harness import APPS, js_clients, until
+from puppets import install
 from web_servers import begin_request, complaints, finish_request, has_ended, launch, start
 
 pytestmark = pytest.mark.slow
@@ -40,6 +41,19 @@ def test_the_manager_survives_sigterm_while_it_reads_the_states_of_its_workers(h
     assert server.wait() == 0
     assert all(f"disconnected {client.sid}" in server.output for client in clients)
     assert complaints(server) == []
+
+
+def test_an_older_manager_waits_for_its_workers_after_a_signal_to_all_processes(tmp_path):
+    """Its exit code is 1 then, also without roomcast."""
+    folders = [install(tmp_path, "sanic==24.12.0"), APPS, os.environ.get("PYTHONPATH", "")]
+    env = {"INTERRUPT": "killpg", "DURING": "_sync_states", "PYTHONPATH": os.pathsep.join(map(str, folders))}
+    server = start("sanic", workers=1, env=env)
+    request = begin_request(server, server.pids[0])
+    cue(f"interrupt-{server.pid}")
+    server.wait_for("the manager has told its workers")
+    assert_keeps_running(server, 1)
+    assert_finishes(*request)
+    server.wait()
 
 
 @pytest.mark.parametrize("action", ["restart", "overlap", "scale"])
@@ -90,8 +104,10 @@ def test_a_worker_drains_if_the_signal_for_all_processes_follows_that_of_its_man
     request = begin_request(server, server.pids[0])
     server.signal(number)
     server.wait_for("before_server_stop")
-    os.kill(server.pids[0], number)
-    assert_keeps_running(server, 1)
+    # During the listeners, and during the wait for the request.
+    for _ in range(2):
+        os.kill(server.pids[0], number)
+        assert_keeps_running(server, 1)
     assert_finishes(*request)
     assert server.wait() == 0
     assert server.tracebacks == []

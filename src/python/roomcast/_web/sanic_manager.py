@@ -48,14 +48,15 @@ def hook() -> None:
     if manager is None or hasattr(manager, "_has_roomcast"):
         return
     manager._has_roomcast = True
+    process = loaded("sanic.worker.process", "WorkerProcess")
     # Another version may have other names.
     with contextlib.suppress(AttributeError):
-        _defer_signals(manager)
+        _defer_signals(manager, process)
     with contextlib.suppress(AttributeError):
-        _wait_for_workers(manager, loaded("sanic.worker.process", "WorkerProcess"))
+        _wait_for_workers(manager, process)
 
 
-def _defer_signals(kind: Any) -> None:
+def _defer_signals(kind: Any, process_kind: Any) -> None:
     """Lets the manager handle a signal between its tasks.
 
     The handler shares their connection to the workers' states, which would crash the manager. It
@@ -77,22 +78,27 @@ def _defer_signals(kind: Any) -> None:
             # A forked worker has inherited the handler, and has none of its own yet.
             raise KeyboardInterrupt
 
-    def run(manager: Any, task: Callable[..., object], *args: Any) -> object:
-        nonlocal busy_pid
-        busy_pid = os.getpid()
+    def use_states(owner: Any, method: Callable[..., object], *args: Any, **kwargs: Any) -> object:
         try:
-            return None if _is_ending(manager) else task(manager, *args)
+            return method(owner, *args, **kwargs)
         except (EOFError, ConnectionError):
             # A signal to all processes also ends the one that keeps the states.
             if not is_signalled:
                 raise
             return None
+
+    def run(manager: Any, task: Callable[..., object], *args: Any) -> object:
+        nonlocal busy_pid
+        busy_pid = os.getpid()
+        try:
+            return None if _is_ending(manager) else use_states(manager, task, *args)
         finally:
             busy_pid = None
             while deferred:
                 deferred.pop(0)()
 
     kind.shutdown_signal = on_signal
+    process_kind.set_state = functools.partialmethod(use_states, process_kind.set_state)
     for name in TASKS:
         setattr(kind, name, functools.partialmethod(run, getattr(kind, name)))
     # It would wait forever for the start of workers that it has told to end.
@@ -117,12 +123,12 @@ def _wait_for_workers(manager_kind: Any, process_kind: Any) -> None:
         deadline = time.monotonic() + _shutdown_seconds()
         while _running_workers() and time.monotonic() < deadline:
             time.sleep(STEP_SECONDS)
-        # It records the end of a worker, which fails after a signal to all processes.
-        with contextlib.suppress(EOFError, ConnectionError):
-            join(manager)
+        join(manager)
 
     def on_cleanup(manager: Any) -> None:
-        cleanup(manager)
+        # In Sanic 24.12, it fails without the process that keeps the states.
+        with contextlib.suppress(EOFError, ConnectionError):
+            cleanup(manager)
         for worker in _running_workers():
             logger.warning(
                 "killing the worker %s, which has not ended in time: look for a blocked handler, "
