@@ -7,7 +7,6 @@ ping, because web servers hide those of WebSockets.
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Callable
 from typing import Any
@@ -23,8 +22,6 @@ from ._web.wires import Wire, wire_of
 STEP_SECONDS = 0.02
 # How long a web server may take to report a closed connection, or to write its last message.
 SETTLE_SECONDS = 0.5
-# The time to notice a web server's end, and to settle and abort before it cancels the handlers.
-CANCEL_MARGIN_SECONDS = 1
 PING = "2"
 PONG = "3"
 # A message that is no Engine.IO packet. Clients treat it as a broken connection.
@@ -87,10 +84,7 @@ class Connection:
 
     def start_timeout(self) -> float:
         """The client's time includes the messages that are still queued. Returns its end."""
-        self._deadline = self._deadline or min(
-            time.monotonic() + self._node.native.hang_up_seconds(),
-            self._node.cancels_at - CANCEL_MARGIN_SECONDS,
-        )
+        self._deadline = self._deadline or time.monotonic() + self._node.native.hang_up_seconds()
         return self._deadline
 
     async def close(self, **options: Any) -> None:
@@ -109,9 +103,6 @@ class Connection:
             if confirms:
                 await self._confirm()
             await self._end()
-            last_moment = self._node.cancels_at - SETTLE_SECONDS
-            if last_moment < math.inf and not await self._wait(lambda: False, last_moment):
-                self.abort()
         except Exception as error:
             # Each web server has its own exceptions for a closed connection.
             if not await self._wait(lambda: False, time.monotonic() + SETTLE_SECONDS):

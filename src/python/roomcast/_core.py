@@ -267,6 +267,13 @@ class Core:
     def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
         return self.lifecycle.on_web_server_end(remaining, is_last) is Step.LEAVE
 
+    def has_lost_ports(self) -> bool:
+        server = self._active_server()
+        if server is None or not server.serving.has_clients():
+            return False
+        self._watch_web_server(server, bind_deadline=0)
+        return self.lifecycle.phase is Phase.CLOSED
+
     async def thin_out_clients(self) -> None:
         if server := self._active_server():
             await server.serving.thin_out_clients()
@@ -438,8 +445,6 @@ class Core:
             if lifecycle.awaits_signal and _process.is_told_to_end(self):
                 step = lifecycle.on_signal()
         if step is Step.LEAVE and not server.is_closing_ports:
-            if (seconds := _web.graceful_seconds()) is not None:
-                server.node.cancels_at = time.monotonic() + seconds
             server.node.runtime.spawn(self._end(server))
 
     async def _end(self, server: Server) -> None:
@@ -452,7 +457,7 @@ class Core:
             await self.release_clients()
             if _process.is_signal_fatal(self):
                 server.is_closing_ports = True
-                await _web.close_ports(requests_deadline, self.is_async)
+                await _web.close_ports(requests_deadline, self.is_async, server.node.runtime.sleep)
                 await self.stop(for_good=True)
         finally:
             _process.release_signals(self)

@@ -3,7 +3,6 @@
 import itertools
 import json
 import logging
-import math
 import os
 import socket
 import threading
@@ -60,8 +59,6 @@ class Node:
         }
         self.tickers: list[Callable[[], None]] = []
         self.is_emitter = is_emitter
-        #: When a web server that is ending cancels the handlers of open WebSockets.
-        self.cancels_at = math.inf
         self._is_closed = False
         self._warns_at = 0.0
         self._numbers = itertools.count(1)

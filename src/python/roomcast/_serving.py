@@ -162,6 +162,10 @@ class Serving:
                     session.discard()
         return []
 
+    def has_clients(self) -> bool:
+        """A client counts until its disconnect handler has finished."""
+        return bool(self.sessions.by_id or self.sessions.connections or self.forwarding.lasting)
+
     async def release_clients(self) -> None:
         """Sends all clients away in batches, so that they do not reconnect to the other workers at
         once.
@@ -189,9 +193,7 @@ class Serving:
             await self.thin_out_clients()
             self._refuses_lasting = True
             for _ in range(CLOSING_STEPS):
-                if not (
-                    self.sessions.by_id or self.sessions.connections or self.forwarding.lasting
-                ):
+                if not self.has_clients():
                     break
                 for close in self._closers():
                     close()

@@ -114,7 +114,7 @@ def test_a_worker_drains_if_the_signal_for_all_processes_follows_that_of_its_man
 
 
 @pytest.mark.parametrize("start_method", ["spawn", "fork"])
-@pytest.mark.parametrize("event", ["main_process_ready", "before_server_start", "after_server_start"])
+@pytest.mark.parametrize("event", ["main_process_ready", "before_server_start", "after_server_start", "set_serving"])
 def test_sigterm_during_the_startup_ends_all_processes(event, start_method):
     server = launch("sanic", workers=2, env={"BLOCK_IN": event, "START_METHOD": start_method}, wait=False)
     server.wait_for("is blocked", 1 if event == "main_process_ready" else 2)
@@ -123,9 +123,22 @@ def test_sigterm_during_the_startup_ends_all_processes(event, start_method):
     cue(f"unblock-{server.port}")
     assert server.wait() == 0
     assert "killing" not in server.output
-    if event == "after_server_start":
+    if event in ("after_server_start", "set_serving"):
         assert server.output.count("before_server_stop") == 2
         assert complaints(server) == []
+
+
+@pytest.mark.parametrize("send", [os.kill, os.killpg])
+def test_a_worker_drains_although_a_listener_of_its_startup_never_returns(send):
+    server = start("sanic", workers=1, env={"ENDLESS_LISTENER": 1})
+    [client] = js_clients(server.url, transports=["websocket"])
+    request = begin_request(server, server.pids[0])
+    send(server.pid, signal.SIGTERM)
+    server.wait_for("before_server_stop")
+    assert_finishes(*request)
+    assert server.wait() == 0
+    assert f"disconnected {client.sid}" in server.output
+    assert complaints(server) == []
 
 
 def test_the_manager_survives_sigterm_while_it_checks_whether_its_workers_have_started():

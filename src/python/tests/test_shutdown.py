@@ -35,6 +35,8 @@ QUICK = ["uvicorn"]
 RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
 # These would cut running requests off. Each has the way in which its application ends.
 ABRUPT = [("aiohttp", "unhandled"), ("tornado", "unhandled"), ("tornado", "handler"), ("daphne", "handler")]
+# These would too. Their ports stay open.
+ACCEPTING = ["gevent-run", "eventlet-run", "werkzeug", "sanic-embedded"]
 PATIENT = {"ROOMCAST_DRAIN_TIMEOUT": "5min"}
 
 
@@ -112,6 +114,26 @@ def test_a_running_request_finishes_and_an_idle_connection_keeps_no_worker(witne
     assert listener.said() == request
     server.wait()
     listener.close()
+    assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.parametrize("name", slow(*ACCEPTING))
+def test_running_requests_finish_under_a_web_server_that_keeps_accepting(witness, name):
+    server = start_joined(name, "", PATIENT)
+    [listener] = js_clients(witness.url)
+    link_to(server, server.pids[0])
+    [client] = js_clients(server.url, transports=["polling"])
+    first = begin_request(server, server.pids[0])
+    server.signal()
+    server.wait_for(f"disconnected {client.sid}")
+    time.sleep(1)
+    requests = [first, begin_request(server, server.pids[0])]
+    for request, link in requests:
+        time.sleep(1)
+        finish_request(request)
+        assert link.getresponse().status == 200
+    server.wait()
+    until(lambda: listener.received("said") == [request for request, _ in requests], lambda: listener.events)
     assert complaints(server) + complaints(witness) == []
 
 
@@ -245,7 +267,7 @@ def test_a_response_in_the_web_servers_buffer_is_sent_whole(name, ending):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "ending"), [*ABRUPT, ("uwsgi", ""), ("uwsgi-gevent", "")])
+@pytest.mark.parametrize(("name", "ending"), [*ABRUPT, ("uwsgi", ""), ("uwsgi-gevent", ""), *((name, "") for name in ACCEPTING)])
 def test_an_endless_request_is_reported_and_does_not_prevent_the_drain(witness, name, ending):
     server = start_joined(name, ending, {"ROOMCAST_DRAIN_TIMEOUT": "4s"})
     begin_request(server, server.pids[0])
@@ -276,6 +298,29 @@ def test_slow_disconnect_handlers_finish_with_their_sessions(witness, mode):
     server.signal()
     server.wait()
     until(lambda: all({client.sid: {}} in listener.received("farewell") for client in clients), lambda: listener.events)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("name", slow("uvicorn", "hypercorn", "hypercorn-embedded", "granian", "aiohttp", "sanic", "tornado", "daphne"))
+def test_an_event_loop_without_requests_outlasts_its_disconnect_handlers(witness, name, number):
+    server = start_joined(name, "handler", {"FAREWELL_SECONDS": 2})
+    [listener] = js_clients(witness.url)
+    clients = js_clients(server.url, 2, transports=["websocket"]) + js_clients(server.url, 2, transports=["polling"])
+    server.signal(number)
+    server.wait()
+    until(lambda: set(listener.received("farewell")) == {client.sid for client in clients}, lambda: listener.events)
+    assert complaints(server) == []
+
+
+@pytest.mark.slow
+def test_the_graceful_timeout_of_hypercorn_begins_after_the_last_batch():
+    server = start("hypercorn", "--graceful-timeout=1", workers=1)
+    clients = js_clients(server.url, 500, transports=["websocket"])
+    server.signal()
+    assert server.wait() == 0
+    assert server.output.count("batch of 50") == 10
+    assert all(f"disconnected {client.sid}" in server.output for client in clients)
+    assert complaints(server) == []
 
 
 @pytest.mark.slow

@@ -50,6 +50,7 @@ TRACED = {
     "fastapi-traced": ["uvicorn", "web.with_fastapi:traced", *UVICORN],
     "granian-traced": ["granian", "web.with_fastapi:traced"],
 }
+EMBEDDED = {f"{name}-embedded": ["script", "web.embedded", name] for name in ["hypercorn", "sanic"]}
 # Further ways to run uWSGI, which differ in their shutdown.
 UWSGI = {
     "uwsgi-lazy": [*UNPINNED["uwsgi"], "--lazy-apps", "--thunder-lock"],
@@ -64,9 +65,9 @@ def slow(*names):
 
 
 def launch(name, *args, workers, env=None, wait=True, **options):
-    """Starts one of `SETUPS`, `UNPINNED`, `TRACED` or `UWSGI`. `options` are the manager's."""
+    """Starts one of `SETUPS`, `UNPINNED`, `TRACED`, `EMBEDDED` or `UWSGI`. `options` are the manager's."""
     env = {"ASYNC_MODE": "gevent" if "gevent" in name else "threading", "MANAGER": json.dumps(options), **(env or {})}
-    return serve(*(SETUPS | UNPINNED | TRACED | UWSGI)[name], *args, workers=workers, env=env, wait=wait)
+    return serve(*(SETUPS | UNPINNED | TRACED | EMBEDDED | UWSGI)[name], *args, workers=workers, env=env, wait=wait)
 
 
 def start(name, *args, workers, **options):

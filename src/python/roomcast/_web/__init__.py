@@ -3,6 +3,7 @@
 import contextlib
 import signal
 import threading
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from .._listeners import listening
@@ -18,12 +19,14 @@ from .gunicorn import gunicorn
 from .hypercorn import Hypercorn
 from .last_requests import CLIENTS_SECONDS as CLIENTS_SECONDS
 from .last_requests import drain_seconds as drain_seconds
+from .last_requests import finish_requests
 from .outlet import Outlet
 from .sanic import Sanic
 from .tornado import Tornado
 from .uvicorn import Uvicorn
 from .uwsgi import Uwsgi
 from .werkzeug import Werkzeug
+from .wsgi_requests import WsgiRequests
 
 # The first one that is found counts. uvicorn comes late, because it often serves only metrics.
 _ALL: list[WebServer] = [
@@ -91,21 +94,20 @@ def skips_exit_handlers() -> bool:
     return any(server.skips_exit_handlers() for server in _ALL)
 
 
-async def close_ports(deadline: float, is_async: bool) -> None:
+async def close_ports(
+    deadline: float, is_async: bool, sleep: Callable[[float], Awaitable[None]]
+) -> None:
     for server in (it for it in _ALL if it.closes_with_asyncio == is_async):
         # Another version may have other names.
         with contextlib.suppress(AttributeError):
             await server.close_ports(deadline)
+    # These ports stay open: the end of the accept loop would end the process.
+    if not is_async and (requests := WsgiRequests()).is_busy():
+        await finish_requests(requests.is_busy, deadline, sleep)
 
 
 def is_ending() -> bool:
     return any(server.is_ending() for server in _ALL)
-
-
-def graceful_seconds() -> float | None:
-    scene = Scene(None)
-    limits = (server.graceful_seconds(scene) for server in _ALL)
-    return next((seconds for seconds in limits if seconds is not None), None)
 
 
 def reloads_without_overlap() -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 from .._private import Environ
 from . import supervisor
 from .accept_queue import adopt
-from .base import Abort, Found, Scene, WebServer, loaded
+from .base import Abort, Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
 from .outlet import Outlet
 
@@ -33,6 +33,7 @@ class Aiohttp(WebServer):
         async def on_cleanup(runner: Any) -> None:
             _runners.pop(runner, None)
             await _stop_sites(runner)
+            await workers.release_clients_of_closed_ports()
             if _connections_of(runner):
                 # Requests may be on their way. aiohttp itself waits for those that have begun, but
                 # stops reading their bodies.

@@ -1,5 +1,6 @@
 """The interface of a web server's module, and what those modules can see of the process."""
 
+import asyncio
 import collections
 import contextlib
 import dataclasses
@@ -61,6 +62,9 @@ class Worker(Protocol):
     def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
         """See `Lifecycle.on_web_server_end`."""
 
+    def has_lost_ports(self) -> bool:
+        """Whether it has clients to release, because their ports have closed. It looks at once."""
+
     async def thin_out_clients(self) -> None: ...
     async def release_clients(self) -> None: ...
     async def stop(self) -> None: ...
@@ -93,6 +97,12 @@ class Workers:
 
     def served(self, is_async: bool) -> list[Worker]:
         return [it for it in list(self.all) if it.is_async == is_async and it.serves_here()]
+
+    async def release_clients_of_closed_ports(self) -> None:
+        """The rest of a web server's shutdown would cut the batches and disconnect handlers off."""
+        for worker in self.served(is_async=True):
+            if worker.has_lost_ports():
+                await worker.release_clients()
 
 
 workers = Workers()
@@ -175,10 +185,6 @@ class WebServer:
     def is_ending(self) -> bool:
         return False
 
-    def graceful_seconds(self, scene: Scene) -> float | None:
-        """How long after closing its sockets it cancels the handlers of open WebSockets."""
-        return None
-
     def reloads_without_overlap(self) -> bool:
         """Whether a reload tells old workers to end before new ones have started."""
         return False
@@ -208,6 +214,17 @@ def stack(frame: FrameType | None) -> Iterator[FrameType]:
 
 def is_call(frame: FrameType, module: str, *functions: str) -> bool:
     return frame.f_code.co_name in functions and frame.f_globals.get("__name__") == module
+
+
+def awaited_calls(module: str, function: str) -> Iterator[FrameType]:
+    """The suspended calls of a coroutine function on the current event loop, if there is one."""
+    with contextlib.suppress(RuntimeError):
+        for task in asyncio.all_tasks() if module in sys.modules else ():
+            coroutine: Any = task.get_coro()
+            while frame := getattr(coroutine, "cr_frame", None):
+                if is_call(frame, module, function):
+                    yield frame
+                coroutine = coroutine.cr_await
 
 
 def descriptors_of(sockets: Callable[[], Iterable[Any]]) -> list[int] | None:

@@ -6,7 +6,7 @@ import functools
 from typing import Any
 
 from .accept_queue import close_port
-from .base import Found, Scene, WebServer, loaded
+from .base import Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
 
 
@@ -47,6 +47,7 @@ async def _end_connections(server: Any, ports: list[Any]) -> None:
                 port.reactor.adoptStreamConnection(
                     connection.fileno(), connection.family, port.factory
                 )
+    await workers.release_clients_of_closed_ports()
     await finish_requests(lambda: _is_busy(server))
 
 

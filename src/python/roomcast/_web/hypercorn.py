@@ -17,10 +17,19 @@ from typing import Any
 
 from .. import _native
 from . import supervisor
-from .base import Found, Scene, WebServer, descriptors_of, is_call, loaded, sigterm_owner
+from .base import (
+    Found,
+    Scene,
+    WebServer,
+    awaited_calls,
+    descriptors_of,
+    is_call,
+    loaded,
+    sigterm_owner,
+    workers,
+)
 
 RUN = "hypercorn.asyncio.run"
-DEFAULT_GRACEFUL_SECONDS = 3
 # How long the parent may need to set its event, if all processes get SIGTERM at once.
 EVENT_SECONDS = 1
 
@@ -46,6 +55,10 @@ class Hypercorn(WebServer):
         kind._has_roomcast = True
         kind.__init__ = on_init
         _close_after_responses()
+        # It may have been imported after the manager was created, and be serving by now.
+        for frame in awaited_calls(RUN, "worker_serve"):
+            with contextlib.suppress(AttributeError, KeyError):
+                _wrap_shutdown(frame.f_locals["context"], frame)
 
     def find(self, scene: Scene) -> Found | None:
         if frame := scene.frame(RUN, "asyncio_worker", "uvloop_worker"):
@@ -56,17 +69,6 @@ class Hypercorn(WebServer):
     def skips_exit_handlers(self) -> bool:
         sigterm = sigterm_owner(__name__, "_Sigterm")
         return bool(sigterm and not sigterm.event.is_set())
-
-    def graceful_seconds(self, scene: Scene) -> float | None:
-        main = scene.frame(RUN, "asyncio_worker", "uvloop_worker")
-        seconds = None
-        for frame in [main] if main else _task_frames():
-            variables = frame.f_locals
-            config = variables.get("config") or getattr(variables.get("self"), "config", None)
-            if (limit := getattr(config, "graceful_timeout", None)) is not None:
-                return float(limit)
-            seconds = DEFAULT_GRACEFUL_SECONDS
-        return seconds
 
 
 class _Sigterm:
@@ -118,6 +120,7 @@ def _wrap_shutdown(context: Any, frame: FrameType) -> None:
         try:
             with contextlib.suppress(KeyError):
                 await _close_ports(context, dict(frame.f_locals), verdict)
+            await workers.release_clients_of_closed_ports()
         finally:
             await terminate()
 

@@ -6,19 +6,24 @@ import functools
 import os
 import signal
 import sys
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from .. import _native
+from .._errors import logger
 from .._private import Environ
 from . import sanic_manager, supervisor
 from .accept_queue import adopt
-from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded, workers
+from .base import Abort, Found, Scene, WebServer, awaited_calls, descriptors_of, loaded, workers
+from .last_requests import finish_requests
 from .outlet import Outlet
 
 # The states of a worker that its manager has told to end, or that has ended.
 ENDED = ("TERMINATED", "JOINED", "COMPLETED", "FAILED")
 # An event loop on Windows handles none.
 SIGNALS = () if sys.platform == "win32" else (signal.SIGINT, signal.SIGTERM)
+# How long `after_server_start` may run on after a signal. Some listeners never return.
+LISTENER_SECONDS = 2
 
 
 class Sanic(WebServer):
@@ -37,7 +42,7 @@ class Sanic(WebServer):
             if is_supervised and args[:2] == ("init", "after"):
                 supervisor.enlist(getattr(main.get("http_server"), "sockets", ()))
                 if main.get("register_sys_signals"):
-                    _delay_signals(app)
+                    return await _delay_signals(app, server_event(app, *args, **kwargs))
             if is_supervised and is_ending:
                 _ignore_signals()
             for worker in workers.served(is_async=True) if is_ending else ():
@@ -51,7 +56,14 @@ class Sanic(WebServer):
 
         kind._has_roomcast = True
         kind._server_event = on_event
+        if hasattr(kind, "set_serving"):
+            kind.set_serving = functools.partialmethod(_set_serving, kind.set_serving)
         sanic_manager.hook()
+
+    async def close_ports(self, deadline: float) -> None:
+        """For `create_server`, which handles no signals. The port stays open."""
+        if _is_busy():
+            await finish_requests(_is_busy, deadline)
 
     def find(self, scene: Scene) -> Found | None:
         frame = scene.frame("sanic.server.runners", "_serve_http_1")
@@ -71,16 +83,21 @@ class Sanic(WebServer):
         return abort
 
 
-def _delay_signals(app: Any) -> None:
+async def _delay_signals(app: Any, listeners: Awaitable[None]) -> None:
     """During `after_server_start`, a stop is lost, or drops the connections without a shutdown."""
-    loop = asyncio.get_running_loop()
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task
     has_started = is_signalled = False
 
     def on_signal() -> None:
         nonlocal is_signalled
-        if has_started and not is_signalled:
-            app.stop(terminate=False)
+        if is_signalled:
+            return
         is_signalled = True
+        if has_started:
+            app.stop(terminate=False)
+        else:
+            loop.call_later(LISTENER_SECONDS, task.cancel)
 
     def on_started() -> None:
         nonlocal has_started
@@ -90,9 +107,34 @@ def _delay_signals(app: Any) -> None:
 
     for number in SIGNALS:
         loop.add_signal_handler(number, on_signal)
+        # uvloop misses a signal between two of its runs.
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(on_signal))
+        signal.siginterrupt(number, False)
     # The loop stops in the iteration that reports the end of this task, and then starts again.
-    if task := asyncio.current_task():
-        task.add_done_callback(lambda _: loop.call_soon(on_started))
+    task.add_done_callback(lambda _: loop.call_soon(on_started))
+    try:
+        await listeners
+    except asyncio.CancelledError:
+        if not is_signalled:
+            raise
+        logger.info("cancelled an after_server_start listener, because this worker ends")
+
+
+def _set_serving(app: Any, set_serving: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+    # A signal to all processes also ends the one that keeps the states.
+    with contextlib.suppress(EOFError, ConnectionError):
+        set_serving(app, *args, **kwargs)
+
+
+def _is_busy() -> bool:
+    """Whether a connection of this event loop has a request or an unsent response."""
+    for frame in awaited_calls("sanic.server.protocols.http_protocol", "connection_task"):
+        connection = frame.f_locals["self"]
+        if getattr(connection, "websocket", None) or not (connection.http and connection.transport):
+            continue
+        if connection.http.stage.name != "IDLE" or connection.transport.get_write_buffer_size():
+            return True
+    return False
 
 
 def _ignore_signals() -> None:

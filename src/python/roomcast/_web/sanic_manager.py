@@ -39,7 +39,8 @@ class _ImportWatch:
 
 def hook_on_import() -> None:
     """The manager creates no Socket.IO server if the application does that in a listener."""
-    sys.meta_path.insert(0, _ImportWatch())
+    # Not first, where a tool may expect the finder that it has just added.
+    sys.meta_path.insert(1, _ImportWatch())
     hook()
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from .._private import Environ
 from .accept_queue import close_port
-from .base import Abort, Found, Scene, WebServer, loaded
+from .base import Abort, Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
 from .outlet import Outlet
 
@@ -51,6 +51,8 @@ class Tornado(WebServer):
         async def on_close_all(server: Any) -> None:
             # Tornado's test cases call this too, and rely on it to abort requests.
             waits = callable(signal.getsignal(signal.SIGTERM))
+            if waits:
+                await workers.release_clients_of_closed_ports()
             with contextlib.suppress(AttributeError):
                 await _end_connections(server, math.inf, waits=waits)
             await close_all(server)
@@ -82,7 +84,10 @@ class Tornado(WebServer):
         return str(environ["tornado.handler"].request.remote_ip)
 
     def local_address(self, environ: Environ) -> Any:
-        return environ["tornado.handler"].request.connection.stream.socket.getsockname()
+        handler = environ["tornado.handler"]
+        # A WebSocket has taken the stream from its request.
+        connection = getattr(handler, "ws_connection", None) or handler.request.connection
+        return connection.stream.socket.getsockname()
 
     def outlet(self, websocket: Any) -> Outlet | None:
         stream = websocket.tornado_handler.ws_connection.stream

@@ -21,6 +21,9 @@ def create(async_mode):
     @sio.event
     async def disconnect(sid, *_):
         probes.on_disconnect(sid)
+        if seconds := os.environ.get("FAREWELL_SECONDS"):
+            await asyncio.sleep(float(seconds))
+            await sio.emit("farewell", sid)
 
     @sio.event
     async def describe(sid):

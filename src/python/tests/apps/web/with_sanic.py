@@ -1,3 +1,4 @@
+import asyncio
 import os
 import signal
 import time
@@ -33,7 +34,12 @@ if os.environ.get("CREATED_IN") == "listener":
     app.before_server_start(attach)
 else:
     attach(app)
-if event := os.environ.get("BLOCK_IN"):
+if "ENDLESS_LISTENER" in os.environ:
+    app.after_server_start(lambda _: asyncio.Event().wait())
+if (event := os.environ.get("BLOCK_IN")) == "set_serving":
+    # Sanic calls it between two runs of its event loop.
+    Sanic.set_serving = lambda app, _: block(app)
+elif event:
     app.register_listener(block, event)
 app.before_server_start(lambda app: probes.report(app.m.name, "is", os.getpid()))
 app.before_server_stop(lambda _: probes.report("before_server_stop"))

@@ -23,7 +23,8 @@ async def main():
     server = app.listen(int(os.environ["PORT"]), "127.0.0.1", reuse_port=os.environ["WORKERS"] != "1")
     ending = asyncio.Event()
     if os.environ.get("ENDING") == "handler":
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ending.set)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, ending.set)
     await ending.wait()
     server.stop()
     await server.close_all_connections()
