@@ -22,6 +22,7 @@ from ._options import Options
 from ._private import Environ, Internals
 from ._running import Running, Server, create_node
 from ._runtime import Asyncio, Gevent, Runtime, Threads, run
+from ._serving import is_in_handler
 
 NO_AUDIENCE = (
     "an emit reaches nobody, because this process has had no Socket.IO client and knows no other "
@@ -267,12 +268,17 @@ class Core:
     def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
         return self.lifecycle.on_web_server_end(remaining, is_last) is Step.LEAVE
 
-    def has_lost_ports(self) -> bool:
+    def has_clients(self) -> bool:
         server = self._active_server()
-        if server is None or not server.serving.has_clients():
-            return False
-        self._watch_web_server(server, bind_deadline=0)
-        return self.lifecycle.phase is Phase.CLOSED
+        return server is not None and server.serving.has_clients()
+
+    async def release_clients_of_closed_ports(self) -> None:
+        server = self._active_server()
+        # A handler would wait for its own connection, and be cancelled with it.
+        if server and server.serving.has_clients() and not is_in_handler():
+            self._watch_web_server(server, bind_deadline=0)
+            if self.lifecycle.phase is Phase.CLOSED:
+                await server.release_clients()
 
     async def thin_out_clients(self) -> None:
         if server := self._active_server():

@@ -41,6 +41,11 @@ _current: contextvars.ContextVar[_Request | None] = contextvars.ContextVar(
 )
 
 
+def is_in_handler() -> bool:
+    """Whether this task handles a client's request, or descends from one that does."""
+    return _current.get() is not None
+
+
 class Serving:
     def __init__(self, node: Node, internals: Internals, writes: Writes) -> None:
         self.sessions = Sessions(node, internals, writes)

@@ -138,7 +138,7 @@ def test_a_worker_drains_although_a_listener_of_its_startup_never_returns(send):
     assert_finishes(*request)
     assert server.wait() == 0
     assert f"disconnected {client.sid}" in server.output
-    assert complaints(server) == []
+    assert complaints(server) == ["roomcast WARNING cancelled an after_server_start listener, because this worker ends"]
 
 
 def test_the_manager_survives_sigterm_while_it_checks_whether_its_workers_have_started():

@@ -313,6 +313,25 @@ def test_an_event_loop_without_requests_outlasts_its_disconnect_handlers(witness
 
 
 @pytest.mark.slow
+def test_the_on_shutdown_handlers_of_aiohttp_run_once_and_reach_its_clients():
+    server = start("aiohttp", workers=1, env={"GOODBYE": 1})
+    clients = js_clients(server.url, 3, transports=["websocket"])
+    server.signal(signal.SIGINT)
+    assert server.wait() == 0
+    until(lambda: not any(client.connected for client in clients), lambda: clients)
+    assert [client.received("goodbye") for client in clients] == [["soon"]] * 3
+    assert server.output.count("on_shutdown") == 1
+
+
+@pytest.mark.slow
+def test_a_disconnect_handler_can_end_its_web_server():
+    server = start("tornado", workers=1, env={"ENDING": "handler", "END_AT": "disconnect"})
+    [client] = js_clients(server.url, transports=["websocket"])
+    client.leave()
+    assert server.wait() == 0
+
+
+@pytest.mark.slow
 def test_the_graceful_timeout_of_hypercorn_begins_after_the_last_batch():
     server = start("hypercorn", "--graceful-timeout=1", workers=1)
     clients = js_clients(server.url, 500, transports=["websocket"])

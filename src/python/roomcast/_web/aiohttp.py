@@ -16,6 +16,8 @@ from .outlet import Outlet
 _runners: dict[Any, asyncio.AbstractEventLoop] = {}
 # The low-level servers that have closed their ports.
 _closing: "weakref.WeakSet[Any]" = weakref.WeakSet()
+# Those whose application has run its `on_shutdown` early.
+_notified: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 
 class Aiohttp(WebServer):
@@ -25,6 +27,12 @@ class Aiohttp(WebServer):
             return
         site_kind = loaded("aiohttp.web_runner", "BaseSite")
         setup, cleanup, stop = kind.setup, kind.cleanup, site_kind.stop
+        app_kind = loaded("aiohttp.web_runner", "AppRunner")
+        shutdown = app_kind.shutdown
+
+        async def on_shutdown(runner: Any) -> None:
+            if runner.server not in _notified:
+                await shutdown(runner)
 
         async def on_setup(runner: Any) -> None:
             await setup(runner)
@@ -33,6 +41,12 @@ class Aiohttp(WebServer):
         async def on_cleanup(runner: Any) -> None:
             _runners.pop(runner, None)
             await _stop_sites(runner)
+            # Before aiohttp 3.9, each site has called `shutdown`.
+            is_due = isinstance(runner, app_kind) and hasattr(runner.server, "pre_shutdown")
+            if is_due and any(it.has_clients() for it in workers.served(is_async=True)):
+                # The application may have a last message for them.
+                await shutdown(runner)
+                _notified.add(runner.server)
             await workers.release_clients_of_closed_ports()
             if _connections_of(runner):
                 # Requests may be on their way. aiohttp itself waits for those that have begun, but
@@ -49,6 +63,7 @@ class Aiohttp(WebServer):
 
         kind._has_roomcast = True
         kind.setup, kind.cleanup, site_kind.stop = on_setup, on_cleanup, on_stop
+        app_kind.shutdown = on_shutdown
         _close_after_responses()
 
     async def close_ports(self, deadline: float) -> None:

@@ -62,9 +62,8 @@ class Worker(Protocol):
     def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
         """See `Lifecycle.on_web_server_end`."""
 
-    def has_lost_ports(self) -> bool:
-        """Whether it has clients to release, because their ports have closed. It looks at once."""
-
+    def has_clients(self) -> bool: ...
+    async def release_clients_of_closed_ports(self) -> None: ...
     async def thin_out_clients(self) -> None: ...
     async def release_clients(self) -> None: ...
     async def stop(self) -> None: ...
@@ -101,8 +100,7 @@ class Workers:
     async def release_clients_of_closed_ports(self) -> None:
         """The rest of a web server's shutdown would cut the batches and disconnect handlers off."""
         for worker in self.served(is_async=True):
-            if worker.has_lost_ports():
-                await worker.release_clients()
+            await worker.release_clients_of_closed_ports()
 
 
 workers = Workers()

@@ -117,7 +117,7 @@ async def _delay_signals(app: Any, listeners: Awaitable[None]) -> None:
     except asyncio.CancelledError:
         if not is_signalled:
             raise
-        logger.info("cancelled an after_server_start listener, because this worker ends")
+        logger.warning("cancelled an after_server_start listener, because this worker ends")
 
 
 def _set_serving(app: Any, set_serving: Callable[..., None], *args: Any, **kwargs: Any) -> None:

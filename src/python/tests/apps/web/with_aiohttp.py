@@ -15,11 +15,18 @@ async def echo(request):
     return web.Response(body=await request.read())
 
 
+async def say_goodbye(_):
+    print("on_shutdown", flush=True)
+    await sio.emit("goodbye", "soon")
+
+
 sio, route = chat.create("aiohttp")
 app = web.Application()
 app.router.add_get("/app/{action}/{text}", handle)
 app.router.add_post("/echo", echo)
 sio.attach(app)
+if "GOODBYE" in os.environ:
+    app.on_shutdown.append(say_goodbye)
 
 
 async def serve_without_signal_handlers():

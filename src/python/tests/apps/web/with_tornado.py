@@ -25,6 +25,14 @@ async def main():
     if os.environ.get("ENDING") == "handler":
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, ending.set)
+
+    async def end(*_):
+        server.stop()
+        await asyncio.wait_for(server.close_all_connections(), 300)
+        ending.set()
+
+    if event := os.environ.get("END_AT"):
+        sio.on(event, end)
     await ending.wait()
     server.stop()
     await server.close_all_connections()
