@@ -463,7 +463,7 @@ class Core:
             await self.release_clients()
             if _process.is_signal_fatal(self):
                 server.is_closing_ports = True
-                await _web.close_ports(requests_deadline, self.is_async, server.node.runtime.sleep)
+                await _web.close_ports(requests_deadline, self.is_async)
                 await self.stop(for_good=True)
         finally:
             _process.release_signals(self)

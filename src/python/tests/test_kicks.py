@@ -14,7 +14,7 @@ import websocket
 from conftest import IS_SLOW
 from features import Cluster
 from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, cluster_name, until
-from web_servers import Link, complaints, launch, start
+from web_servers import Link, complaints, launch, make_certificate, start
 
 MODES = ["asgi", "threading", "gevent"]
 SERVERS = [0, 1, pytest.param(2, marks=pytest.mark.slow)]
@@ -215,9 +215,7 @@ def test_only_an_unread_poll_loses_its_connection(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(("loop", "parser"), [("asyncio", "h11"), ("uvloop", "httptools")])
 def test_an_unread_poll_loses_its_connection_with_tls(loop, parser, tmp_path):
-    key, certificate = tmp_path / "key.pem", tmp_path / "certificate.pem"
-    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
-    assert Process("openssl", *request, "-keyout", key, "-out", certificate).wait() == 0
+    key, certificate = make_certificate(tmp_path)
     args = ["--loop", loop, "--http", parser, "--ssl-keyfile", key, "--ssl-certfile", certificate]
     server = launch("uvicorn", *args, workers=1, env=SHORT_PINGS)
     context = ssl.create_default_context(cafile=certificate)

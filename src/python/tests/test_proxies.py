@@ -30,7 +30,7 @@ BACKLOGS = [pytest.param(5000, id="in the proxy"), pytest.param(90_000, id="in t
 # Their first process has the port too. The number is that of the workers.
 SUPERVISED = ["hypercorn", "hypercorn*2", "uvicorn*2", "sanic", "sanic*2"]
 # These have one process. After the "+" is an unusual way to end: see the application.
-SINGLE = ["aiohttp", "aiohttp+unhandled", "tornado", "tornado+handler", "daphne"]
+SINGLE = ["gevent-run", "eventlet-run", "aiohttp", "aiohttp+unhandled", "tornado", "tornado+handler", "daphne"]
 UWSGI = ["uwsgi*2", "uwsgi-hook*2", "uwsgi-gevent*2"]
 MESSAGES = 100
 # Longer than a forwarding server waits for its last upgrade.

@@ -1,12 +1,14 @@
 """A worker that ends sends its clients away in batches, and leaves the cluster last."""
 
 import contextlib
+import http.client
 import json
 import os
 import re
 import secrets
 import signal
 import socket
+import ssl
 import sys
 import time
 from pathlib import Path
@@ -25,7 +27,9 @@ from web_servers import (
     find_workers,
     finish_request,
     has_ended,
+    launch,
     link_to,
+    make_certificate,
     slow,
     start,
 )
@@ -35,8 +39,9 @@ QUICK = ["uvicorn"]
 RECONNECTING = {"reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
 # These would cut running requests off. Each has the way in which its application ends.
 ABRUPT = [("aiohttp", "unhandled"), ("tornado", "unhandled"), ("tornado", "handler"), ("daphne", "handler")]
+ABRUPT += [("gevent-run", "unhandled"), ("eventlet-run", "unhandled")]
 # These would too. Their ports stay open.
-ACCEPTING = ["gevent-run", "eventlet-run", "werkzeug", "sanic-embedded"]
+ACCEPTING = ["werkzeug", "sanic-embedded"]
 PATIENT = {"ROOMCAST_DRAIN_TIMEOUT": "5min"}
 
 
@@ -115,6 +120,40 @@ def test_a_running_request_finishes_and_an_idle_connection_keeps_no_worker(witne
     server.wait()
     listener.close()
     assert complaints(server) + complaints(witness) == []
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("name", slow("gevent-run", "eventlet-run"))
+def test_socketio_run_serves_its_accept_queue(name, has_tls, tmp_path):
+    key, certificate = make_certificate(tmp_path)
+    tls = ssl.create_default_context(cafile=certificate)
+    files = {"KEY": key, "CERTIFICATE": certificate} if has_tls else {}
+    server = launch(name, workers=1, env={"STALL_BEFORE_CLOSING": 1, **PATIENT, **files})
+    running, waiting = (http.client.HTTPConnection("127.0.0.1", server.port, DEADLINE_SECONDS) for _ in range(2))
+
+    def get(link, path):
+        if has_tls:
+            link.sock = tls.wrap_socket(link.sock, server_hostname="127.0.0.1")
+        link.request("GET", path)
+        response = link.getresponse()
+        assert json.load(response)["pid"] == server.pid
+        return response
+
+    with contextlib.closing(running), contextlib.closing(waiting):
+        running.connect()
+        get(running, "/app/start/-")
+        # It keeps the process running, however slow this test is.
+        running.request("GET", f"/app/later/{server.pid}")
+        server.wait_for("waiting for")
+        server.signal()
+        server.wait_for("closing the port")
+        waiting.connect()
+        Path(os.environ["TMPDIR"], f"close-{server.pid}").touch()
+        assert get(waiting, "/app/state/-").getheader("Connection") == "close"
+        assert not is_listening(server)
+        finish_request(str(server.pid))
+        assert running.getresponse().status == 200
+    server.wait()
 
 
 @pytest.mark.parametrize("name", slow(*ACCEPTING))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 import websocket
-from harness import DEADLINE_SECONDS, at_end, serve, until
+from harness import DEADLINE_SECONDS, Process, at_end, serve, until
 
 # A test keeps connections to chosen workers, so no web server may close idle ones.
 UVICORN = ["--timeout-keep-alive", "300", "--ws-ping-interval", "300"]
@@ -131,6 +131,13 @@ def has_ended(pid):
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
     return True
+
+
+def make_certificate(folder):
+    key, certificate = folder / "key.pem", folder / "certificate.pem"
+    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
+    assert Process("openssl", *request, "-keyout", key, "-out", certificate).wait() == 0
+    return key, certificate
 
 
 def complaints(server):

@@ -3,7 +3,6 @@
 import contextlib
 import signal
 import threading
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 from .._listeners import listening
@@ -19,14 +18,12 @@ from .gunicorn import gunicorn
 from .hypercorn import Hypercorn
 from .last_requests import CLIENTS_SECONDS as CLIENTS_SECONDS
 from .last_requests import drain_seconds as drain_seconds
-from .last_requests import finish_requests
 from .outlet import Outlet
 from .sanic import Sanic
 from .tornado import Tornado
 from .uvicorn import Uvicorn
 from .uwsgi import Uwsgi
 from .werkzeug import Werkzeug
-from .wsgi_requests import WsgiRequests
 
 # The first one that is found counts. uvicorn comes late, because it often serves only metrics.
 _ALL: list[WebServer] = [
@@ -94,16 +91,11 @@ def skips_exit_handlers() -> bool:
     return any(server.skips_exit_handlers() for server in _ALL)
 
 
-async def close_ports(
-    deadline: float, is_async: bool, sleep: Callable[[float], Awaitable[None]]
-) -> None:
+async def close_ports(deadline: float, is_async: bool) -> None:
     for server in (it for it in _ALL if it.closes_with_asyncio == is_async):
         # Another version may have other names.
         with contextlib.suppress(AttributeError):
             await server.close_ports(deadline)
-    # These ports stay open: the end of the accept loop would end the process.
-    if not is_async and (requests := WsgiRequests()).is_busy():
-        await finish_requests(requests.is_busy, deadline, sleep)
 
 
 def is_ending() -> bool:

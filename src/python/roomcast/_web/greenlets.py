@@ -1,12 +1,40 @@
 """The WSGI servers of gevent and eventlet, which `socketio.run` uses in those modes."""
 
+import contextlib
+import socket
+from collections.abc import Callable
 from typing import Any
 
-from .base import Abort, Found, Scene, WebServer, descriptors_of
+from .._private import Environ
+from .accept_queue import close_port
+from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded
+from .last_requests import finish_requests
 from .outlet import Outlet
+from .wsgi_requests import WsgiRequests
 
 
 class Greenlets(WebServer):
+    closes_with_asyncio = False
+
+    async def close_ports(self, deadline: float) -> None:
+        """The main greenlet must not notice, because the process would end with it."""
+        scene = Scene(None)
+        serving = scene.frame("gevent.baseserver", "serve_forever")
+        frame = serving or scene.frame("eventlet.wsgi", "server")
+        if frame is None:
+            return
+        # Another version may have other names.
+        with contextlib.suppress(AttributeError, KeyError):
+            if serving:
+                _close_gevent(frame.f_locals["self"])
+            else:
+                _close_eventlet(frame.f_locals["serv"], frame.f_locals["sock"])
+
+        async def sleep(seconds: float) -> None:
+            loaded("gevent" if serving else "eventlet", "sleep")(max(seconds, 0))
+
+        await finish_requests(WsgiRequests().is_busy, deadline, sleep)
+
     def find(self, scene: Scene) -> Found | None:
         if serving := scene.frame("gevent.baseserver", "serve_forever"):
             return Found(descriptors_of(lambda: [serving.f_locals["self"].socket]))
@@ -24,3 +52,49 @@ class Greenlets(WebServer):
     def abort(self, websocket: Any) -> Abort | None:
         outlet = self.outlet(websocket)
         return outlet.abort if outlet else None
+
+
+def _close_gevent(server: Any) -> None:
+    application = server.application
+
+    def close_after_response(environ: Environ, start_response: Callable[..., object]) -> object:
+        def start(status: str, headers: list[Any], *args: Any, **kwargs: Any) -> object:
+            # A proxy sends no further request over a connection that has had this header.
+            return start_response(status, [*headers, ("Connection", "close")], *args, **kwargs)
+
+        return application(environ, start)
+
+    def serve(connection: socket.socket, peer: Any) -> None:
+        server.do_handle(loaded("gevent.socket", "socket")(fileno=connection.detach()), peer)
+
+    server.application = close_after_response
+    # A pool calls this whenever it has room.
+    server.start_accepting = lambda: None
+    server.stop_accepting()
+    _close(server.socket, serve)
+
+
+def _close_eventlet(server: Any, listener: Any) -> None:
+    def serve(connection: socket.socket, peer: Any) -> None:
+        if tls := getattr(listener, "context", None):
+            connection = type(listener)(
+                connection, server_side=True, do_handshake_on_connect=False, _context=tls
+            )
+        connection.settimeout(server.socket_timeout)
+        loaded("eventlet", "spawn_n")(server.process_request, [peer, connection, "idle"])
+
+    server.keepalive = False
+    hub = loaded("eventlet.hubs", "get_hub")()
+    # There is none while the pool is full.
+    if accepting := hub.listeners[hub.READ].get(listener.fileno()):
+        hub.remove(accepting)
+        accepting.defang()
+        _close(listener, serve)
+
+
+def _close(listener: Any, serve: Callable[[socket.socket, Any], None]) -> None:
+    for connection in close_port([listener], listener.close):
+        try:
+            serve(connection, connection.getpeername())
+        except OSError:
+            connection.close()  # its client has left

@@ -6,16 +6,21 @@ process inherits them.
 
 import os
 import sys
+import time
 import weakref
 from typing import Any
 
 from .._private import Environ
 from .base import Found, Scene, WebServer, current_frames, descriptors_of, is_call, leads_to, stack
+from .last_requests import finish_requests
+from .wsgi_requests import WsgiRequests
 
 SERVING = "werkzeug.serving"
 
 
 class Werkzeug(WebServer):
+    closes_with_asyncio = False
+
     def __init__(self) -> None:
         # By server and manager, because a job would search at each emit.
         self._serves: weakref.WeakKeyDictionary[object, dict[int, bool]] = (
@@ -35,6 +40,15 @@ class Werkzeug(WebServer):
         if server := own.f_locals["self"] if own else self._on_another_thread(scene):
             return Found(descriptors_of(lambda: [server.socket]))
         return Found() if reloads or starting else None
+
+    async def close_ports(self, deadline: float) -> None:
+        """The port stays open: the end of its accept loop would end the process."""
+
+        async def sleep(seconds: float) -> None:
+            time.sleep(max(seconds, 0))
+
+        if Scene(None).frame(SERVING, "serve_forever") and (requests := WsgiRequests()).is_busy():
+            await finish_requests(requests.is_busy, deadline, sleep)
 
     def local_address(self, environ: Environ) -> Any:
         return environ["werkzeug.socket"].getsockname()

@@ -56,9 +56,27 @@ def route(action, text):
     return probes.state(manager)
 
 
+def stall_before_closing():
+    from roomcast._web import greenlets
+
+    close_port = greenlets.close_port
+
+    def close_later(*args):
+        probes.report("closing the port")
+        while not os.path.exists(os.path.join(os.environ["TMPDIR"], f"close-{os.getpid()}")):
+            sio.sleep(0.02)
+        return close_port(*args)
+
+    greenlets.close_port = close_later
+
+
 def main():
     port = int(os.environ["PORT"])
     options = {"allow_unsafe_werkzeug": True} if sio.async_mode == "threading" else {}
+    if "STALL_BEFORE_CLOSING" in os.environ:
+        stall_before_closing()
+    if "KEY" in os.environ:
+        options.update(keyfile=os.environ["KEY"], certfile=os.environ["CERTIFICATE"])
     sio.run(app, port=port, **options)
 
 
