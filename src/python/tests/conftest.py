@@ -16,6 +16,12 @@ SLOW = "ROOMCAST_SLOW=1"
 collect_ignore = ["apps"]
 
 
+def pytest_sessionstart():
+    # A shell's background job ignores it, and the servers would inherit that.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: runs only with ROOMCAST_SLOW=1")
     # So that the fixtures end their processes.
