@@ -231,6 +231,8 @@ class Asyncio(Runtime):
             running = asyncio.ensure_future(_logged(task))
             _tasks.add(running)
             running.add_done_callback(_tasks.discard)
+            # A loop that ends may cancel it before its start, and Python would warn of that.
+            running.add_done_callback(lambda _: task.close())
 
         if self._loop is not None and _current_loop() is self._loop:
             contextvars.Context().run(start)
