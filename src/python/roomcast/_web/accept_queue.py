@@ -25,6 +25,17 @@ def close_port(listeners: Iterable[Any], close: Callable[[], object]) -> list[so
     return [socket.socket(fileno=it) for copy in copies for it in _native.close_listener(copy)]
 
 
+def serve_each(
+    connections: list[socket.socket], serve: Callable[[socket.socket, Any], object]
+) -> None:
+    """Calls `serve` with each connection and the address of its client."""
+    for connection in connections:
+        try:
+            serve(connection, connection.getpeername())
+        except OSError:
+            connection.close()  # its client has left
+
+
 async def adopt(connections: list[socket.socket], create_protocol: Any, tls: Any) -> None:
     """Serves these connections as a server of asyncio would."""
     loop = asyncio.get_running_loop()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._private import Environ
-from .accept_queue import close_port
+from .accept_queue import close_port, serve_each
 from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded
 from .last_requests import finish_requests
 from .outlet import Outlet
@@ -71,7 +71,7 @@ def _close_gevent(server: Any) -> None:
     # A pool calls this whenever it has room.
     server.start_accepting = lambda: None
     server.stop_accepting()
-    _close(server.socket, serve)
+    serve_each(close_port([server.socket], server.socket.close), serve)
 
 
 def _close_eventlet(server: Any, listener: Any) -> None:
@@ -89,12 +89,4 @@ def _close_eventlet(server: Any, listener: Any) -> None:
     if accepting := hub.listeners[hub.READ].get(listener.fileno()):
         hub.remove(accepting)
         accepting.defang()
-        _close(listener, serve)
-
-
-def _close(listener: Any, serve: Callable[[socket.socket, Any], None]) -> None:
-    for connection in close_port([listener], listener.close):
-        try:
-            serve(connection, connection.getpeername())
-        except OSError:
-            connection.close()  # its client has left
+        serve_each(close_port([listener], listener.close), serve)

@@ -8,7 +8,7 @@ import weakref
 from typing import Any
 
 from .._private import Environ
-from .accept_queue import close_port
+from .accept_queue import close_port, serve_each
 from .base import Abort, Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
 from .outlet import Outlet
@@ -40,13 +40,9 @@ class Tornado(WebServer):
 
         def on_stop(server: Any) -> None:
             # Another version may have other names.
-            serve = getattr(server, "_handle_connection", None)
+            serve: Any = getattr(server, "_handle_connection", None)
             listeners = list(getattr(server, "_sockets", {}).values()) if serve else []
-            for connection in close_port(listeners, lambda: stop(server)):
-                try:
-                    server._handle_connection(connection, connection.getpeername())
-                except OSError:
-                    connection.close()  # its client has left
+            serve_each(close_port(listeners, lambda: stop(server)), serve)
 
         async def on_close_all(server: Any) -> None:
             # Tornado's test cases call this too, and rely on it to abort requests.
