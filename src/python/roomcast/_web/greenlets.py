@@ -17,7 +17,7 @@ class Greenlets(WebServer):
     closes_with_asyncio = False
 
     async def close_ports(self, deadline: float) -> None:
-        """The main greenlet must not notice, because the process would end with it."""
+        """Leaves the main greenlet blocked, because the process ends when it returns."""
         scene = Scene(None)
         serving = scene.frame("gevent.baseserver", "serve_forever")
         frame = serving or scene.frame("eventlet.wsgi", "server")
@@ -85,7 +85,7 @@ def _close_eventlet(server: Any, listener: Any) -> None:
 
     server.keepalive = False
     hub = loaded("eventlet.hubs", "get_hub")()
-    # There is none while the pool is full.
+    # While its pool is full, eventlet does not wait in `accept`, and the port stays open.
     if accepting := hub.listeners[hub.READ].get(listener.fileno()):
         hub.remove(accepting)
         accepting.defang()

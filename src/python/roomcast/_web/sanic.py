@@ -20,7 +20,7 @@ from .outlet import Outlet
 
 # The states of a worker that its manager has told to end, or that has ended.
 ENDED = ("TERMINATED", "JOINED", "COMPLETED", "FAILED")
-# An event loop on Windows handles none.
+# An event loop on Windows has no signal handlers.
 SIGNALS = () if sys.platform == "win32" else (signal.SIGINT, signal.SIGTERM)
 # How long `after_server_start` may run on after a signal. Some listeners never return.
 LISTENER_SECONDS = 2
@@ -138,7 +138,7 @@ def _is_busy() -> bool:
 
 
 def _ignore_signals() -> None:
-    """The manager adds its own signal to one for all processes. The second would abort requests."""
+    """Both systemd and the manager may signal a worker. A second signal would abort requests."""
     for number in SIGNALS:
         asyncio.get_running_loop().remove_signal_handler(number)
         signal.signal(number, lambda *_: None)

@@ -30,7 +30,7 @@ TASKS = (
 
 
 class _ImportWatch:
-    """A finder that finds nothing. Sanic imports further modules after that of its manager."""
+    """An import hook that loads nothing. It patches the manager during the import of Sanic."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         if name.startswith("sanic."):
