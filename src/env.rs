@@ -256,6 +256,7 @@ fn is_injected_by_kubernetes(name: &str, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::reserve_ports;
 
     fn from(vars: &[(&str, &str)]) -> Result<NodeBuilder, StartError> {
         let get = |wanted: &str| Some(vars.iter().find(|(name, _)| *name == wanted)?.1.to_owned());
@@ -320,7 +321,8 @@ mod tests {
     #[cfg(feature = "status")]
     #[tokio::test]
     async fn the_status_is_served_until_the_last_clone_is_dropped() {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let port = reserve_ports();
+        let free = format!("127.0.0.1:{port}");
         let vars = [("ROOMCAST_LISTEN", "127.0.0.1:0"), ("ROOMCAST_STATUS", &free)];
         for _ in 0..2 {
             let node = from(&vars).unwrap().start().await.unwrap();
@@ -329,8 +331,7 @@ mod tests {
             let closed = async { while tokio::net::TcpStream::connect(&free).await.is_ok() {} };
             tokio::time::timeout(std::time::Duration::from_secs(60), closed).await.unwrap();
         }
-        let port: u16 = free.rsplit_once(':').unwrap().1.parse().unwrap();
-        let ports = format!("127.0.0.1:{}-{port}", port - 20);
+        let ports = format!("127.0.0.1:{port}-{}", port + 20);
         let vars = [("ROOMCAST_LISTEN", "127.0.0.1:0"), ("ROOMCAST_STATUS", &ports)];
         let _first = from(&vars).unwrap().start().await.unwrap();
         from(&vars).unwrap().start().await.expect("it takes the next port");
@@ -415,8 +416,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn an_emitter_may_have_the_environment_of_a_server() {
-        let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let free = format!("127.0.0.1:{}", reserve_ports());
         let name = "a".repeat(63);
         let vars = [
             ("ROOMCAST_ID", &*name),

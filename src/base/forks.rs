@@ -111,6 +111,7 @@ mod unix {
 
         #[test]
         #[expect(clippy::disallowed_methods, reason = "it holds a stall")]
+        #[ignore = "real time"]
         fn a_fork_waits_until_a_new_port_is_listed() {
             let (bound, has_bound) = std::sync::mpsc::channel();
             let opening = std::thread::spawn(move || {

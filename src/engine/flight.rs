@@ -64,7 +64,7 @@ impl Flight {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_window_follows_the_rate_of_confirmations() {
         let (mut flight, now) =
             (Flight { asked: u32::MAX, confirmed: u32::MAX, ..Flight::default() }, Instant::now());
@@ -77,7 +77,7 @@ mod tests {
         assert!(flight.has_room(99, 100, now + PATIENCE));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_client_that_never_confirms_is_waited_for_once() {
         let (mut flight, now) = (Flight::default(), Instant::now());
         flight.ask(1000, now);

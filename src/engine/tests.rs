@@ -235,7 +235,7 @@ fn missing(node: &str, reason: MissingReason) -> Missing {
     Missing { node: NodeId::new(node).unwrap(), reason }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_completed_request_leaves_no_state() {
     let (wire, a, b) = two(false);
     assert_eq!(wire.run(collect_responses(a.request_count(None))).await, (1, vec![]));
@@ -245,7 +245,7 @@ async fn a_completed_request_leaves_no_state() {
     assert_eq!(a.handle.engine.rpc.counts(), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_goes_is_reported_as_missing() {
     let (wire, a, b) = two(true);
     let stream = a.request_count(None);
@@ -258,7 +258,7 @@ async fn a_server_that_goes_is_reported_as_missing() {
     assert!(!b.kept.as_ref().unwrap().lock()[0].is_wanted());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreachable_and_dead_servers_are_reported_as_missing() {
     let (wire, a, _b) = two(true);
     assert!(!wire.peers[0].without_link(LinkState::Dead), "a link is there");
@@ -271,7 +271,7 @@ async fn unreachable_and_dead_servers_are_reported_as_missing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_with_acknowledgements_reach_a_server_that_returns() {
     for (state, reason) in
         [(LinkState::Unreachable, MissingReason::Unreachable), (LinkState::Dead, MissingReason::Left)]
@@ -337,7 +337,7 @@ async fn responses_that_arrived_in_time_count_however_many_there_are() {
     assert_eq!(responses, vec![(1, vec![]); 200]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropped_requests_leave_no_state() {
     let (wire, a, b) = two(true);
     for _ in 0..1_000 {
@@ -350,7 +350,7 @@ async fn dropped_requests_leave_no_state() {
     assert_eq!((a.rpc.counts(), b.rpc.counts()), ((0, 0), (0, 0)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_at_its_request_limit_responds_busy() {
     let (wire, a, b) = two(true);
     let (x, y, z) = (a.request_count(None), a.request_count(None), a.request_count(None));
@@ -366,7 +366,7 @@ async fn a_server_at_its_request_limit_responds_busy() {
     drop((x, y, z));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn responses_beyond_the_credit_get_backpressure() {
     let (wire, a, b) = two(true);
     let mut stream = a.request_count(Some(Duration::from_millis(50)));
@@ -394,7 +394,7 @@ async fn responses_beyond_the_credit_get_backpressure() {
 }
 
 /// Under the backpressure of [`Router::has_capacity`], a fast sender keeps an eighth of the memory in use all the time.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn responses_do_not_wait_for_a_fast_sender() {
     let (wire, a, b) = two(true);
     let _stream = a.request_count(None);
@@ -413,7 +413,7 @@ async fn responses_do_not_wait_for_a_fast_sender() {
     assert!(futures_util::FutureExt::now_or_never(reply.respond(message)).is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unconsumed_list_parts_are_limited() {
     let (wire, a, b) = two(true);
     let (first, second, third) = (a.request_count(None), a.request_count(None), a.request_count(None));

@@ -61,7 +61,6 @@ pub(super) async fn wait_to_be_found(
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Read};
     use std::net::Ipv4Addr;
 
     use super::*;
@@ -97,15 +96,8 @@ mod tests {
             let id = NodeId::new("lonely").unwrap();
             let discovery = Discovery::new(id.clone(), resolver, Vec::new(), any, false);
             found.into_iter().for_each(|addr| discovery.add("elsewhere", vec![addr]));
-            let (mut reader, writer) = io::pipe().unwrap();
-            let log =
-                tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.try_clone().unwrap());
-            let guard = tracing::subscriber::set_default(log.finish());
             let (_published, members) = watch::channel(Arc::new(vec![node.members().remove(0); count]));
-            wait_to_be_found(id, has_secret, discovery, members).await;
-            drop(guard);
-            let mut text = String::new();
-            reader.read_to_string(&mut text).unwrap();
+            let text = crate::tests::log_of(wait_to_be_found(id, has_secret, discovery, members)).await;
             let lines = text.lines().filter(|line| line.contains("node=lonely"));
             lines.map(|line| line.contains(" WARN ")).collect::<Vec<_>>()
         };

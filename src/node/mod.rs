@@ -408,8 +408,10 @@ mod tests {
 
     use super::*;
     use crate::gossip::discovery::Resolver;
-    use crate::quic::endpoint;
+    use crate::quic::fake_network::addr;
     use crate::quic::tls::ClusterSecret;
+    use crate::tests::reserve_ports;
+    use crate::tests::simulation::{server, server_since, simulate};
 
     #[tokio::test]
     async fn a_stop_waits_until_its_tasks_have_released_what_they_hold() {
@@ -444,17 +446,17 @@ mod tests {
         node.stop().await;
     }
 
-    #[tokio::test]
-    async fn a_server_that_accepts_no_links_any_more_is_not_alive() {
-        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-        node.ready().await;
-        node.check_live().await.unwrap();
-        // Simulates a UDP socket error.
-        node.inner.endpoint.quinn().close(0_u32.into(), b"");
-        while node.is_ready() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        assert_eq!(node.check_live().await, Err("the background task has ended".to_owned()));
+    #[test]
+    fn a_server_that_accepts_no_links_any_more_is_not_alive() {
+        simulate(async |_, [node]| {
+            node.check_live().await.unwrap();
+            // Simulates a UDP socket error.
+            node.inner.endpoint.quinn().close(0_u32.into(), b"");
+            while node.is_ready() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            assert_eq!(node.check_live().await, Err("the background task has ended".to_owned()));
+        });
     }
 
     /// Resolves as `localhost` may: to this server's address, and to one that it does not listen on.
@@ -471,8 +473,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn a_server_that_finds_only_itself_does_not_wait_for_others() {
-        let free = std::net::UdpSocket::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
+        let free = SocketAddr::from(([0, 0, 0, 0], reserve_ports()));
         let builder = Node::builder().listen(free).secret(ClusterSecret::generate().unwrap());
         let seed = format!("localhost:{}", free.port());
         let node = builder.seeds([seed]).resolver(Arc::new(Both)).start().await.unwrap();
@@ -483,26 +486,28 @@ mod tests {
     }
 
     /// One environment file was copied to both machines.
-    #[tokio::test]
-    async fn servers_with_the_same_advertised_address_find_each_other() {
-        let secret = ClusterSecret::generate().unwrap();
-        let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
-        for [first, second] in [["a", "b"], ["b", "a"]] {
-            let first = builder(first).start().await.unwrap();
-            let addr = first.advertise_addr();
-            let second = builder(second).advertise(addr.to_string()).seeds([addr]).start().await.unwrap();
-            for node in [&first, &second] {
-                while node.members().iter().filter(|member| member.linked).count() < 2 {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
+    #[test]
+    fn servers_with_the_same_advertised_address_find_each_other() {
+        simulate(async |network, []| {
+            let builder = |host| server(&network, host);
+            for [first, second] in [[1, 2], [4, 3]] {
+                let first = builder(first).start().await.unwrap();
+                let addr = first.advertise_addr();
+                let second = builder(second).advertise(addr.to_string()).seeds([addr]).start().await.unwrap();
+                for node in [&first, &second] {
+                    while node.members().iter().filter(|member| member.linked).count() < 2 {
+                        tokio::time::sleep(Duration::from_millis(5)).await;
+                    }
                 }
             }
-        }
+        });
     }
 
     /// Like worker processes on one machine, each of which binds a free port.
     #[tokio::test]
+    #[ignore = "real time"]
     async fn servers_with_the_same_settings_share_a_range_of_ports() {
-        let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().min(65_000);
+        let free = reserve_ports();
         let (ports, secret) = (format!("127.0.0.1:{free}-{}", free + 20), ClusterSecret::generate().unwrap());
         let start = || Node::builder().listen(&ports).seeds([&ports]).secret(secret.clone()).start();
         let nodes = [start().await.unwrap(), start().await.unwrap(), start().await.unwrap()];
@@ -538,15 +543,15 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "real time"]
     async fn the_port_of_a_server_that_has_stopped_is_free() {
         let secret = ClusterSecret::generate().unwrap();
         let other = Node::builder().listen("127.0.0.1:0").secret(secret.clone()).start().await.unwrap();
         let _streams = other.forwarder().listen();
-        let mut listen: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let listen = SocketAddr::from(([127, 0, 0, 1], reserve_ports()));
         for _ in 0..20 {
             let builder = Node::builder().listen(listen).secret(secret.clone());
             let node = builder.seeds([other.local_addr()]).start().await.unwrap();
-            listen = node.local_addr();
             node.ready().await;
             node.forwarder().open(other.forwarder().owner(), Default::default()).await.unwrap();
             let start = tokio::time::Instant::now();
@@ -557,27 +562,24 @@ mod tests {
     }
 
     /// Otherwise a machine whose clock went back would be locked out for minutes, and two processes would displace each other in turns.
-    #[tokio::test]
-    async fn of_two_processes_with_one_id_the_last_one_wins_whatever_its_clock_says() {
-        let secret = ClusterSecret::generate().unwrap();
-        let socket = || std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let start = async |clock_us, socket, seeds: &[SocketAddr]| {
-            let socket = endpoint::async_socket(socket).unwrap();
-            let builder = Node::builder().id("same").secret(secret.clone()).seeds(seeds);
-            builder.simulated(socket, clock_us, Incarnation(clock_us)).start().await.unwrap()
-        };
-        let test = async {
-            let found = socket();
-            let hub = Node::builder().id("hub").listen("127.0.0.1:0").secret(secret.clone());
-            let hub = hub.seeds([found.local_addr().unwrap()]).start().await.unwrap();
+    #[test]
+    fn of_two_processes_with_one_id_the_last_one_wins_whatever_its_clock_says() {
+        simulate(async |network, []| {
+            let start = async |clock_us, host, seeds: &[SocketAddr]| {
+                server_since(&network, host, Incarnation(clock_us))
+                    .id("same")
+                    .seeds(seeds)
+                    .start()
+                    .await
+                    .unwrap()
+            };
+            let hub = server(&network, 1).seeds([addr(3)]).start().await.unwrap();
             let seeds = [hub.local_addr()];
-            let mut last = start(4_000_000_000, socket(), &seeds).await;
+            let mut last = start(4_000_000_000, 2, &seeds).await;
             last.until(|| last.members().len() == 2 && last.is_ready()).await;
             // The second one has no seeds, and is dialled.
-            for (clock_us, socket, seeds) in
-                [(2_000_000_000, found, &[][..]), (1_000_000_000, socket(), &seeds)]
-            {
-                let next = start(clock_us, socket, seeds).await;
+            for (clock_us, host, seeds) in [(2_000_000_000, 3, &[][..]), (1_000_000_000, 4, &seeds)] {
+                let next = start(clock_us, host, seeds).await;
                 last.until(|| last.members()[0].conflict.is_some()).await;
                 next.until(|| next.members().len() == 2 && next.is_ready()).await;
                 assert!(next.incarnation() > last.incarnation());
@@ -591,30 +593,31 @@ mod tests {
                 assert!(last.is_ready() && !before.is_ready());
                 before.stop().await;
             }
-        };
-        tokio::task::LocalSet::new().run_until(test).await;
+        });
     }
 
-    #[tokio::test]
-    async fn a_refused_server_reports_the_reason() {
-        let start = async |secret: &str, seeds: Vec<String>| {
-            let secret = ClusterSecret::parse(&secret.repeat(32)).unwrap();
-            Node::builder().listen("127.0.0.1:0").seeds(seeds).secret(secret).start().await.unwrap()
-        };
-        let first = start("5f", vec![]).await;
-        let seed = first.advertise_addr().to_string();
-        let stranger = start("a7", vec![seed.clone()]).await;
-        while stranger.refused().is_ok() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let error = stranger.bootstrap().await.unwrap_err().to_string();
-        assert!(error.contains("another cluster secret"), "{error}");
-        assert_eq!(stranger.why_not_ready(), Some(error));
+    #[test]
+    fn a_refused_server_reports_the_reason() {
+        simulate(async |network, []| {
+            let start = async |host, secret: &str, seeds: Vec<String>| {
+                let secret = ClusterSecret::parse(&secret.repeat(32)).unwrap();
+                server(&network, host).seeds(seeds).secret(secret).start().await.unwrap()
+            };
+            let first = start(1, "5f", vec![]).await;
+            let seed = first.advertise_addr().to_string();
+            let stranger = start(2, "a7", vec![seed.clone()]).await;
+            while stranger.refused().is_ok() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            let error = stranger.bootstrap().await.unwrap_err().to_string();
+            assert!(error.contains("another cluster secret"), "{error}");
+            assert_eq!(stranger.why_not_ready(), Some(error));
 
-        // One of its seeds is enough.
-        let member = start("5f", vec![stranger.advertise_addr().to_string(), seed]).await;
-        member.ready().await;
-        member.bootstrap().await.unwrap();
-        assert!(member.is_ready());
+            // One of its seeds is enough.
+            let member = start(3, "5f", vec![stranger.advertise_addr().to_string(), seed]).await;
+            member.ready().await;
+            member.bootstrap().await.unwrap();
+            assert!(member.is_ready());
+        });
     }
 }

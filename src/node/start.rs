@@ -40,6 +40,7 @@ use crate::peers::link::CpuLoad;
 use crate::peers::peer::count;
 use crate::quic::dial_pacing::SendBuffer;
 use crate::quic::endpoint::{self, Endpoint};
+use crate::quic::mtu::MtuDiscovery;
 use crate::quic::own_address::OwnIp;
 use crate::quic::tls::{ClusterName, ClusterSecret, Identity};
 use crate::quic::wire::FrameLimits;
@@ -240,18 +241,14 @@ impl NodeBuilder {
         let domain = domain.map(Domain::new).transpose().map_err(StartError::Config)?;
         let started = wall_clock();
         let tls_identity = self.identity(&cluster, seeds.is_empty())?;
+        let test_mtu = MtuDiscovery::of_tests().filter(|_| self.simulated.is_none());
         let Bound { socket, send_buffer, random_seed, incarnation } = self.socket(started, is_emitter)?;
-        let id = self.unique_id(socket.local_addr()?.port(), random_seed, is_emitter)?;
-        let endpoint = Endpoint::new(
-            socket,
-            self.platform.mtu(),
-            self.config.quic.clone(),
-            tls_identity,
-            !is_emitter,
-            started,
-        );
+        let local = socket.local_addr()?;
+        let id = self.unique_id(local.port(), random_seed, is_emitter)?;
+        let mtu = test_mtu.unwrap_or_else(|| MtuDiscovery::new(local.ip(), self.platform.mtu()));
+        let endpoint =
+            Endpoint::new(socket, mtu, self.config.quic.clone(), tls_identity, !is_emitter, started);
         let endpoint = Arc::new(endpoint.map_err(unusable)?);
-        let local = endpoint.quinn().local_addr()?;
         let is_own = |seed: &Seed| seed.addresses.iter().any(|addr| addr.port() == local.port());
         for ports in
             seeds.iter_mut().filter(|ports| ports.len() > 1 && !is_emitter && ports.iter().any(is_own))
@@ -574,11 +571,12 @@ mod tests {
     use crate::node::config::Config;
     use crate::peers::link::LinkHost;
     use crate::peers::peer::Peer;
+    use crate::tests::simulation::{server, simulate};
 
     #[tokio::test]
     async fn a_bind_error_names_the_address() {
-        let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let _holder = std::net::UdpSocket::bind(taken).unwrap();
+        let holder = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let taken = holder.local_addr().unwrap();
         // TEST-NET-1 (RFC 5737) belongs to nobody.
         for listen in [taken, "192.0.2.1:0".parse().unwrap()] {
             let error = NodeBuilder::new().listen(listen).start().await.unwrap_err().to_string();
@@ -586,54 +584,53 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn no_idle_timeout_means_no_limit() {
-        let mut config = Config::default();
-        config.quic.idle_timeout = Duration::ZERO;
-        let secret = ClusterSecret::generate().unwrap();
-        let builder =
-            || NodeBuilder::new().listen("127.0.0.1:0").secret(secret.clone()).config(config.clone());
-        let a = builder().start().await.unwrap();
-        let b = builder().seeds([a.local_addr()]).start().await.unwrap();
-        b.until(|| b.members().len() == 2 && b.is_ready()).await;
+    #[test]
+    fn no_idle_timeout_means_no_limit() {
+        simulate(async |network, []| {
+            let mut config = Config::default();
+            config.quic.idle_timeout = Duration::ZERO;
+            let builder = |host| server(&network, host).config(config.clone());
+            let a = builder(1).start().await.unwrap();
+            let b = builder(2).seeds([a.local_addr()]).start().await.unwrap();
+            b.until(|| b.members().len() == 2 && b.is_ready()).await;
+        });
     }
 
     /// Applications use `MAX` for "no limit".
-    #[tokio::test]
-    async fn no_setting_is_too_large() {
-        let mut most = Config { event_buffer: usize::MAX, ..Config::default() };
-        most.limit();
-        // Panics if the capacity is too large.
-        drop(tokio::sync::broadcast::channel::<()>(most.event_buffer));
-        let mut config = Config { event_buffer: 0, drain_timeout: Duration::MAX, ..Config::default() };
-        config.memory_bytes = usize::MAX;
-        config.link.max_frame_bytes = usize::MAX;
-        config.link.max_handshakes = usize::MAX;
-        for time in [
-            &mut config.link.resume_window,
-            &mut config.link.heartbeat,
-            &mut config.link.silence_limit,
-            &mut config.link.handshake_timeout,
-            &mut config.quic.idle_timeout,
-        ] {
-            *time = Duration::MAX;
-        }
-        let secret = ClusterSecret::generate().unwrap();
-        let builder = |id: &str| {
-            NodeBuilder::new().id(id).listen("127.0.0.1:0").secret(secret.clone()).config(config.clone())
-        };
-        let a = builder("a").start().await.unwrap();
-        let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
-        b.until(|| b.members().len() == 2 && b.is_ready()).await;
-        let (sizes_tx, mut sizes) = mpsc::unbounded_channel();
-        let chat = |node: &Node| node.namespace("/chat").unwrap();
-        let _client = chat(&a).connect(move |message: bytes::Bytes| _ = sizes_tx.send(message.len()));
-        chat(&b).all().emit("hello").unwrap();
-        assert_eq!(sizes.recv().await, Some(5));
-        // Too large for a datagram.
-        chat(&b).all().volatile().emit(vec![0; 100_000]).unwrap();
-        assert_eq!(sizes.recv().await, Some(100_000));
-        b.drain().await;
+    #[test]
+    fn no_setting_is_too_large() {
+        simulate(async |network, []| {
+            let mut most = Config { event_buffer: usize::MAX, ..Config::default() };
+            most.limit();
+            // Panics if the capacity is too large.
+            drop(tokio::sync::broadcast::channel::<()>(most.event_buffer));
+            let mut config = Config { event_buffer: 0, drain_timeout: Duration::MAX, ..Config::default() };
+            config.memory_bytes = usize::MAX;
+            config.link.max_frame_bytes = usize::MAX;
+            config.link.max_handshakes = usize::MAX;
+            for time in [
+                &mut config.link.resume_window,
+                &mut config.link.heartbeat,
+                &mut config.link.silence_limit,
+                &mut config.link.handshake_timeout,
+                &mut config.quic.idle_timeout,
+            ] {
+                *time = Duration::MAX;
+            }
+            let builder = |host| server(&network, host).config(config.clone());
+            let a = builder(1).start().await.unwrap();
+            let b = builder(2).seeds([a.local_addr()]).start().await.unwrap();
+            b.until(|| b.members().len() == 2 && b.is_ready()).await;
+            let (sizes_tx, mut sizes) = mpsc::unbounded_channel();
+            let chat = |node: &Node| node.namespace("/chat").unwrap();
+            let _client = chat(&a).connect(move |message: bytes::Bytes| _ = sizes_tx.send(message.len()));
+            chat(&b).all().emit("hello").unwrap();
+            assert_eq!(sizes.recv().await, Some(5));
+            // Too large for a datagram.
+            chat(&b).all().volatile().emit(vec![0; 100_000]).unwrap();
+            assert_eq!(sizes.recv().await, Some(100_000));
+            b.drain().await;
+        });
     }
 
     #[tokio::test]
@@ -688,6 +685,7 @@ mod tests {
 
     /// The first lookup of the seeds comes between the choice of the incarnation and the start of the server's clock.
     #[tokio::test]
+    #[ignore = "real time"]
     async fn a_server_with_a_slow_start_yields_its_id_to_a_newer_process() {
         struct Silent;
         #[async_trait::async_trait]

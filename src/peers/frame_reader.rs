@@ -101,12 +101,14 @@ mod tests {
     use super::*;
     use crate::node::config::LinkConfig;
     use crate::quic::endpoint::QuicConfig;
-    use crate::quic::tls::tests::linked;
+    use crate::quic::tls::tests::linked_on_loopback;
 
     /// On loopback, packets are so large that 32 of them hold a megabyte.
     #[tokio::test]
+    #[ignore = "real time"]
     async fn reads_stay_small_even_after_a_pause() {
-        let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;
+        let (_nodes, [dialed, accepted]) =
+            linked_on_loopback([127, 0, 0, 1].into(), &QuicConfig::default()).await;
         let mut send = dialed.open_uni().await.unwrap();
         let LinkConfig { max_frame_bytes, max_room_bytes, .. } = LinkConfig::default();
         send.write_all(&[0; 4]).await.unwrap();

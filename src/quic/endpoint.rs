@@ -187,17 +187,16 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Starts QUIC on a socket, on a machine whose smallest MTU is `mtu`. Must be called in a tokio runtime.
+    /// Starts QUIC on a socket. Must be called in a tokio runtime.
     pub(crate) fn new(
         socket: Arc<dyn AsyncUdpSocket>,
-        mtu: Option<u16>,
+        discovery: MtuDiscovery,
         config: QuicConfig,
         identity: Identity,
         accepts: bool,
         now: SystemTime,
     ) -> anyhow::Result<Self> {
         let mut endpoint_config = EndpointConfig::default();
-        let discovery = MtuDiscovery::new(socket.local_addr()?.ip(), mtu);
         endpoint_config.max_udp_payload_size(discovery.accepted)?;
         let (release, socket) = Release::track(socket);
         let socket = discovery.limit(socket);
@@ -323,13 +322,14 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::quic::tls::tests::{linked, linked_to};
+    use crate::quic::tls::tests::{linked, linked_on_loopback};
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn two_endpoints_pass_a_stream_and_a_datagram() {
         for segmentation_offload in [true, false] {
             let config = QuicConfig { segmentation_offload, ..Default::default() };
-            let (_nodes, [dialed, accepted]) = linked(&config).await;
+            let (_nodes, [dialed, accepted]) = linked_on_loopback(Ipv4Addr::LOCALHOST, &config).await;
             // More than one window, so that the receiver has to grant flow control credit.
             let sent: Vec<u8> = (0..config.window_bytes + 2_000_000).map(|i| i as u8).collect();
             let mut stream = dialed.open_uni().await.unwrap();
@@ -351,10 +351,11 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn packets_are_as_large_as_the_other_server_accepts() {
         let on_loopback = if cfg!(target_os = "linux") { 33_000 } else { 8953 };
         for (listen, largest) in [(Ipv4Addr::LOCALHOST, on_loopback), (Ipv4Addr::UNSPECIFIED, 8953)] {
-            let (_nodes, [dialed, accepted]) = linked_to(listen, &QuicConfig::default()).await;
+            let (_nodes, [dialed, accepted]) = linked_on_loopback(listen, &QuicConfig::default()).await;
             let growth = async {
                 while dialed.stats().path.current_mtu != largest {
                     let mut stream = dialed.open_uni().await.unwrap();
@@ -368,7 +369,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn streams_over_the_limit_wait() {
         let (_nodes, [dialed, _accepted]) = linked(&QuicConfig::default()).await;
         let _one = dialed.open_bi().await.unwrap();

@@ -13,8 +13,8 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Connecting, Connection, UdpPoller};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::endpoint::{Endpoint, NoSocket, QuicConfig};
-use super::tls::tests::{identity, name, now};
+use super::endpoint::{NoSocket, QuicConfig};
+use super::tls::tests::{identity, name, now, start};
 
 pub(crate) const LATENCY: Duration = Duration::from_millis(2);
 
@@ -46,7 +46,7 @@ pub(crate) fn addr(host: u8) -> SocketAddr {
 }
 
 pub(super) fn endpoint(socket: Arc<dyn AsyncUdpSocket>, config: QuicConfig) -> quinn::Endpoint {
-    Endpoint::new(socket, None, config, identity("secret", "chat"), true, now()).unwrap().quinn()
+    start(socket, identity("secret", "chat"), config, now()).unwrap().quinn()
 }
 
 pub(super) fn dial(from: &quinn::Endpoint, to: SocketAddr) -> Connecting {

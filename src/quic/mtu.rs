@@ -50,7 +50,7 @@ pub(super) fn with_largest<T>(largest: &mut usize, run: impl FnOnce() -> T) -> T
 /// Parameters for quinn's binary search. quinn probes the midpoint between the largest confirmed size and the upper bound. Once the
 /// midpoint is less than `step` away, quinn probes the bound itself if that is at least `step` away, and stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MtuDiscovery {
+pub(crate) struct MtuDiscovery {
     /// The initial packet size, used until a larger one is confirmed.
     first: u16,
     largest: u16,
@@ -62,13 +62,20 @@ pub(super) struct MtuDiscovery {
 impl MtuDiscovery {
     /// The parameters for a server that listens on `own`. If that is a loopback address, no packet leaves the machine. Servers on one
     /// machine that listen on all addresses use the network's sizes.
-    pub(super) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
+    pub(crate) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
         if own.is_loopback() {
             // The first response may be three times the size of the 1,200-byte initial packet. From there, one step reaches the 6,500 bytes
             // that older versions accept, and `NETWORK_BYTES`.
             return Self { first: 3_600, largest: LOOPBACK_BYTES, step: 2_800, accepted: LOOPBACK_BYTES };
         }
         Self::up_to(mtu)
+    }
+
+    /// The parameters that roomcast's own tests ask for: with `TEST_ROOMCAST_MTU=1500`, servers on loopback use Ethernet's packet sizes. A
+    /// peer cannot send larger ones either, so this also holds for a released version.
+    pub(crate) fn of_tests() -> Option<Self> {
+        let discovery = Self::up_to(Some(std::env::var("TEST_ROOMCAST_MTU").ok()?.parse().ok()?));
+        Some(Self { accepted: discovery.largest, ..discovery })
     }
 
     /// The parameters for an interface MTU of `mtu` bytes, including headers. `mtu` is `None` if it is unknown.

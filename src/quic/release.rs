@@ -82,7 +82,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_with_a_poller_is_not_released() {
-        let socket = async_socket(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        let socket = std::net::UdpSocket::bind(("127.0.0.1", crate::tests::reserve_ports())).unwrap();
+        let socket = async_socket(socket).unwrap();
         let addr = socket.local_addr().unwrap();
         let (release, socket) = Release::track(socket);
         let poller = socket.create_io_poller();

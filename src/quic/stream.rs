@@ -55,7 +55,7 @@ mod tests {
     use crate::quic::endpoint::QuicConfig;
     use crate::quic::tls::tests::linked;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unfinished_stream_is_reset_on_drop() {
         let (_nodes, [dialed, accepted]) = linked(&QuicConfig::default()).await;
         for is_whole in [false, true] {

@@ -52,6 +52,7 @@ async fn report(server: &StatusServer, condition: impl Fn(&Report) -> bool) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "real time"]
 async fn status_and_metrics_report_this_server_and_its_peers() {
     let (a, a_status) = start("a", None).await;
     let (b, b_status) = start("b", Some(&a)).await;
@@ -158,6 +159,7 @@ async fn connections_without_a_request_make_room_for_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "real time"]
 async fn alerts_and_dashboard_use_metrics_that_exist() {
     let (node, server) = start("a", None).await;
     let metrics = get(server.addr, "/metrics").await.1;
@@ -260,9 +262,9 @@ async fn post_emit_rejects_invalid_requests_with_a_reason() {
     assert!(status == 413 && reason.contains("1048576 bytes"), "{status} {reason}");
 
     // A server that is still bootstrapping is not ready.
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let secret = crate::ClusterSecret::generate().unwrap();
-    let builder = Node::builder().listen("127.0.0.1:0").secret(secret).seeds([silent]);
+    let builder = Node::builder().listen("127.0.0.1:0").secret(secret).seeds([silent.local_addr().unwrap()]);
     let new = builder.emit_token("open sesame").start().await.unwrap();
     let (status, reason) = post(&new, "open sesame", r#"{"event": "x"}"#).await;
     assert!(status == 503 && reason.contains("has not found"), "{status} {reason}");

@@ -1,28 +1,62 @@
 //! Checks three source code rules: a module uses only modules of lower layers, imports have no cycles, and a file whose documentation
-//! says "(pure)" uses no clocks, sockets or tasks. Also provides the driver for randomized tests.
+//! says "(pure)" uses no clocks, sockets or tasks. Also provides what unit tests share: seeds, ports, logs and a [`simulation`].
 
 #[cfg(feature = "socketioxide")]
 mod recorded;
+pub(crate) mod simulation;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
 use arbtest::arbitrary::{Result, Unstructured};
 use arbtest::arbtest;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
-/// Runs a test `count` times, each time with new random bytes. A failed run prints its seed, and `ARBTEST_SEED=0x... cargo test NAME`
-/// repeats it.
+/// Runs a test `count` times, each time with other random bytes. The seeds are fixed, unless `TEST_NIGHTLY=1` is set. A failed run prints its
+/// seed, and `ARBTEST_SEED=0x... cargo test NAME` repeats it.
 #[expect(clippy::disallowed_methods, reason = "the seed is printed")]
 pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> Result<()>) {
     if env::var_os("ARBTEST_SEED").is_some() {
         return arbtest(test).run();
     }
+    let is_nightly = env::var("TEST_NIGHTLY").as_deref() == Ok("1");
+    let mut seeds = StdRng::seed_from_u64(if is_nightly { rand::random() } else { 1 });
     for _ in 0..count {
         // The upper half is the random seed, which must not be 0. The lower half is the number of random bytes.
-        let seed = u64::from(rand::random::<u32>().max(1)) << 32 | 4_096;
+        let seed = u64::from(seeds.random::<u32>().max(1)) << 32 | 4_096;
         arbtest(&mut test).seed(seed).run();
     }
+}
+
+/// The first of 99 free ports that no other test gets, for a test that releases a port and binds it again. The system never assigns them,
+/// and all test processes claim them as `src/nodejs/tests/ports.mjs` does.
+pub(crate) fn reserve_ports() -> u16 {
+    let is_free =
+        |port| UdpSocket::bind(("0.0.0.0", port)).is_ok() && TcpListener::bind(("0.0.0.0", port)).is_ok();
+    for block in (10_000..32_000).step_by(100) {
+        if let Ok(claim) = UdpSocket::bind(("127.0.0.1", block))
+            && (block + 1..block + 100).all(is_free)
+        {
+            std::mem::forget(claim);
+            return block + 1;
+        }
+    }
+    panic!("no block of ports is free");
+}
+
+/// What this thread logs while a future runs.
+pub(crate) async fn log_of(future: impl Future) -> String {
+    // With a single subscriber, tracing lets the first thread that reaches an event decide for all threads whether it is enabled.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let (reader, writer) = io::pipe().unwrap();
+    let log = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.try_clone().unwrap());
+    let guard = tracing::subscriber::set_default(log.finish());
+    future.await;
+    drop(guard);
+    io::read_to_string(reader).unwrap()
 }
 
 /// The module layers, lowest first. Modules of the same layer do not use each other.

@@ -82,9 +82,9 @@ async fn claim(node: &Node, worker: Option<&Worker>, settle_time: Duration) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::forwarding::tests::simulate;
     use crate::quic::fake_network::LATENCY;
     use crate::quic::wire::recorded::Recording;
+    use crate::tests::simulation::simulate;
 
     #[test]
     fn a_server_that_only_the_member_list_still_shows_is_no_heir() {

@@ -266,233 +266,244 @@ mod tests {
     use axum::serve::ListenerExt;
     use hyper::client::conn::http1::handshake;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::connections::Connections;
-    use crate::engine::forwarding::tests::two;
     use crate::quic::endpoint::MAX_FORWARDED;
+    use crate::quic::fake_network::LATENCY;
+    use crate::tests::simulation::{Port, listen, simulate};
     use crate::{Node, any_server};
 
-    async fn serve(node: &Node, app: Router) -> (SocketAddr, Connections) {
+    fn serve(node: &Node, app: Router) -> (Port, Connections) {
         let app = app.layer(any_server(node)).into_make_service_with_connect_info::<SocketAddr>();
-        let (listener, connections) =
-            (TcpListener::bind("127.0.0.1:0").await.unwrap(), Connections::of(node));
-        let addr = listener.local_addr().unwrap();
+        let (listener, port) = listen();
+        let connections = Connections::of(node);
         let listener = connections.listener(listener).tap_io(|_| {});
         tokio::spawn(async move { axum::serve(listener, app).await });
-        (addr, connections)
+        (port, connections)
     }
 
-    #[tokio::test]
-    async fn forwarded_requests_end_with_their_clients_and_are_limited() {
-        let [a, b] = two().await;
-        let (_, on_a) = serve(&a, Router::new().fallback(std::future::pending::<()>)).await;
-        let (addr, on_b) = serve(&b, Router::new().fallback(async || StatusCode::BAD_REQUEST)).await;
-        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
-        let request = format!("GET /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\n\r\n");
-        let send = async || {
-            let mut client = TcpStream::connect(addr).await.unwrap();
-            client.write_all(request.as_bytes()).await.unwrap();
-            client
-        };
-        let peer = &b.engine().router.peers()[0];
-        let streams = || MAX_FORWARDED as usize - peer.forwarding_permits.available_permits();
-        let until = async |clients: usize| {
-            while [on_a.count(), on_b.count(), streams()] != [clients; 3] {
-                tokio::time::sleep(Duration::from_millis(5)).await;
+    #[test]
+    fn forwarded_requests_end_with_their_clients_and_are_limited() {
+        simulate(async |_, [a, b]| {
+            let (_, on_a) = serve(&a, Router::new().fallback(std::future::pending::<()>));
+            let (port, on_b) = serve(&b, Router::new().fallback(async || StatusCode::BAD_REQUEST));
+            let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
+            let request = format!("GET /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\n\r\n");
+            let send = async || {
+                let mut client = port.connect();
+                client.write_all(request.as_bytes()).await.unwrap();
+                client
+            };
+            let peer = &b.engine().router.peers()[0];
+            let streams = || MAX_FORWARDED as usize - peer.forwarding_permits.available_permits();
+            let until = async |clients: usize| {
+                while [on_a.count(), on_b.count(), streams()] != [clients; 3] {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            let mut clients = Vec::new();
+            for _ in 0..50 {
+                clients.push(send().await);
             }
-        };
-        let mut clients = Vec::new();
-        for _ in 0..50 {
-            clients.push(send().await);
-        }
-        until(50).await;
-        drop(clients);
-        until(0).await;
+            until(50).await;
+            drop(clients);
+            until(0).await;
 
-        let all = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
-        let mut response = [0; 12];
-        send().await.read_exact(&mut response).await.unwrap();
-        assert_eq!(&response, b"HTTP/1.1 400", "the response of this server to an unknown session");
-        drop(all);
-        let failed = &b.engine().router.counters.forwarding_failures;
-        assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
+            let all = Arc::clone(&peer.forwarding_permits).acquire_many_owned(MAX_FORWARDED).await.unwrap();
+            let mut response = [0; 12];
+            send().await.read_exact(&mut response).await.unwrap();
+            assert_eq!(&response, b"HTTP/1.1 400", "the response of this server to an unknown session");
+            drop(all);
+            let failed = &b.engine().router.counters.forwarding_failures;
+            assert_eq!(failed.load(std::sync::atomic::Ordering::Relaxed), 1);
+        });
     }
 
-    #[tokio::test]
-    async fn a_post_is_forwarded_even_if_its_client_disconnects_before_the_response() {
-        let [a, b] = two().await;
-        let (received, mut bodies) = tokio::sync::mpsc::unbounded_channel();
-        let app = Router::new().fallback(async move |body: String| received.send(body).unwrap());
-        serve(&a, app).await;
-        let (addr, _) = serve(&b, Router::new()).await;
-        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
-        for number in 0..20 {
-            let mut client = TcpStream::connect(addr).await.unwrap();
+    #[test]
+    fn a_post_is_forwarded_even_if_its_client_disconnects_before_the_response() {
+        simulate(async |_, [a, b]| {
+            let (received, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+            let app = Router::new().fallback(async move |body: String| received.send(body).unwrap());
+            serve(&a, app);
+            let (port, _) = serve(&b, Router::new());
+            let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
+            // The request has reached the layer by then, but not the owner.
+            let disconnect = async |client| {
+                sleep(LATENCY / 2).await;
+                drop(client);
+            };
+            for number in 0..20 {
+                let mut client = port.connect();
+                let request = format!(
+                    "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n{number:02}"
+                );
+                client.write_all(request.as_bytes()).await.unwrap();
+                disconnect(client).await;
+                assert_eq!(bodies.recv().await.unwrap(), format!("{number:02}"));
+            }
+
+            // An aborted request closes the session, as it would on the owner.
+            let mut client = port.connect();
             let request = format!(
-                "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n{number:02}"
+                "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n4"
             );
             client.write_all(request.as_bytes()).await.unwrap();
-            drop(client);
-            assert_eq!(bodies.recv().await.unwrap(), format!("{number:02}"));
-        }
-
-        // An aborted request closes the session, as it would on the owner.
-        let mut client = TcpStream::connect(addr).await.unwrap();
-        let request = format!(
-            "POST /?EIO=4&transport=polling&sid={id} HTTP/1.1\r\nHost: b\r\nContent-Length: 2\r\n\r\n4"
-        );
-        client.write_all(request.as_bytes()).await.unwrap();
-        drop(client);
-        assert_eq!(bodies.recv().await.unwrap(), "1");
-    }
-
-    #[tokio::test]
-    async fn requests_of_a_session_share_connections_to_its_server() {
-        let [a, b] = two().await;
-        // The client address is sent once per connection.
-        let handler = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
-            ([("keep-alive", "timeout=5")], format!("{client} {body}"))
-        };
-        let (_, on_a) = serve(&a, Router::new().fallback(handler)).await;
-        let (addr, _) = serve(&b, Router::new()).await;
-        let mut clients = HashSet::new();
-        for number in 0..12 {
-            let id = a.forwarder().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
-            let method = ["GET", "POST"][number / 2 % 2];
-            let request = format!(
-                "{method} /?EIO=4&transport=polling&t=a{number}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
-            );
-            let (mut tcp, mut response) = (TcpStream::connect(addr).await.unwrap(), String::new());
-            tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_string(&mut response).await.unwrap();
-            let (client, body) = response.lines().last().unwrap().split_once(' ').unwrap();
-            assert_eq!(body, format!("{number:02}"));
-            assert!(
-                !response.contains("timeout=5"),
-                "only for the connection between the servers: {response}"
-            );
-            clients.insert(client.to_owned());
-        }
-        assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
-        let forwarder = &b.engine().router.counters.forwarded;
-        assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 12);
-    }
-
-    #[tokio::test]
-    async fn an_unsent_request_is_retried_on_a_new_connection() {
-        let [a, b] = two().await;
-        serve(&a, Router::new().fallback(async |body: String| body)).await;
-        let (own, id) = (any_server(&b), a.forwarder().name("AAAAAAAAAAAAAAAA"));
-        let (near, far) = duplex(64);
-        let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
-        tokio::spawn(driver);
-        while !connection.is_ready() {
-            tokio::task::yield_now().await;
-        }
-        b.forwarder().pool.keep((id.clone(), None, Method::POST), connection);
-        // When the request is sent, no task has noticed yet that the connection is closed.
-        drop(far);
-        let request = Request::post("/").body(Body::from("hello")).unwrap();
-        let response = own.forward(a.forwarder().owner(), id, request).await.unwrap();
-        assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
-    }
-
-    #[tokio::test]
-    async fn a_duplicate_poll_closes_the_session() {
-        let [a, b] = two().await;
-        let received = Arc::new(parking_lot::Mutex::new(Vec::new()));
-        let bodies = Arc::clone(&received);
-        let app = Router::new().fallback(async move |method: Method, body: String| {
-            bodies.lock().push(format!("{method} {body}"));
+            disconnect(client).await;
+            assert_eq!(bodies.recv().await.unwrap(), "1");
         });
-        let (on_a, _) = serve(&a, app).await;
-        let (on_b, _) = serve(&b, Router::new()).await;
-        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
-        // The response to the third request was lost.
-        for (addr, method, text) in
-            [(on_b, "GET", "t1"), (on_a, "POST", "t1"), (on_b, "GET", "t2"), (on_a, "GET", "t2")]
-        {
-            let request = format!(
-                "{method} /?EIO=4&transport=polling&t={text}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n"
-            );
-            let (mut tcp, mut response) = (TcpStream::connect(addr).await.unwrap(), String::new());
-            tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_string(&mut response).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        assert_eq!(*received.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
     }
 
-    #[tokio::test]
-    async fn a_poll_without_a_token_closes_the_session_if_the_previous_response_was_not_passed_on() {
-        let [a, b] = two().await;
-        let closes = Arc::new(parking_lot::Mutex::new(0));
-        let counter = Arc::clone(&closes);
-        let app = Router::new().fallback(async move |uri: Uri, body: String| {
-            *counter.lock() += usize::from(body == "1");
-            ([(CONNECTION, if uri.path() == "/last" { "close" } else { "keep-alive" })], "6")
+    #[test]
+    fn requests_of_a_session_share_connections_to_its_server() {
+        simulate(async |_, [a, b]| {
+            // The client address is sent once per connection.
+            let handler = async |ConnectInfo(client): ConnectInfo<SocketAddr>, body: String| {
+                ([("keep-alive", "timeout=5")], format!("{client} {body}"))
+            };
+            let (_, on_a) = serve(&a, Router::new().fallback(handler));
+            let (port, _) = serve(&b, Router::new());
+            let mut clients = HashSet::new();
+            for number in 0..12 {
+                let id = a.forwarder().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
+                let method = ["GET", "POST"][number / 2 % 2];
+                let request = format!(
+                    "{method} /?EIO=4&transport=polling&t=a{number}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{number:02}"
+                );
+                let (mut tcp, mut response) = (port.connect(), String::new());
+                tcp.write_all(request.as_bytes()).await.unwrap();
+                tcp.read_to_string(&mut response).await.unwrap();
+                let (client, body) = response.lines().last().unwrap().split_once(' ').unwrap();
+                assert_eq!(body, format!("{number:02}"));
+                assert!(
+                    !response.contains("timeout=5"),
+                    "only for the connection between the servers: {response}"
+                );
+                clients.insert(client.to_owned());
+            }
+            assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
+            let forwarder = &b.engine().router.counters.forwarded;
+            assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 12);
         });
-        let (on_a, _) = serve(&a, app).await;
-        let (on_b, _) = serve(&b, Router::new()).await;
-        let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
-        let uri = |path: &str| format!("{path}?EIO=4&transport=polling&sid={id}");
-        let poll = async |addr: SocketAddr, path: &str| {
-            let request = format!("GET {} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n", uri(path));
-            let mut tcp = TcpStream::connect(addr).await.unwrap();
-            tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_string(&mut String::new()).await.unwrap();
-        };
-        for (addr, path) in [(on_b, "/"), (on_b, "/"), (on_a, "/"), (on_b, "/last"), (on_a, "/")] {
-            poll(addr, path).await;
-        }
-        assert_eq!(*closes.lock(), 0);
-
-        let request = Request::get(uri("/")).body(Body::empty()).unwrap();
-        let held = any_server(&b).forward(a.forwarder().owner(), id.clone(), request).await.unwrap();
-        poll(on_a, "/").await;
-        assert_eq!(*closes.lock(), 1);
-        drop(held);
     }
 
-    #[tokio::test]
-    async fn forwarding_works_in_a_nested_router_and_around_compression() {
-        let [a, b] = two().await;
-        let compresses = async |headers: axum::http::HeaderMap| {
-            let is_readable = !headers.contains_key(ACCEPT_ENCODING);
-            let body =
-                if is_readable { r#"0{"sid":"AAAAAAAAAAAAAAAA","upgrades":[]}"# } else { "\u{1f}\u{8b}" };
-            ([(CONTENT_LENGTH, body.len())], body)
-        };
-        let mut servers = Vec::new();
-        for node in [&a, &b] {
-            let app = Router::new().fallback(compresses).layer(any_server(node));
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            servers.push(listener.local_addr().unwrap());
-            let listener = Connections::of(node).listener(listener);
-            let app = Router::new().nest_service("/api", app);
-            tokio::spawn(async move { axum::serve(listener, app).await });
-        }
-        let send = async |server: SocketAddr, query: &str| {
-            let request = format!(
-                "GET /api/socket.io/?EIO=4&transport=polling{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n"
+    #[test]
+    fn an_unsent_request_is_retried_on_a_new_connection() {
+        simulate(async |_, [a, b]| {
+            serve(&a, Router::new().fallback(async |body: String| body));
+            let (own, id) = (any_server(&b), a.forwarder().name("AAAAAAAAAAAAAAAA"));
+            let (near, far) = duplex(64);
+            let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
+            tokio::spawn(driver);
+            while !connection.is_ready() {
+                tokio::task::yield_now().await;
+            }
+            b.forwarder().pool.keep((id.clone(), None, Method::POST), connection);
+            // When the request is sent, no task has noticed yet that the connection is closed.
+            drop(far);
+            let request = Request::post("/").body(Body::from("hello")).unwrap();
+            let response = own.forward(a.forwarder().owner(), id, request).await.unwrap();
+            assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
+        });
+    }
+
+    #[test]
+    fn a_duplicate_poll_closes_the_session() {
+        simulate(async |_, [a, b]| {
+            let received = Arc::new(parking_lot::Mutex::new(Vec::new()));
+            let bodies = Arc::clone(&received);
+            let app = Router::new().fallback(async move |method: Method, body: String| {
+                bodies.lock().push(format!("{method} {body}"));
+            });
+            let (on_a, _) = serve(&a, app);
+            let (on_b, _) = serve(&b, Router::new());
+            let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
+            // The response to the third request was lost.
+            for (port, method, text) in
+                [(&on_b, "GET", "t1"), (&on_a, "POST", "t1"), (&on_b, "GET", "t2"), (&on_a, "GET", "t2")]
+            {
+                let request = format!(
+                    "{method} /?EIO=4&transport=polling&t={text}&sid={id} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n"
+                );
+                let (mut tcp, mut response) = (port.connect(), String::new());
+                tcp.write_all(request.as_bytes()).await.unwrap();
+                tcp.read_to_string(&mut response).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(*received.lock(), ["GET ", "POST ", "GET ", "POST 1", "GET "]);
+        });
+    }
+
+    #[test]
+    fn a_poll_without_a_token_closes_the_session_if_the_previous_response_was_not_passed_on() {
+        simulate(async |_, [a, b]| {
+            let closes = Arc::new(parking_lot::Mutex::new(0));
+            let counter = Arc::clone(&closes);
+            let app = Router::new().fallback(async move |uri: Uri, body: String| {
+                *counter.lock() += usize::from(body == "1");
+                ([(CONNECTION, if uri.path() == "/last" { "close" } else { "keep-alive" })], "6")
+            });
+            let (on_a, _) = serve(&a, app);
+            let (on_b, _) = serve(&b, Router::new());
+            let id = a.forwarder().name("AAAAAAAAAAAAAAAA");
+            let uri = |path: &str| format!("{path}?EIO=4&transport=polling&sid={id}");
+            let poll = async |port: &Port, path: &str| {
+                let request = format!("GET {} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n", uri(path));
+                let mut tcp = port.connect();
+                tcp.write_all(request.as_bytes()).await.unwrap();
+                tcp.read_to_string(&mut String::new()).await.unwrap();
+            };
+            for (port, path) in [(&on_b, "/"), (&on_b, "/"), (&on_a, "/"), (&on_b, "/last"), (&on_a, "/")] {
+                poll(port, path).await;
+            }
+            assert_eq!(*closes.lock(), 0);
+
+            let request = Request::get(uri("/")).body(Body::empty()).unwrap();
+            let held = any_server(&b).forward(a.forwarder().owner(), id.clone(), request).await.unwrap();
+            poll(&on_a, "/").await;
+            assert_eq!(*closes.lock(), 1);
+            drop(held);
+        });
+    }
+
+    #[test]
+    fn forwarding_works_in_a_nested_router_and_around_compression() {
+        simulate(async |_, [a, b]| {
+            let compresses = async |headers: axum::http::HeaderMap| {
+                let is_readable = !headers.contains_key(ACCEPT_ENCODING);
+                let body =
+                    if is_readable { r#"0{"sid":"AAAAAAAAAAAAAAAA","upgrades":[]}"# } else { "\u{1f}\u{8b}" };
+                ([(CONTENT_LENGTH, body.len())], body)
+            };
+            let mut servers = Vec::new();
+            for node in [&a, &b] {
+                let app = Router::new().fallback(compresses).layer(any_server(node));
+                let (listener, port) = listen();
+                servers.push(port);
+                let listener = Connections::of(node).listener(listener);
+                let app = Router::new().nest_service("/api", app);
+                tokio::spawn(async move { axum::serve(listener, app).await });
+            }
+            let send = async |server: &Port, query: &str| {
+                let request = format!(
+                    "GET /api/socket.io/?EIO=4&transport=polling{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n"
+                );
+                let (mut tcp, mut response) = (server.connect(), Vec::new());
+                tcp.write_all(request.as_bytes()).await.unwrap();
+                tcp.read_to_end(&mut response).await.unwrap();
+                String::from_utf8_lossy(&response).into_owned()
+            };
+            let response = send(&servers[0], "").await;
+            let id = response.split('"').nth(3).unwrap();
+            assert_eq!(
+                a.forwarder().ids.read(id).map(|(session, _)| session),
+                Some("AAAAAAAAAAAAAAAA"),
+                "{response}"
             );
-            let (mut tcp, mut response) = (TcpStream::connect(server).await.unwrap(), Vec::new());
-            tcp.write_all(request.as_bytes()).await.unwrap();
-            tcp.read_to_end(&mut response).await.unwrap();
-            String::from_utf8_lossy(&response).into_owned()
-        };
-        let response = send(servers[0], "").await;
-        let id = response.split('"').nth(3).unwrap();
-        assert_eq!(
-            a.forwarder().ids.read(id).map(|(session, _)| session),
-            Some("AAAAAAAAAAAAAAAA"),
-            "{response}"
-        );
-        let response = send(servers[1], &format!("&sid={id}")).await;
-        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-        let forwarder = &b.engine().router.counters.forwarded;
-        assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 1);
+            let response = send(&servers[1], &format!("&sid={id}")).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+            let forwarder = &b.engine().router.counters.forwarded;
+            assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 1);
+        });
     }
 }

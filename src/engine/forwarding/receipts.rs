@@ -105,7 +105,7 @@ mod tests {
         (confirm_when_written(response), Box::pin(is_confirmed))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_response_is_confirmed_when_its_first_chunk_is_released() {
         let (response, mut is_confirmed) = response();
         let mut body = response.into_body();
@@ -119,7 +119,7 @@ mod tests {
         assert!(is_confirmed.await);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_response_that_is_never_sent_is_lost() {
         let (response, is_confirmed) = response();
         drop(response);

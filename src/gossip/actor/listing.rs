@@ -118,7 +118,8 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::{ClusterSecret, Node, Resolver};
+    use crate::Resolver;
+    use crate::tests::simulation::{server, simulate};
 
     /// Fails while it has no address.
     #[derive(Default)]
@@ -131,20 +132,22 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn the_router_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
-        let dns = Arc::new(Dns::default());
-        let builder = Node::builder().listen("127.0.0.1:0").secret(ClusterSecret::generate().unwrap());
-        let builder = builder.seeds(["peers:1"]).resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
-        let node = builder.start().await.unwrap();
-        let router = &node.engine().router;
-        let began_ms = || router.all_listed_linked_ms.load(Ordering::Relaxed);
-        for answer in [Some(node.local_addr()), None] {
-            *dns.0.lock() = answer;
-            while (began_ms() > 0) != answer.is_some() {
-                sleep(Duration::from_millis(20)).await;
+    #[test]
+    fn the_router_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
+        simulate(async |network, []| {
+            let dns = Arc::new(Dns::default());
+            let builder =
+                server(&network, 1).seeds(["peers:1"]).resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
+            let node = builder.start().await.unwrap();
+            let router = &node.engine().router;
+            let began_ms = || router.all_listed_linked_ms.load(Ordering::Relaxed);
+            for answer in [Some(node.local_addr()), None] {
+                *dns.0.lock() = answer;
+                while (began_ms() > 0) != answer.is_some() {
+                    sleep(Duration::from_millis(20)).await;
+                }
+                assert!(began_ms() <= router.clock.now_ms());
             }
-            assert!(began_ms() <= router.clock.now_ms());
-        }
+        });
     }
 }

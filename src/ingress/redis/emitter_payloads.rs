@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn arbitrary_bytes_decode_to_a_command_or_an_error() {
-        arbtest::arbtest(|random| {
+        crate::tests::cases(1_000, |random| {
             let (channel, message) = (random.arbitrary::<&str>()?, random.arbitrary::<&[u8]>()?);
             let _ = (
                 decode_publish(channel, message),

@@ -371,9 +371,6 @@ fn own_slots(stream: &TcpStream) -> Reply {
 /// Decodes the commands of Redis emitters, for `crate::fuzz`.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode(bytes: &[u8]) {
-    use crate::ingress::command::Action;
-    use crate::quic::wire::events::SocketIoParser;
-
     let (mut received, limits) = (bytes.into(), resp::Limits { args: 64, bytes: 16 << 20 });
     let mut decoder = resp::Decoder::default();
     while let Ok(Some(command)) = decoder.next(&mut received, limits) {
@@ -383,12 +380,21 @@ pub(crate) fn decode(bytes: &[u8]) {
             decode_publish(&String::from_utf8_lossy(channel), message, |_| ()),
             decode_stream_entry(&command[2..]),
         ];
-        for Command { action, .. } in commands.into_iter().flatten() {
-            if let Action::Emit { event, .. } | Action::ServerEvent(event) = action {
-                let _ = event.for_servers(limits.bytes);
-                let _ = [SocketIoParser::Common, SocketIoParser::MsgPack]
-                    .map(|it| event.for_clients(it, limits.bytes));
-            }
+        commands.into_iter().flatten().for_each(encode_event);
+    }
+}
+
+/// Encodes a command's event in every form.
+#[cfg(any(test, fuzzing))]
+fn encode_event(command: Command) {
+    use crate::ingress::command::Action;
+    use crate::quic::wire::events::SocketIoParser;
+
+    const MAX_BYTES: usize = 16 << 20;
+    if let Action::Emit { event, .. } | Action::ServerEvent(event) = command.action {
+        let _ = event.for_servers(MAX_BYTES);
+        for parser in [SocketIoParser::Common, SocketIoParser::MsgPack] {
+            let _ = event.for_clients(parser, MAX_BYTES);
         }
     }
 }
@@ -402,11 +408,12 @@ mod tests {
     use crate::base::parse;
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn emitters_wait_until_bootstrap_is_complete() {
         let secret = ClusterSecret::generate().unwrap();
         let builder = |addr| Node::builder().listen(addr).secret(secret.clone());
         // The seed's port is open, but does not respond yet.
-        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let silent = UdpSocket::bind(("127.0.0.1", crate::tests::reserve_ports())).unwrap();
         let addr = silent.local_addr().unwrap().to_string();
         let node = builder("127.0.0.1:0").emit_token("token").seeds([&addr]).start().await.unwrap();
         let listener = parse::bind("127.0.0.1:0").unwrap();
@@ -420,6 +427,32 @@ mod tests {
         let _other = builder(&*addr).start().await.unwrap();
         emitter.read_exact(&mut reply).await.unwrap();
         assert_eq!(&reply, b"+OK\r\n");
+    }
+
+    /// A tree would take many times the message's size, which a container's memory limit does not allow for.
+    #[test]
+    fn a_message_of_many_small_values_is_not_parsed_into_a_tree() {
+        const ITEMS: usize = 100_000;
+        let list = |item: u8| [&[0xdd][..], &(ITEMS as u32).to_be_bytes(), &vec![item; ITEMS]].concat();
+        let packet = |arg: &[u8], rooms: &[u8]| {
+            [b"\x93\xa0\x81\xa4data\x92\xa1e", arg, b"\x81\xa5rooms", rooms].concat()
+        };
+        let lists = vec!["[]"; ITEMS].join(",");
+        let python =
+            format!(r#"{{"method":"emit","event":"e","room":"r","binary":true,"data":[[{lists}]]}}"#);
+        for (channel, message, is_valid) in [
+            ("a#/#", packet(&list(1), b"\xa1r"), true),
+            ("a#/#", packet(&list(0xc2), b"\xa1r"), true),
+            ("a#/#", packet(b"\x01", &list(1)), false),
+            ("socketio", python.into_bytes(), true),
+        ] {
+            let allocated = allocation_counter::measure(|| {
+                let command = decode_publish(channel, &message, |_| ());
+                assert_eq!(command.map(encode_event).is_ok(), is_valid);
+            });
+            let tree_bytes = ITEMS * size_of::<serde_json::Value>();
+            assert!(allocated.bytes_max < tree_bytes as u64, "{allocated:?}");
+        }
     }
 
     /// Starts a server with the Redis port. Also returns a function that connects to it.

@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn any_bytes_are_commands_or_an_error() {
-        arbtest::arbtest(|random| {
+        crate::tests::cases(1_000, |random| {
             let mut received = BytesMut::from(random.arbitrary::<&[u8]>()?);
             let mut decoder = Decoder::default();
             while decoder.next(&mut received, LIMITS).is_ok_and(|command| command.is_some()) {}

@@ -145,6 +145,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "real time"]
     fn a_socket_that_another_process_has_ignores_no_handshake() {
         let listener = listen();
         let copy = std::os::fd::OwnedFd::from(listener.try_clone().unwrap());

@@ -336,8 +336,8 @@ mod tests {
     #[tokio::test]
     async fn close_ends_the_oldest_connections_first() {
         let connections = Connections::new();
-        let mut listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let addr = listener.local_addr().unwrap();
+        let addr = ("127.0.0.1", crate::tests::reserve_ports());
+        let mut listener = connections.listener(TcpListener::bind(addr).await.unwrap());
         let (mut near, mut far) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             near.push(TcpStream::connect(addr).await.unwrap());
@@ -389,12 +389,9 @@ mod tests {
         let _client = chat.connect(|_| ());
         tokio::time::pause();
         let warns = async |connections: Connections| {
-            let (reader, writer) = io::pipe().unwrap();
-            let log = tracing_subscriber::fmt().with_writer(move || writer.try_clone().unwrap());
-            let guard = tracing::subscriber::set_default(log.finish());
-            connections.close_in_slices(&node).await;
-            drop(guard);
-            io::read_to_string(reader).unwrap().contains("has never tracked a connection")
+            crate::tests::log_of(connections.close_in_slices(&node))
+                .await
+                .contains("has never tracked a connection")
         };
         assert!(warns(Connections::of(&node)).await);
         let used = Connections::of(&node);

@@ -161,7 +161,7 @@ mod tests {
         (line, turns)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn busy_connections_write_in_order_and_a_quiet_one_passes_them() {
         let ((line, mut turns), one) = (line(3), queued(1));
         assert!(may_write(&mut Turn::Quiet, &line, &one));
@@ -173,7 +173,7 @@ mod tests {
         assert!(may_write(&mut turns[0], &line, &one) && !may_write(&mut turns[1], &line, &one));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_does_not_wait_while_its_queue_fills_up() {
         let ((line, _ahead), backlog, mut turn) = (line(3), queued(CAPACITY / 4 - 1), Turn::Quiet);
         assert!(!may_write(&mut turn, &line, &backlog));
@@ -182,7 +182,7 @@ mod tests {
         assert!(may_write(&mut turn, &line, &backlog) && may_write(&mut Turn::Busy, &line, &backlog));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn connections_that_end_in_the_line_hold_nobody_up() {
         let (line, one) = (Line::default(), queued(1));
         for _ in 0..2 {

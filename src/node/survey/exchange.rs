@@ -178,30 +178,27 @@ fn count_drop(engine: &Engine) {
 mod tests {
     use super::*;
     use crate::node::survey::ClusterReport;
-    use crate::quic::tls::ClusterSecret;
+    use crate::tests::simulation::simulate;
 
-    #[tokio::test]
-    async fn malformed_messages_and_those_over_the_limit_are_counted_and_end_no_link() {
-        let secret = ClusterSecret::generate().unwrap();
-        let builder = |id: &str| Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
-        let a = builder("a").start().await.unwrap();
-        let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
-        b.ready().await;
-        let drops = |node: &Node| node.engine().router.counters.survey_drops.load(Ordering::Relaxed);
-        let peer = linked_peer(b.engine(), "a").unwrap();
-        let relayed_twice = r#"{"survey":1,"from":"c","to":"b","digest":1}"#;
-        for bytes in ["no JSON", relayed_twice] {
-            assert!(a.inner.surveys.exchange.receive(a.engine(), &peer, bytes.as_bytes()).is_none());
-        }
-        assert_eq!(drops(&a), 2);
-        assert_eq!(peer.link().unwrap().send_survey(vec![b' '; 1 << 20].into()).await, None);
+    #[test]
+    fn malformed_messages_and_those_over_the_limit_are_counted_and_end_no_link() {
+        simulate(async |_, [a, b]| {
+            let drops = |node: &Node| node.engine().router.counters.survey_drops.load(Ordering::Relaxed);
+            let peer = linked_peer(b.engine(), "host-1").unwrap();
+            let relayed_twice = r#"{"survey":1,"from":"c","to":"host-2","digest":1}"#;
+            for bytes in ["no JSON", relayed_twice] {
+                assert!(a.inner.surveys.exchange.receive(a.engine(), &peer, bytes.as_bytes()).is_none());
+            }
+            assert_eq!(drops(&a), 2);
+            assert_eq!(peer.link().unwrap().send_survey(vec![b' '; 1 << 20].into()).await, None);
 
-        // No task runs meanwhile, so all of them wait for a stream.
-        let query = b.inner.surveys.exchange.begin(b.engine(), 0);
-        (0..MAX_MESSAGES + 5).for_each(|_| query.send("a", "a"));
-        assert_eq!(drops(&b), 5);
-        while !ClusterReport::collect(&b).await.healthy {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            // No task runs meanwhile, so all of them wait for a stream.
+            let query = b.inner.surveys.exchange.begin(b.engine(), 0);
+            (0..MAX_MESSAGES + 5).for_each(|_| query.send("host-1", "host-1"));
+            assert_eq!(drops(&b), 5);
+            while !ClusterReport::collect(&b).await.healthy {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of links over a real QUIC connection, between servers without membership.
+//! Tests of links over a QUIC connection in virtual time, between servers without membership.
 
 use std::sync::atomic::Ordering;
 
@@ -26,6 +26,7 @@ use crate::quic::tls::ClusterName;
 use crate::quic::tls::tests::linked;
 use crate::quic::wire::extensions::{self, Extensions};
 use crate::quic::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_header};
+use crate::tests::simulation::simulate;
 
 const LONG: Duration = Duration::from_secs(20);
 /// Links do not end within this time, even if the other side is silent.
@@ -153,7 +154,7 @@ fn beginning() -> Vec<u8> {
 }
 
 /// Gossip and volatile messages go over the wire as in the released version, in both directions.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn streams_and_datagrams_match_the_released_version() {
     let recorded = |kind: &str| {
         let mut lines = include_str!("../../tests/recorded.txt").lines();
@@ -195,7 +196,7 @@ async fn streams_and_datagrams_match_the_released_version() {
 }
 
 /// Servers of older versions finish the stream of a volatile message that they abandon. This does not end the link.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_truncated_volatile_message_is_ignored() {
     let pair = Pair::new().await;
     let message = message(100_000);
@@ -218,7 +219,7 @@ async fn a_truncated_volatile_message_is_ignored() {
 }
 
 /// A datagram can overtake the stream.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_volatile_message_waits_for_earlier_frames() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
@@ -245,7 +246,7 @@ async fn a_volatile_message_waits_for_earlier_frames() {
 }
 
 /// Volatile messages and gossip have their own limits. Messages over a limit are dropped immediately.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn volatile_messages_have_a_limit_in_bytes() {
     let pair = Pair::new().await;
     let (link, large) = (pair.peers[0].link().unwrap(), message(1_000_000));
@@ -257,7 +258,7 @@ async fn volatile_messages_have_a_limit_in_bytes() {
 }
 
 /// A peer that abandons the link may end the stream before it sends the reason. The log must show this reason.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_close_reason_of_a_peer_that_stops_reading_is_reported() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
@@ -272,7 +273,7 @@ async fn the_close_reason_of_a_peer_that_stops_reading_is_reported() {
 }
 
 /// A link is paused while this server probes whether the other process has ended. Its messages would disturb the probe.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_paused_link_sends_only_heartbeats() {
     let Pair { hosts, peers, ends: [mut leaves, _stays], .. } = Pair::new().await;
     let link = peers[0].link().unwrap();
@@ -323,7 +324,7 @@ async fn only_broadcasts_wait_for_a_tick() {
 }
 
 /// An emitter of 0.1.0 sends a heartbeat every 500 ms. It ends its requests to a server that is silent for 1.8 s.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_server_responds_to_the_heartbeats_of_an_emitter() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let (host, id) = (server("a", 8, 8), NodeId::new("emitter").unwrap());
@@ -347,7 +348,7 @@ async fn the_server_responds_to_the_heartbeats_of_an_emitter() {
 }
 
 /// Such a frame would be neither sent nor counted as lost.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_has_left_queues_no_more_frames() {
     let Pair { hosts, peers, ends: [leaves, _stays], .. } = &mut Pair::new().await;
     hosts[0].leave();
@@ -358,7 +359,7 @@ async fn a_server_that_has_left_queues_no_more_frames() {
 }
 
 /// On a busy server, the end of the connection can arrive before the link has read the last messages.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn frames_received_before_a_close_are_delivered() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
@@ -376,12 +377,14 @@ async fn frames_received_before_a_close_are_delivered() {
 }
 
 /// A client has just joined a room, and the other server never acknowledges the barrier.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn held_messages_are_delivered_without_a_barrier_ack() {
     for link_ends in [false, true] {
         let (_endpoints, conns) = linked(&QuicConfig::default()).await;
         let hosts = [server("a", 8, 8), server("b", 8, 8)];
         let peers = Wire::new(&hosts[0], &hosts[1]).peers;
+        // The time 0 means that no room was opened.
+        sleep(Duration::from_millis(1)).await;
         hosts[1].rooms().adjust(RoomKey(1), 1, None);
         let (mut send, _recv) = conns[0].open_bi().await.unwrap();
         send.write_all(&[&beginning(), &message(10)[..]].concat()).await.unwrap();
@@ -415,7 +418,7 @@ impl actix::Handler<LinkChange> for Listener {
 
 #[test]
 fn a_link_that_is_replaced_at_the_last_moment_is_not_reported_as_down() {
-    actix::System::new().block_on(async {
+    simulate(async |_, []| {
         let (_endpoints, conns) = linked(&QuicConfig::default()).await;
         let (host, other) = (server("a", 8, 8), server("b", 8, 8));
         let [peer, _] = Wire::new(&host, &other).peers;
@@ -428,7 +431,6 @@ fn a_link_that_is_replaced_at_the_last_moment_is_not_reported_as_down() {
 
         let streams = conns[0].open_bi().await.unwrap();
         let new = established(Extensions::default(), &conns[0], streams, &host, &peer);
-        tokio::time::pause();
         actor
             .send(Ended { error: LinkError::Duplicate, was_useful: false, end: End::Unknown })
             .await

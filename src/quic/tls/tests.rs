@@ -1,17 +1,20 @@
-//! Handshakes between real endpoints on loopback.
+//! Handshakes between real endpoints, in virtual time.
 
-use std::net::Ipv4Addr;
+use std::cell::Cell;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quinn::{Connection, ConnectionError};
+use quinn::{AsyncUdpSocket, Connection, ConnectionError};
 use rcgen::{CertifiedIssuer, PublicKeyData};
 use tokio::time::timeout;
 
 use super::refused::{EXPIRED, NO_CERTIFICATE, OTHER_CLUSTER, OTHER_PROTOCOL, OTHER_SECRET};
 use super::*;
 use crate::quic::endpoint::{Endpoint, QuicConfig, async_socket, bind};
+use crate::quic::fake_network::Network;
+use crate::quic::mtu::MtuDiscovery;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const LONG: Duration = Duration::from_secs(20);
@@ -33,19 +36,29 @@ pub(crate) fn identity(text: &str, cluster: &str) -> Identity {
     Identity::from_secret(name(cluster), &secret(text), &[]).unwrap()
 }
 
-/// A server on loopback, with a certificate issued at `now`.
-fn node(identity: Identity, now: SystemTime) -> anyhow::Result<Endpoint> {
-    start(Ipv4Addr::LOCALHOST, identity, QuicConfig::default(), now)
+/// The socket of a further host in this test's in-memory network.
+fn new_host() -> Arc<dyn AsyncUdpSocket> {
+    thread_local! {
+        static NETWORK: Network = Network::default();
+        static HOSTS: Cell<u8> = const { Cell::new(0) };
+    }
+    HOSTS.set(HOSTS.get() + 1);
+    NETWORK.with(|network| network.socket(HOSTS.get()))
 }
 
-fn start(
-    listen: Ipv4Addr,
+/// A server with a certificate issued at `now`.
+fn node(identity: Identity, now: SystemTime) -> anyhow::Result<Endpoint> {
+    start(new_host(), identity, QuicConfig::default(), now)
+}
+
+pub(crate) fn start(
+    socket: Arc<dyn AsyncUdpSocket>,
     identity: Identity,
     config: QuicConfig,
     now: SystemTime,
 ) -> anyhow::Result<Endpoint> {
-    let socket = bind((listen, 0).into(), &config)?;
-    Endpoint::new(async_socket(socket)?, None, config, identity, true, now)
+    let discovery = MtuDiscovery::new(socket.local_addr()?.ip(), None);
+    Endpoint::new(socket, discovery, config, identity, true, now)
 }
 
 /// A server with a certificate from this secret, for this cluster.
@@ -58,7 +71,10 @@ type Outcome = Result<Connection, ConnectionError>;
 /// Dials from `a` to `b`. Returns the result on each side.
 async fn connect(a: &quinn::Endpoint, b: &Endpoint, cluster: &str) -> (Outcome, Outcome) {
     let b = b.quinn();
-    let to = (Ipv4Addr::LOCALHOST, b.local_addr().unwrap().port()).into();
+    let mut to: SocketAddr = b.local_addr().unwrap();
+    if to.ip().is_unspecified() {
+        to.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
     let dial = a.connect(to, &name(cluster).server_name()).unwrap();
     let accept = async { b.accept().await.unwrap().await };
     timeout(LONG, async { tokio::join!(dial, accept) }).await.expect("both handshakes finish")
@@ -66,13 +82,24 @@ async fn connect(a: &quinn::Endpoint, b: &Endpoint, cluster: &str) -> (Outcome, 
 
 /// Two connected servers of one cluster with these settings.
 pub(crate) async fn linked(config: &QuicConfig) -> ([Endpoint; 2], [Connection; 2]) {
-    linked_to(Ipv4Addr::LOCALHOST, config).await
+    link([new_host(), new_host()], config).await
 }
 
-/// The same, where the second one listens on this address.
-pub(crate) async fn linked_to(listen: Ipv4Addr, config: &QuicConfig) -> ([Endpoint; 2], [Connection; 2]) {
-    let nodes = [Ipv4Addr::LOCALHOST, listen]
-        .map(|listen| start(listen, identity("secret", "chat"), config.clone(), now()).unwrap());
+/// The same on real sockets, where the second one listens on this address.
+pub(crate) async fn linked_on_loopback(
+    listen: Ipv4Addr,
+    config: &QuicConfig,
+) -> ([Endpoint; 2], [Connection; 2]) {
+    let socket = |ip| async_socket(bind((ip, 0).into(), config).unwrap()).unwrap();
+    link([Ipv4Addr::LOCALHOST, listen].map(socket), config).await
+}
+
+async fn link(
+    sockets: [Arc<dyn AsyncUdpSocket>; 2],
+    config: &QuicConfig,
+) -> ([Endpoint; 2], [Connection; 2]) {
+    let nodes =
+        sockets.map(|socket| start(socket, identity("secret", "chat"), config.clone(), now()).unwrap());
     let (dialed, accepted) = connect(&nodes[0].quinn(), &nodes[1], "chat").await;
     (nodes, [dialed.unwrap(), accepted.unwrap()])
 }
@@ -111,21 +138,21 @@ fn peer_certificate(connection: &Connection) -> CertificateDer<'static> {
     chain[0].clone()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_of_one_cluster_connect() {
     connects(&of("one", "chat"), &of("one", "chat"), "chat").await;
     let longest = "x".repeat(63);
     connects(&of("one", &longest), &of("one", &longest), &longest).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_secret_is_refused() {
     refused(&of("one", "chat").quinn(), &of("two", "chat"), "chat", OTHER_SECRET).await;
     // The secret is checked before the name.
     refused(&of("one", "chat").quinn(), &of("two", "game"), "chat", OTHER_SECRET).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_cluster_is_refused() {
     refused(&of("one", "chat").quinn(), &of("one", "game"), "chat", OTHER_CLUSTER).await;
     let (chat, game) = (of("one", "chat"), of("one", "game"));
@@ -149,14 +176,20 @@ fn custom_dialler(protocol: &[u8], shows: Option<(Identity, SystemTime)>) -> qui
         _ => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![protocol.to_vec()];
-    let mut endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let mut endpoint = quinn::Endpoint::new_with_abstract_socket(
+        Default::default(),
+        None,
+        new_host(),
+        Arc::new(quinn::TokioRuntime),
+    )
+    .unwrap();
     endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(
         QuicClientConfig::try_from(config).unwrap(),
     )));
     endpoint
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_acceptor_verifies_the_dialler() {
     let node = of("one", "chat");
     refused(&custom_dialler(ALPN, None), &node, "chat", NO_CERTIFICATE).await;
@@ -170,7 +203,7 @@ async fn the_acceptor_verifies_the_dialler() {
     assert_eq!(verify_peer_name(&accepted, &name("chat")).unwrap_err().to_string(), OTHER_CLUSTER);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificates_outside_their_validity_period_are_refused() {
     let good = of("one", "chat");
     for wrong in [now() - 10 * DAY, now() + 10 * DAY] {
@@ -183,7 +216,7 @@ async fn certificates_outside_their_validity_period_are_refused() {
     connects(&good, &ahead, "chat").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_issued_while_the_clock_was_ahead_is_reissued() {
     let (good, ahead) = (of("one", "chat"), node(identity("one", "chat"), now() + DAY / 4).unwrap());
     refused(&good.quinn(), &ahead, "chat", EXPIRED).await;
@@ -192,7 +225,7 @@ async fn a_certificate_issued_while_the_clock_was_ahead_is_reissued() {
     assert!(!ahead.renew(now()).unwrap());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewed_certificate_counts_from_the_next_handshake() {
     let later = now() - DAY / 2;
     let [a, b] = [(); 2].map(|()| node(identity("one", "chat"), later).unwrap());
@@ -215,7 +248,7 @@ async fn a_renewed_certificate_counts_from_the_next_handshake() {
     assert_eq!(incoming.read_to_end(10).await.unwrap(), b"alive");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_secret_can_be_rotated_step_by_step() {
     let (old, new) = (secret("one"), secret("two"));
     let start = |signs: &ClusterSecret, accepts: &[ClusterSecret]| {
@@ -330,7 +363,7 @@ fn in_days(days: u32) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(FIRST.as_secs()) + days * DAY
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pem_files_are_used_and_reloaded() {
     let (old, new) = (authority("old"), authority("new"));
     let (dir_a, dir_b) = (TempDir::new("a"), TempDir::new("b"));
@@ -370,7 +403,7 @@ async fn pem_files_are_used_and_reloaded() {
     connects(&b, &a, "chat").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_expires_with_its_intermediate() {
     let (root, dir) = (authority("root"), TempDir::new("between"));
     let mut params = CertificateParams::default();
@@ -385,7 +418,7 @@ async fn a_certificate_expires_with_its_intermediate() {
     assert_eq!(node.not_after(), in_days(10));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_pem_files_leave_the_last_valid_certificate_in_use() {
     let (good, other) = (authority("good"), authority("other"));
     let dir = TempDir::new("bad");

@@ -52,7 +52,7 @@ fn sorted(mut rooms: Vec<RoomKey>) -> Vec<RoomKey> {
     rooms
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_reaches_the_members_of_its_rooms() {
     let (_requests, ns) = chat();
     let (_a, a) = client(&ns, &["lobby"]);
@@ -69,7 +69,7 @@ async fn a_message_reaches_the_members_of_its_rooms() {
     assert_eq!((take(&a), take(&b), take(&c)), (vec!["four".into()], vec!["four".into()], vec![]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_of_several_targeted_rooms_gets_one_copy() {
     let (_requests, ns) = chat();
     let (_a, a) = client(&ns, &["r", "s", "t"]);
@@ -78,7 +78,7 @@ async fn a_client_of_several_targeted_rooms_gets_one_copy() {
     assert_eq!((take(&a).len(), take(&b).len()), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn except_wins() {
     let (_requests, ns) = chat();
     let (_a, a) = client(&ns, &["r", "quiet"]);
@@ -90,7 +90,7 @@ async fn except_wins() {
     assert_eq!((take(&a).len(), take(&b).len(), take(&c).len()), (0, 1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_does_not_get_its_own_message() {
     let (_requests, ns) = chat();
     let (a_client, a) = client(&ns, &["r", "s"]);
@@ -101,7 +101,7 @@ async fn a_client_does_not_get_its_own_message() {
     assert_eq!((take(&a).len(), take(&b)), (0, vec!["x".into(), "y".into(), "z".into()]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_list_of_rooms_is_nobody() {
     let (engine, ns) = chat();
     let (_a, a) = client(&ns, &["r"]);
@@ -111,7 +111,7 @@ async fn an_empty_list_of_rooms_is_nobody() {
     assert_eq!(engine.router.counters.ordinary.load(Ordering::Relaxed), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_client_receives_nothing_and_its_sink_is_dropped() {
     let (_requests, ns) = chat();
     let (a, seen) = client(&ns, &["r"]);
@@ -122,7 +122,7 @@ async fn a_dropped_client_receives_nothing_and_its_sink_is_dropped() {
     assert_eq!(Arc::strong_count(&seen), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sink_may_call_back() {
     let (_requests, ns) = chat();
     let cell: Arc<OnceLock<Mutex<Option<Client>>>> = Arc::default();
@@ -148,7 +148,7 @@ async fn a_sink_may_call_back() {
     assert!(!ns.inner.locals.read().rooms.contains_key("deep"), "the client was dropped inside its own sink");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_in_a_sink_costs_only_its_own_message() {
     let (_requests, ns) = chat();
     let bad = ns.connect(|_| panic!("a bad sink"));
@@ -159,7 +159,7 @@ async fn a_panic_in_a_sink_costs_only_its_own_message() {
 }
 
 /// An uncaught panic would close the link between the two servers.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_in_a_tracer_costs_no_message() {
     struct Bad;
     impl Tracer for Bad {
@@ -179,7 +179,7 @@ async fn a_panic_in_a_tracer_costs_no_message() {
     assert_eq!((wire.carry(0), take(&seen)), (1, vec!["traced".into()]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn limits_refuse_the_whole_message() {
     let (_requests, ns) = chat();
     let (a_client, a) = client(&ns, &["r"]);
@@ -193,7 +193,7 @@ async fn limits_refuse_the_whole_message() {
     assert!(take(&a).is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_other_servers_cannot_take_reaches_nobody() {
     let (engine, ns) = chat();
     let (a_client, a) = client(&ns, &["r"]);
@@ -224,7 +224,7 @@ fn handles_can_be_used_from_any_thread() {
     let _ = |ns: &Namespace| check_future(ns.to("r").emit_wait("x"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn room_events_report_joins_and_leaves() {
     let (engine, ns) = chat();
     let mut events = engine.router.room_events.listen().only("/chat");
@@ -261,7 +261,7 @@ async fn room_events_report_joins_and_leaves() {
     assert_eq!(seen, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_room_is_advertised_from_its_first_client_to_its_last() {
     let (engine, ns) = chat();
     let (everyone, r, s) = (ns.inner.ns().everyone(), ns.inner.ns().room("r"), ns.inner.ns().room("s"));
@@ -280,7 +280,7 @@ async fn a_room_is_advertised_from_its_first_client_to_its_last() {
     assert_eq!(rooms(&engine), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn namespaces_are_shared_by_path_and_have_a_limit() {
     let engine = server("a", 16, 2);
     let open = |path: &str| Namespace::open(&engine, path);
@@ -352,7 +352,7 @@ async fn a_join_counts_from_the_earliest_command() {
 }
 
 /// A slow watcher sees all rooms, however many there are.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_watch_misses_no_room() {
     let (engine, ns) = chat();
     let (client, _) = client(&ns, &[]);

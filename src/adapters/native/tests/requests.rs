@@ -14,7 +14,7 @@ async fn collect_acks(mut acks: Acks) -> Vec<(ClientId, Result<Bytes, AckError>)
     all
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_selection_means_the_same_clients_on_both_servers() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let (here, there) = (open(&a), open(&b));
@@ -77,7 +77,7 @@ async fn clients_acknowledge_for_themselves() {
     assert_eq!(engine.rpc.counts(), (0, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn too_many_queries_are_rejected() {
     let (a, b) = (server("a", 1, 16), server("b", 1, 16));
     let ns = open(&a);
@@ -88,7 +88,7 @@ async fn too_many_queries_are_rejected() {
     assert_eq!(*wire.run(ns.all().count()).await.unwrap(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_never_acknowledges_loses_only_its_own_oldest_requests() {
     for (asked, served, reason) in [(3, 99, MissingReason::TimedOut), (99, 3, MissingReason::Failed)] {
         let (a, b) = (server("a", asked, 16), server("b", served, 16));
@@ -127,7 +127,7 @@ fn a_request_outside_a_runtime_is_an_error() {
     assert_eq!(a.rooms().len(), 2, "commands need no runtime");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn data_has_a_limit() {
     let (_requests, ns) = chat();
     let (a, _) = client(&ns, &[]);
@@ -138,7 +138,7 @@ async fn data_has_a_limit() {
     assert!(a.data().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_disconnected_client_is_notified_once_and_joins_nothing() {
     struct DisconnectCounter(Arc<Mutex<u32>>, Namespace);
     impl Sink for DisconnectCounter {
@@ -200,7 +200,7 @@ async fn servers_handle_events_and_those_that_fail_are_named() {
 }
 
 /// Events without acknowledgement are handled in order, up to a limit.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_are_handled_in_order_and_have_a_limit() {
     let (a, b) = (server("a", 16, 16), server("b", 16, 16));
     let (here, there) = (open(&a), open(&b));

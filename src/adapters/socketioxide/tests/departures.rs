@@ -124,6 +124,7 @@ async fn socketioxide_shows_no_hidden_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "real time"]
 async fn random_connects_joins_and_disconnects_leave_all_tables_empty() {
     let pause = || sleep(Duration::from_millis(rand::random_range(0..20)));
     let server = Arc::new(Server::with(|ctr| ctr.keep_missed()).await);

@@ -113,7 +113,7 @@ fn selections([a, b]: [[Sid; 3]; 2], there: Uid) -> Vec<(BroadcastOptions, Vec<S
     ]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_operation_selects_the_same_sockets_everywhere() {
     let pair = Pair::new();
     let sids = members(&pair);
@@ -145,7 +145,7 @@ async fn every_operation_selects_the_same_sockets_everywhere() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commanded_join_counts_from_the_command() {
     let pair = Pair::new();
     let sid = pair.to.connect();
@@ -173,7 +173,7 @@ async fn a_commanded_join_counts_from_the_command() {
 }
 
 /// This also holds for older servers, which have no reorder buffer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     let pair = Pair::new();
     let sid = pair.to.connect();
@@ -189,7 +189,7 @@ async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     assert_eq!(pair.wire.carry(0), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operation_for_one_socket_goes_to_its_server_only() {
     let (pair, c) = (Pair::new(), server("c", 100, 100));
     let third = FakeSockets::new(FakeParser::Text, Behavior::Good);
@@ -237,7 +237,7 @@ async fn a_request_with_missing_responses_ends_and_is_logged() {
     assert!(was_logged());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ack_errors_are_returned_and_a_server_with_another_parser_is_missing() {
     let pair = Pair::with([FakeParser::Text; 2], [Behavior::Good, Behavior::Full]);
     let sid = pair.to.connect();
@@ -250,7 +250,7 @@ async fn ack_errors_are_returned_and_a_server_with_another_parser_is_missing() {
     assert_eq!(pair.sockets(everyone()).await.len(), 1, "sockets are the same with any parser");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_responses_arrive_complete_under_flow_control() {
     let pair = Pair::new();
     let sids: Vec<Sid> = (0..2000).map(|_| pair.to.connect()).collect();
@@ -269,7 +269,7 @@ async fn long_responses_arrive_complete_under_flow_control() {
     pair.nothing_is_left().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn too_many_requests_are_an_error_and_reach_nobody() {
     let (a, sockets) = (server("a", 0, 100), FakeSockets::new(FakeParser::Text, Behavior::Good));
     let adapter = adapter(&a, &sockets);
@@ -293,7 +293,7 @@ async fn native_request(pair: &Pair, op: Op, edit: impl FnOnce(&mut OutgoingRequ
     bodies
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_of_the_native_api_are_served() {
     let pair = Pair::new();
     let [_, sids] = members(&pair);
