@@ -17,7 +17,7 @@ fmt-check:
 
 # Runs Clippy on all targets with all features; warnings are errors.
 clippy:
-    cargo clippy --workspace --all-targets --all-features -- -D warnings
+    cargo clippy --workspace --locked --all-targets --test real_time --all-features -- -D warnings
 
 # Checks that the engine builds without the adapters and without warnings.
 check-bare:
@@ -52,17 +52,21 @@ lint-python:
 lint-scripts:
     actionlint && shellcheck --external-sources --source-path=SCRIPTDIR .ci/run .ci/full .ci/*.sh cluster-tests/scripts/*.sh
 
-# Builds all that `test` needs, which otherwise does that itself.
-build:
-    cargo test --workspace --locked --no-run && for part in programs node python; do cluster-tests/scripts/prepare.sh $part || exit; done
-
-# Runs the quick tests of all three languages. A test whose tool is missing is skipped with a reason, unless ROOMCAST_REQUIRE_ALL=1.
+# Runs the tests that need only Rust.
 test:
     cargo test --workspace
 
-# Runs all tests, also the slow ones.
-test-slow:
-    ROOMCAST_SLOW=1 cargo test --workspace --no-fail-fast
+# Runs the quick tests of both packages, and those in real time. A test that lacks a tool is skipped, unless ROOMCAST_REQUIRE_ALL=1.
+test-integration:
+    cluster-tests/scripts/test-integration.sh
+
+# Runs the slow tests in real time; `just test-slow python` for one of rust, nodejs and python.
+test-slow *LANGUAGES:
+    cluster-tests/scripts/test-slow.sh "$@"
+
+# Runs the slow simulated tests, except the grid.
+test-simulation:
+    cargo test --workspace --test simulated -- --ignored --skip no_pair_of_faults
 
 # Builds the npm package, and runs `node --test`; `just test-node replay` for one file.
 test-node *ARGUMENTS:
@@ -76,24 +80,28 @@ test-python *ARGUMENTS:
 test-java *JARS:
     cluster-tests/scripts/test-java.sh "$@"
 
-# Tests mixed clusters with the newest release in all three languages, and type-checks the TypeScript programs for all releases.
-test-released:
-    cluster-tests/scripts/test-released.sh
+# Tests mixed clusters with the newest release in all three languages; `just test-released 0_4_0` or `older` for others.
+test-released *VERSIONS:
+    cluster-tests/scripts/test-released.sh "$@"
 
-# Runs the Node.js and Python tests of releases against today's packages; `just test-released-suites 1898295 node replay` for one file.
+# Runs the Node.js and Python tests of the newest release against today's packages; `just test-released-suites 1898295 node replay` for one file.
 test-released-suites *ARGUMENTS:
     cluster-tests/scripts/test-released-suites.sh "$@"
 
 # Tests the npm package with the newest Node.js and the newest dependencies.
-test-newest-node:
-    cluster-tests/scripts/test-newest-node.sh
+test-newest-node *ARGUMENTS:
+    cluster-tests/scripts/test-newest-node.sh "$@"
 
-# Builds a release's files for this machine in `target/tried`, installs them by URL without Rust, and runs the README's first examples.
-try-packages:
-    cluster-tests/scripts/build-binaries.sh target/tried/binaries && cluster-tests/scripts/assemble-release.sh target/tried/binaries target/tried && cluster-tests/scripts/try-packages.sh target/tried/files
+# Builds a release's files for this machine in `target/tried`.
+build-packages:
+    cluster-tests/scripts/build-binaries.sh target/tried/binaries && cluster-tests/scripts/assemble-release.sh target/tried/binaries target/tried
+
+# Installs these files by URL without Rust, and runs the README's first examples.
+try-packages: build-packages
+    cluster-tests/scripts/try-packages.sh target/tried/files
 
 # Tests that wheel with an interpreter, and with `pinned` or `newest` libraries: `just test-wheel python3.10 pinned`.
-test-wheel PYTHON VERSIONS:
+test-wheel PYTHON VERSIONS *ARGUMENTS:
     cluster-tests/scripts/test-wheel.sh "$@"
 
 # Checks that the crate and both bindings compile for macOS and Windows; needs rustup.
@@ -194,7 +202,7 @@ set-repository URL:
 
 # Checks that the Rust API is compatible with all released versions; run before a release, needs cargo-semver-checks.
 semver:
-    for released in 82a755f 7396061 a758daa d7dbae1 1898295 236a18a; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
+    for released in 82a755f 7396061 a758daa d7dbae1 1898295 236a18a e4572fec; do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
 
 # Runs all pre-release checks: licences, vulnerabilities, the API, links, the workflow, and the crate and both packages as users install them.
 release: deny deny-advisories docs semver packages
@@ -221,6 +229,6 @@ oracle SEEDS="100" FIRST="1":
 ci:
     .ci/run
 
-# Runs the gate and all other checks, or some parts: `just ci-full slow packages`.
+# Runs the gate and all other checks, or some parts: `just ci-full update packages`.
 ci-full *PARTS:
     .ci/full "$@"

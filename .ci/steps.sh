@@ -9,7 +9,7 @@ export ROOMCAST_REQUIRE_ALL=1
 export CARGO_TERM_COLOR=never
 export RUST_BACKTRACE=0
 # A step that needs the slow tests says so itself.
-unset ROOMCAST_SLOW
+unset ROOMCAST_SLOW TEST_NIGHTLY
 
 TOOLS=$PWD/target/tools
 # The pinned tools come before those of the machine.
@@ -35,10 +35,11 @@ print_times() {
     if [ "$status" -eq 0 ] && [ -z "${running:-}" ]; then echo "=== passed"; else echo "=== FAILED: ${running:-see above}"; fi
 }
 
-# `recipe NAME ARGUMENT...` runs the indented line after a recipe's name in the justfile. This does not need `just` itself.
+# `recipe NAME ARGUMENT...` runs the indented line after a recipe's name in the justfile. This does not need `just` itself, and does not
+# run the recipe's dependencies.
 recipe() {
     local line
-    line=$(awk -v head="^$1( [^:]*)?:\r?\$" '$0 ~ head { if (getline > 0 && /^[ \t]/) { gsub(/^[ \t]+@?|\r$/, ""); print } }' justfile)
+    line=$(awk -v head="^$1( [^:]*)?:" '$0 ~ head { if (getline > 0 && /^[ \t]/) { gsub(/^[ \t]+@?|\r$/, ""); print } }' justfile)
     if [ -z "$line" ]; then
         echo "the justfile has no recipe $1 of one line" >&2
         return 1
@@ -83,6 +84,20 @@ install_conda() {
         return 1
     fi
     micromamba create --quiet --yes --prefix "$TOOLS/$1" --override-channels --channel conda-forge "${@:2}"
+}
+
+# Installs all that the gate needs.
+install_all() {
+    step "system tools" install_system_tools
+    step "pinned packages" install_packages
+}
+
+install_packages() {
+    cargo fetch --locked --quiet
+    install_pinned_tools &
+    local job=$!
+    recipe install
+    wait "$job"
 }
 
 # A browser for the web pages, Node.js for the official client and the npm package, Redis for the tests that run alongside it,

@@ -1,4 +1,5 @@
-# Runs the gate and the part `update` on pushes and pull requests, and the full run every night. `docs/CONTRIBUTING.md` describes both.
+# Runs the gate and the part `update` on pushes and pull requests, and all parts every night, each as a job of its own.
+# `docs/CONTRIBUTING.md` describes them.
 name: ci
 
 on:
@@ -7,7 +8,7 @@ on:
   pull_request:
   schedule:
     - cron: "17 2 * * *"
-  # Starts the full run.
+  # Starts all parts.
   workflow_dispatch:
 
 permissions:
@@ -26,10 +27,27 @@ env:
   RUSTUP_TOOLCHAIN: "1.95.0"
 
 jobs:
-  linux:
-    name: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate' || 'full run' }}
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 45 || 345 }}
+    timeout-minutes: 5
+    outputs:
+      all: ${{ steps.list.outputs.all }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "all=$(.ci/full --list | jq --null-input --raw-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  linux:
+    name: ${{ matrix.part }}
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["gate", "update"]' || needs.parts.outputs.all) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ startsWith(matrix.part, 'nightly') && 345 || 75 }}
     steps:
       - uses: actions/checkout@v7
         with:
@@ -52,26 +70,14 @@ jobs:
       # Kubernetes, and say so. A self-hosted runner with cgroup v1 runs them.
       - name: Run the checks
         env:
-          PARTS: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate update' || '' }}
-        run: |
-          read -ra parts <<<"$PARTS"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full "${parts[@]}"
-
-  oracle:
-    name: new seeds of the oracle
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v7
+          PART: ${{ matrix.part }}
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full "$PART"
+      - uses: actions/upload-artifact@v7
+        if: failure() || cancelled()
         with:
-          persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - name: Play 1,000 seeds that no earlier run has played
-        run: |
-          # shellcheck disable=SC1091
-          source .ci/steps.sh
-          recipe oracle 1000 "$((GITHUB_RUN_NUMBER * 1000))"
+          name: logs-${{ matrix.part }}-${{ github.run_attempt }}
+          path: target/test-logs
+          if-no-files-found: ignore
 
   packages:
     name: packages on ${{ matrix.runner }}
@@ -97,4 +103,5 @@ jobs:
         run: |
           # shellcheck disable=SC1091
           source .ci/steps.sh
+          recipe build-packages
           recipe try-packages

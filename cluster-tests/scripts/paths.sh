@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# Where the scripts in this folder find the repository and its builds. They source this file.
+# Where the scripts in this folder find the repository, its builds and its releases, and how they run a suite. They source this file.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 SCRIPTS=$ROOT/cluster-tests/scripts
@@ -18,3 +18,21 @@ LIBRARY=so
 # The Python environment of the tests.
 VENV=$ROOT/target/python
 [ "${ROOMCAST_SLOW:-}" != 1 ] || VENV=$ROOT/target/python-slow
+
+# The releases, from the newest to the oldest. `support/src/releases.rs` has the same list.
+PYTHON_RELEASES=("0_6_0=e4572fec" "0_5_0=236a18a" "0_4_0=1898295")
+RELEASES=("${PYTHON_RELEASES[@]}" "0_3_0=d7dbae1" "0_2_0=a758daa" "0_1_1=7396061" "0_1_0=82a755f")
+
+# The logs of this run, and of the scripts that it calls.
+export TEST_LOGS=${TEST_LOGS:-$ROOT/target/test-logs/$(date +%Y%m%d-%H%M%S)}
+
+# `run_suite NAME COMMAND...` runs tests, and keeps their output. Their servers use Ethernet's packet sizes, unless the variable is
+# set to the empty string.
+run_suite() {
+    local log=$TEST_LOGS/$1-$$.log status=0
+    mkdir -p "$TEST_LOGS"
+    set -o pipefail
+    TEST_ROOMCAST_MTU=${TEST_ROOMCAST_MTU-1500} "${@:2}" 2>&1 | tee -i "$log" || status=$?
+    [ "$status" -eq 0 ] || echo "The log is in $log." >&2
+    return "$status"
+}

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Installs and builds what tests need. A part that is up to date is left alone, and needs no registry.
 #
+#   prepare.sh integration                 all that `test-integration.sh` needs
 #   prepare.sh programs                    the examples and the command line
+#   prepare.sh libraries                   the list of the libraries that `cargo test --workspace` has built
 #   prepare.sh packages FOLDER             the npm packages in a folder's lock file
 #   prepare.sh node                        the npm package, with its addon
 #   prepare.sh requirements                a Python environment with the packages that the tests pin
@@ -52,7 +54,19 @@ compile_typescript() {
 
 part_programs() {
     mkdir -p "$BUILT"
-    cargo_build_listed "$BUILT/artifacts.json" --bins --examples
+    cargo_build_listed "$BUILT/artifacts.json" --bins --examples --features roomcast-test-support/servers
+}
+
+part_libraries() {
+    cargo_build_listed "$BUILT/libraries.json" --bin scenario --example chat
+}
+
+part_integration() {
+    part_packages cluster-tests/js
+    part_programs
+    part_node
+    part_python
+    "${CARGO:-cargo}" test --quiet --workspace --no-run --lib --test real_time
 }
 
 part_packages() {

@@ -5,14 +5,13 @@ source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
 # A test that lacks a tool fails.
 export ROOMCAST_REQUIRE_ALL=1
-# Adds the slow tests, and mixed versions with every release.
-export ROOMCAST_SLOW=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
 # Versions, links, the code of the pages, and servers and programs of the released versions.
-cargo test --workspace --test build --test sources
-cargo test --workspace --test real_time -- docs:: released:: rolling_update _of_0_
+"$SCRIPTS/test-released.sh" "${RELEASES[@]%=*}"
+cargo test --workspace --test sources -- --include-ignored
+cargo test --workspace --test real_time -- --include-ignored docs:: released:: rolling_update --skip _0_
 actionlint
 sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
 systemd-analyze verify "$folder/chat.service"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs all tests of the npm package, with the slow ones, on the newest Node.js and the newest dependencies that its `package.json` allows.
-# A deprecation warning is an error, also in child processes. The arguments are those of `test-node.sh`.
+# Runs the tests of the npm package on the newest Node.js and the newest dependencies that its `package.json` allows.
+# A deprecation warning is an error, also in child processes. The arguments and variables are those of `test-node.sh`.
 set -euo pipefail
-export ROOMCAST_SLOW=1
+export TEST_COMMAND="${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }cluster-tests/scripts/test-newest-node.sh"
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 

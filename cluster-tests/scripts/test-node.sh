@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the npm package, and runs `node --test` with the given options and files, by default with all files of this run. A file is a path,
-# or a name like `replay`. An option takes its value after `=`.
+# or a name like `replay`. An option takes its value after `=`. With `--only-slow`, it leaves out the files that have only quick tests.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
@@ -13,8 +13,10 @@ internals-uses release-scripts replay-guarantees rolling testing-domains two-clu
 options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")
 if [ "${ROOMCAST_SLOW:-}" = 1 ]; then options+=(--test-timeout=1200000); else options+=(--test-timeout=240000); fi
 files=()
+is_only_slow=
 for argument; do
     case $argument in
+    --only-slow) is_only_slow=1 ;;
     -*) options+=("$argument") ;;
     *) files+=("tests/$(basename "$argument" .test.mjs).test.mjs") ;;
     esac
@@ -32,9 +34,9 @@ cd "$TEST_TREE/src/nodejs"
 
 if [ ${#files[@]} -eq 0 ]; then
     for file in tests/*.test.mjs; do
-        if [ "${ROOMCAST_SLOW:-}" != 1 ] && [[ $SLOW_FILES == *" $(basename "$file" .test.mjs) "* ]]; then
-            echo "SKIPPED $file: ROOMCAST_SLOW=1"
-        else
+        if [[ $SLOW_FILES == *" $(basename "$file" .test.mjs) "* ]]; then
+            [ "${ROOMCAST_SLOW:-}" != 1 ] || files+=("$file")
+        elif [ -z "$is_only_slow" ] || grep -q ROOMCAST_SLOW "$file"; then
             files+=("$file")
         fi
     done
@@ -45,4 +47,5 @@ fi
 
 # With extra certificates, Node.js takes four times as long to start.
 unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS
-CHAT=$BUILT/examples/chat exec node --test "${options[@]}" "${files[@]}"
+export TEST_COMMAND=${TEST_COMMAND:-${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-node.sh}
+CHAT=$BUILT/examples/chat run_suite nodejs node --test "${options[@]}" "${files[@]}"

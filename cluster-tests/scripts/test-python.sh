@@ -4,7 +4,7 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
-options=(-q -rfEs --tb=short --durations=5 -p no:cacheprovider)
+options=(-q -rfEs --tb=short -p no:cacheprovider -p report)
 # A test that hangs fails, and shows where it is. If native code or another thread blocks that, the fault handler ends the process.
 timeout=240
 [ "${ROOMCAST_SLOW:-}" != 1 ] || timeout=540
@@ -21,8 +21,10 @@ done
 "$SCRIPTS/prepare.sh" node
 export CHAT=$BUILT/examples/chat SELECTS=$BUILT/examples/selects RETURNS=$BUILT/examples/returns
 [ -n "${TEST_PYTHON:-}" ] || "$SCRIPTS/prepare.sh" python
+releases=${PYTHON_RELEASES[*]}
+[[ $* != *.py* || $* == *test_mixed_releases* ]] || releases=
 # Without the history of the repository, the tests with a release skip themselves. `TEST_RELEASES` limits the releases that are built.
-for release in ${TEST_RELEASES-0_4_0=1898295 0_5_0=236a18a}; do
+for release in ${TEST_RELEASES-$releases}; do
     commit=${release#*=}
     if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source "$commit"; then
         "$SCRIPTS/prepare.sh" release "$commit"
@@ -33,4 +35,5 @@ done
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE
 cd "$TEST_TREE/src/python/tests"
-exec "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"
+export TEST_COMMAND=${TEST_COMMAND:-${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-python.sh}
+run_suite python "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# `test-released-suites.sh [COMMIT [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
-# ones. The default is all releases below, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
+# `test-released-suites.sh [COMMIT|newest|older [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
+# ones. The default is the newest release, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
+# Only `TEST_NIGHTLY=1` plays all seeds of the release, and its mixed clusters with still older ones.
 set -euo pipefail
 export ROOMCAST_SLOW=1
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 
-RELEASES=(1898295 236a18a)
+COMMITS=("${PYTHON_RELEASES[@]#*=}")
 SUPPORT=$ROOT/cluster-tests/released-suites
 # The tests, and the programs and vectors that they run. Nothing else comes from a release, so its packages cannot be loaded by mistake.
 FROM_RELEASE=(src/nodejs/tests src/python/tests README.md src/nodejs/README.md src/python/README.md docs examples/docker examples/python)
-FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json)
+FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json cluster-tests/vectors)
 
 # `make_tree COMMIT FOLDER` copies today's checkout with its built packages, and puts the release's tests in the place of today's.
 make_tree() {
@@ -24,17 +25,19 @@ make_tree() {
     git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
     # Tests compare this page with the package, and so would fail for every addition.
     cp docs/reference.md "$2/docs"
+    cp src/python/tests/report.py "$2/src/python/tests"
     for folder in target cluster-tests/{js,frameworks}/node_modules; do
         ln -s "$ROOT/$folder" "$2/$folder"
     done
-    # The tests of packing ask git for the files.
+    # The tests of packing ask git for the files and the commit.
     git -C "$2" init --quiet
     git -C "$2" add --all
+    git -C "$2" -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message copy
 }
 
 # `entries COMMIT` checks the list, and prints the release's entries as FILE, TEST and KIND, separated by tabs.
 entries() {
-    awk -F ' [|] ' -v wanted="$1" -v known=" ${RELEASES[*]} " '
+    awk -F ' [|] ' -v wanted="$1" -v known=" ${COMMITS[*]} " '
         /^(#|$)/ { next }
         NF != 4 || !index(known, " " $1 " ") || $4 !~ /^(private|corrected): ./ {
             print FILENAME ":" NR ": expected `COMMIT | FILE | TEST | private: NAME` or `... | corrected: RESULT`" >"/dev/stderr"
@@ -43,13 +46,13 @@ entries() {
         $1 == wanted { sub(/:.*/, "", $4); print $2 "\t" $3 "\t" $4 }' "$SUPPORT/left-out.txt"
 }
 
-# `run_suite COMMIT LANGUAGE FILE...` runs tests in `TEST_TREE`. For each test that it leaves out, the runner appends the entry and the
+# `run_language COMMIT LANGUAGE FILE...` runs tests in `TEST_TREE`. For each test that it leaves out, the runner appends the entry and the
 # test's name to `LEFT_OUT_MATCHES`.
-run_suite() {
+run_language() {
     local commit=$1 language=$2 files=() file
     shift 2
     for file; do
-        if [ "$language" = node ]; then files+=("$(basename "$file" .test.mjs).test.mjs"); else files+=("$(basename "$file")"); fi
+        if [ "$language" = node ]; then files+=("$(basename "$file" .test.mjs).test.mjs"); else files+=("$(basename "${file%%::*}")"); fi
     done
     export LEFT_OUT=$work/entries LEFT_OUT_MATCHES=$work/matches
     # An entry for any other file than those of Node.js counts for Python, so none goes unchecked.
@@ -57,11 +60,16 @@ run_suite() {
         '($1 ~ /\.mjs$/) == (language == "node") && (files == "  " || index(files, " " $1 " "))' "$work/$commit.entries" >"$LEFT_OUT"
     : >"$LEFT_OUT_MATCHES"
 
-    local began=$SECONDS result=passed
+    local began=$SECONDS result=passed options=(-p leave_out --numprocesses=3 --dist=loadfile)
+    export TEST_COMMAND="${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-released-suites.sh $commit $language"
+    if [ "${TEST_NIGHTLY:-}" != 1 ]; then
+        export REDIS_SEED=1 BATCH_SEED=1 BATCH_SEEDS=1 LAST_HOP_SEEDS=1-2 TEST_RELEASES=''
+        options+=(--ignore=test_mixed_releases.py)
+    fi
     if [ "$language" = node ]; then
         "$SCRIPTS/test-node.sh" "--import=$SUPPORT/leave-out.mjs" "${files[@]}" || result=FAILED
     else
-        PYTHONPATH=$SUPPORT "$SCRIPTS/test-python.sh" -p leave_out --numprocesses=2 --dist=loadfile "${files[@]}" || result=FAILED
+        PYTHONPATH=$SUPPORT "$SCRIPTS/test-python.sh" "${options[@]}" "${files[@]}" || result=FAILED
     fi
     if cut -f 1-3 "$LEFT_OUT_MATCHES" | grep -vxFf - "$LEFT_OUT" | sed 's/^/this entry of left-out.txt matches no test: /' | grep .; then
         result=FAILED
@@ -74,13 +82,16 @@ count() {
     sort -u "$LEFT_OUT_MATCHES" | awk -F '\t' -v kind="$1" '$3 == kind { tests++ } END { print tests + 0 }'
 }
 
-releases=("${RELEASES[@]}")
+case ${1:-newest} in
+newest) releases=("${COMMITS[0]}") ;;
+older) releases=("${COMMITS[@]:1}") ;;
+*) releases=("$1") ;;
+esac
 languages=(node python)
-if [[ " ${releases[*]} " != *" ${1:-${releases[0]}} "* || " ${languages[*]} " != *" ${2:-node} "* ]]; then
-    echo "usage: test-released-suites.sh [COMMIT [node|python [FILE]...]], where COMMIT is one of ${RELEASES[*]}" >&2
+if [[ " ${COMMITS[*]} " != *" ${releases[0]} "* || " ${languages[*]} " != *" ${2:-node} "* ]]; then
+    echo "usage: test-released-suites.sh [COMMIT|newest|older [node|python [FILE]...]], where COMMIT is one of ${COMMITS[*]}" >&2
     exit 2
 fi
-[ $# -lt 1 ] || releases=("$1")
 [ $# -lt 2 ] || languages=("$2")
 
 work=$(mktemp -d)
@@ -100,7 +111,7 @@ for commit in "${releases[@]}"; do
     make_tree "$commit" "$TEST_TREE"
     for language in "${languages[@]}"; do
         printf '\n--- the tests of %s for %s\n' "$commit" "$language"
-        run_suite "$commit" "$language" "${@:3}"
+        run_language "$commit" "$language" "${@:3}"
     done
 done
 printf '\n'

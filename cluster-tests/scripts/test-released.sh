@@ -1,17 +1,30 @@
 #!/usr/bin/env bash
-# Runs the slow tests that guard the update from the newest release. They have its version in their names.
+# `test-released.sh [VERSION]...` runs the mixed clusters with releases, by default with the newest one, or with `older` with all others.
+# These tests have the version in their names, like `0_6_0`.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 
-for part in programs node python; do
-    "$SCRIPTS/prepare.sh" "$part"
-done
-"$SCRIPTS/prepare.sh" release 236a18a
+versions=("${RELEASES[@]%=*}")
+[ $# -gt 0 ] || set -- "${versions[0]}"
+[ "$1" != older ] || set -- "${versions[@]:1}"
 
-"$SCRIPTS/test-node.sh" pages
-# A filter that matches nothing would pass.
-cargo test --quiet --workspace --test real_time _0_5_0 -- --list | grep ': test$' >/dev/null
-ROOMCAST_SLOW=1 cargo test --workspace --test real_time _0_5_0
-# These need only the packages of the quick tests.
-TEST_PYTHON=$VENV/bin/python TEST_RELEASES=0_5_0=236a18a ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" test_mixed_releases.py -k 0_5_0
+"$SCRIPTS/prepare.sh" integration
+status=0
+for version; do
+    commit=$(printf '%s\n' "${RELEASES[@]}" | sed -n "s/^$version=//p")
+    if [ -z "$commit" ]; then
+        echo "there is no release $version; expected \`older\`, or one of ${versions[*]}" >&2
+        exit 2
+    fi
+    "$SCRIPTS/prepare.sh" release "$commit"
+    # A filter that matches nothing would pass.
+    cargo test --quiet --workspace --test real_time -- --ignored --list "_$version" | grep ': test$' >/dev/null
+    cargo test --workspace --test real_time -- --ignored "_$version" || status=1
+    if [[ " ${PYTHON_RELEASES[*]} " == *" $version="* ]]; then
+        # These need only the packages of the quick tests.
+        TEST_PYTHON=$VENV/bin/python TEST_RELEASES=$version=$commit ROOMCAST_SLOW=1 \
+            "$SCRIPTS/test-python.sh" test_mixed_releases.py -k "$version" || status=1
+    fi
+done
+exit "$status"

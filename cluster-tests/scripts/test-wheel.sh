@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# `test-wheel.sh PYTHON pinned|newest` installs the wheel of `just try-packages` for an interpreter, outside the checkout, and runs the quick
-# Python tests with it. With `newest`, the libraries and web servers have their newest versions, and the tests use all web servers.
+# `test-wheel.sh PYTHON pinned|newest [ARGUMENT]...` installs the wheel of `just build-packages` for an interpreter, outside the checkout, and runs the quick
+# Python tests with it. With `newest`, the libraries and web servers have their newest versions. Further arguments and the variables
+# are those of `test-python.sh`.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 wheels=(target/tried/files/*.whl)
 if [ ! -e "${wheels[0]}" ]; then
-    echo "there is no wheel: run \`just try-packages\` first" >&2
+    echo "there is no wheel: run \`just build-packages\` first" >&2
     exit 1
 fi
 case ${2:-} in
@@ -29,7 +30,5 @@ export TEST_PYTHON=$folder/bin/python
 "$TEST_PYTHON" --version
 "$TEST_PYTHON" -m pip list --disable-pip-version-check | grep -iE 'socketio|engineio|corn|gevent|granian|aiohttp |sanic |tornado'
 
-"$SCRIPTS/test-python.sh"
-if [ "$2" = newest ]; then
-    ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" --numprocesses=2 -m slow test_forwarding.py test_sanic.py test_shutdown.py test_web_servers.py
-fi
+export TEST_COMMAND="${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }cluster-tests/scripts/test-wheel.sh $1 $2"
+"$SCRIPTS/test-python.sh" "${@:3}"

@@ -89,7 +89,7 @@ impl Backend for Local {
         let mut builder = Node::builder()
             .id(id(server))
             .secret(self.secret.clone())
-            .listen(self.relay.listen(server))
+            .listen("127.0.0.1:0")
             .advertise(self.relay.address(server))
             .seeds(seeds.map(|seed| self.relay.address(seed)))
             .config(config);
@@ -99,9 +99,11 @@ impl Backend for Local {
         let runtime = Background::new();
         let (event_log, added, serve) =
             (self.event_log.clone(), self.event_log.clone(), Arc::clone(&self.serve));
+        let attach = self.relay.attach_later(server);
         let (started, start) = oneshot::channel();
         runtime.spawn(async move {
             let node = builder.start().await.expect("a node starts on loopback");
+            attach(node.local_addr());
             let recorder = Recorder {
                 run: (server, node.incarnation().0),
                 now: Arc::new(move || event_log.now()),

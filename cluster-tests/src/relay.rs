@@ -65,7 +65,13 @@ impl Relay {
 
     /// Starts relaying the packets of a server that listens on `inside`.
     pub fn attach(&self, server: usize, inside: SocketAddr) {
-        self.shared.0.lock().hosts[server].inside = Some(inside);
+        self.attach_later(server)(inside);
+    }
+
+    /// Like [`attach`](Self::attach), for the task in which a server learns its port.
+    pub(crate) fn attach_later(&self, server: usize) -> impl FnOnce(SocketAddr) + use<> {
+        let shared = Arc::clone(&self.shared);
+        move |inside| shared.0.lock().hosts[server].inside = Some(inside)
     }
 
     /// Stops relaying for an instance that has ended, so that packets sent during its teardown are dropped.

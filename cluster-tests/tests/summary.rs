@@ -1,24 +1,11 @@
-//! Runs after the tests, and prints which of them were skipped, because `cargo test` counts these as passed.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Runs last, and names the command for the tests that `cargo test --workspace` leaves out.
 
 fn main() {
-    let file = support::skips::record_file();
-    let skipped = std::fs::read_to_string(&file).unwrap_or_default();
-    let _ = std::fs::remove_file(file);
-    let mut by_reason = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for (what, test) in skipped.lines().filter_map(|line| line.split_once('\t')) {
-        by_reason.entry(what).or_default().insert(test);
-    }
-    if !by_reason.is_empty() {
-        println!("\nThis run left out tests:");
-    }
-    for (what, tests) in by_reason {
-        let mut modules = BTreeMap::<&str, usize>::new();
-        for test in &tests {
-            *modules.entry(test.split("::").next().unwrap_or(test)).or_default() += 1;
-        }
-        let modules: Vec<_> = modules.iter().map(|(module, count)| format!("{module} ({count})")).collect();
-        println!("- {} that need {what}: {}", tests.len(), modules.join(", "));
+    // Tools such as nextest read the list.
+    if !std::env::args().any(|argument| argument == "--list") {
+        println!(
+            "\nThese tests need only Rust. To test Node.js, Python and official clients in real time, run:"
+        );
+        println!("    cluster-tests/scripts/test-integration.sh");
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use roomcast::Node;
 
-use super::Cluster;
+use super::{Cluster, Setup};
 
 impl Cluster {
     /// Like [`start`](Self::start), with one server for each entry of `hosts`. The entry names the server's host, which is its
@@ -17,7 +17,7 @@ impl Cluster {
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
         let hosts: Vec<String> = hosts.into_iter().map(Into::into).collect();
-        let mut cluster = Self::local(hosts.len(), serve);
+        let mut cluster = Self::local(Setup { servers: hosts.len(), ..Setup::default() }, serve);
         cluster.place(hosts);
         cluster.begin().await;
         cluster

@@ -109,20 +109,29 @@ impl Cluster {
         servers: usize,
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
-        let mut cluster = Self::local(servers, serve);
+        Self::start_with(Setup { servers, ..Setup::default() }, serve).await
+    }
+
+    /// Like [`start`](Self::start), with other settings.
+    #[doc(hidden)]
+    pub async fn start_with<R: Future<Output = SocketAddr> + Send + 'static>(
+        setup: Setup,
+        serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
+    ) -> Self {
+        let mut cluster = Self::local(setup, serve);
         cluster.begin().await;
         cluster
     }
 
     fn local<R: Future<Output = SocketAddr> + Send + 'static>(
-        servers: usize,
+        setup: Setup,
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
         // Servers and clients need file descriptors, and the default limit on macOS is 256 for the whole test binary.
         roomcast::raise_file_limit();
         let test = std::thread::current().name().unwrap_or_default().to_owned();
-        let setup = Setup { servers, repeat: format!("cargo test {test}"), ..Setup::default() };
-        let local = Local::new(servers, setup.configure, serve);
+        let setup = Setup { repeat: format!("cargo test {test}"), ..setup };
+        let local = Local::new(setup.servers, setup.configure, serve);
         Self::new(setup, Box::new(local))
     }
 

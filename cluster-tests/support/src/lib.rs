@@ -1,6 +1,6 @@
 //! What the suites in `cluster-tests/tests` share.
 //!
-//! - [`skips`]: tools that a machine may lack, slow tests, and the record of what a run left out.
+//! - [`skips`]: tools that a machine may lack, and long variants.
 //! - [`prepare`]: installs and builds, through `scripts/prepare.sh`.
 //! - [`programs`] and [`releases`]: the results, for today's version and for released ones.
 //! - [`pages`]: the code blocks of the manual.
@@ -16,7 +16,7 @@ pub mod skips;
 use std::path::PathBuf;
 use std::{env, fs};
 
-pub use self::skips::{runs_slow_tests, slow};
+pub use self::skips::runs_slow_tests;
 
 /// The root of the repository.
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");

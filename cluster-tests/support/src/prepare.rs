@@ -1,4 +1,4 @@
-//! Installs and builds on demand. `tests/build.rs` does so before the other suites start, so that their calls find nothing to do. A function
+//! Installs and builds on demand. The scripts that run suites in real time do so first, so that these calls find nothing to do. A function
 //! that returns an `Option` returns `None` if the test must be skipped.
 
 use std::collections::BTreeMap;
@@ -76,10 +76,13 @@ pub fn script(name: &str) -> Command {
 pub fn without_package_variables(program: &str) -> Command {
     let mut command = Command::new(program);
     command.current_dir(ROOT).stdin(Stdio::null());
-    // Cargo passes package variables to a test. Some packages would be rebuilt whenever their values change.
+    // Cargo and the watchdog pass these variables to a test. Some packages would be rebuilt whenever their values change.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();
-        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"].iter().any(|start| text.starts_with(start)) {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "RUSTC_BOOTSTRAP"]
+            .iter()
+            .any(|start| text.starts_with(start))
+        {
             command.env_remove(variable);
         }
     }

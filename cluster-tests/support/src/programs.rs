@@ -60,7 +60,7 @@ pub fn library() -> &'static Path {
 pub fn rustc(file: &Path, to: &Path, options: &[&str]) {
     let mut rustc = Command::new("rustc");
     rustc.arg(file).arg("-o").arg(to).args(["--edition=2024", "--cap-lints=allow"]).args(options);
-    for Artifact { name, file: library, .. } in built().iter().filter(|it| it.is_library) {
+    for Artifact { name, file: library, .. } in libraries().iter().filter(|it| it.is_library) {
         rustc.arg("-L").arg(library.parent().unwrap());
         rustc.arg(format!("--extern={}={}", name.replace('-', "_"), library.display()));
     }
@@ -90,6 +90,14 @@ pub(crate) fn find<'a>(built: &'a [Artifact], name: &str) -> &'a Path {
 
 pub(crate) fn find_library(built: &[Artifact]) -> &Path {
     &built.iter().find(|it| it.is_library && it.name == "roomcast").expect("cargo names the library").file
+}
+
+fn libraries() -> &'static [Artifact] {
+    static BUILT: OnceLock<Vec<Artifact>> = OnceLock::new();
+    BUILT.get_or_init(|| {
+        prepare::part(&["libraries"]).expect("it needs only cargo");
+        read_artifacts(&profile().join("libraries.json"))
+    })
 }
 
 fn built() -> &'static [Artifact] {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use crate::programs::{find, find_library, read_artifacts, try_find};
-use crate::{prepare, profile, slow};
+use crate::{prepare, profile};
 
 /// A released version.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -41,10 +41,9 @@ impl Release {
     /// The release that users update from.
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
-    /// Marks a slow test, and builds this release once; `None` if the test must be skipped.
+    /// Builds this release once; `None` if the test must be skipped.
     pub fn build(self) -> Option<&'static Released> {
         static BUILT: [OnceLock<Released>; Release::ALL.len()] = [const { OnceLock::new() }; _];
-        slow()?;
         let source = self.source()?;
         let commit = self.commit();
         prepare::part(&["packages", "src/nodejs"])?;

@@ -20,8 +20,17 @@ const FLUSHES: [(&str, &str); 3] =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_posts_survive_the_crash_of_a_server_in_each_language() {
-    let Some(tutorial) = Tutorial::new("acknowledged", true) else { return };
-    let kills = if support::runs_slow_tests() { 50 } else { 3 };
+    posts_survive(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn acknowledged_posts_survive_fifty_crashes() {
+    posts_survive(50).await;
+}
+
+async fn posts_survive(kills: u64) {
+    let Some(tutorial) = Tutorial::new(&format!("acknowledged-{kills}"), true) else { return };
     let Some(servers) = tutorial.all_languages() else { return };
     let result = tutorial.play(&servers, kills).await;
     assert!(result["kills"] == kills && result["missingUntold"] == 0, "{result}");
@@ -29,8 +38,8 @@ async fn acknowledged_posts_survive_the_crash_of_a_server_in_each_language() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn without_the_flush_acknowledged_posts_are_lost_unnoticed() {
-    let Some(()) = processes::slow() else { return };
     let Some(tutorial) = Tutorial::new("unflushed", false) else { return };
     let Some(servers) = tutorial.all_languages() else { return };
     let result = tutorial.play(&servers, 100).await;
@@ -38,11 +47,13 @@ async fn without_the_flush_acknowledged_posts_are_lost_unnoticed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn acknowledged_posts_survive_on_a_replica_of_0_4_0() {
     posts_survive_beside(Release::V0_4_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn acknowledged_posts_survive_between_servers_of_0_5_0_and_today() {
     posts_survive_beside(Release::V0_5_0).await;
 }
@@ -59,8 +70,8 @@ async fn posts_survive_beside(release: Release) {
 
 /// The tutorial's own client posts while its server is down, and loads the store when its replay is incomplete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_tutorials_client_retries_and_reloads() {
-    let Some(()) = processes::slow() else { return };
     let Some(tutorial) = Tutorial::new("posts-client", true) else { return };
     let script = block(PAGE, "sh", "posts.mjs <<'END'");
     let script = script.split_once("<<'END'\n").unwrap().1.split_once("END\n").unwrap().0;

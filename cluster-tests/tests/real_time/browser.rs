@@ -91,8 +91,9 @@ async fn the_dashboard_shows_that_a_server_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_dashboard_shows_partitions_splits_and_rollouts() {
-    let Some(script) = processes::slow().and_then(|()| script("dashboard-cluster.mjs")) else { return };
+    let Some(script) = script("dashboard-cluster.mjs") else { return };
     let _browser = BROWSER.lock().await;
     let [a] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);

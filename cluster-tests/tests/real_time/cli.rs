@@ -187,8 +187,8 @@ async fn reserved_events_are_an_error_for_the_sender() {
 
 /// Plays a scenario with user programs: unmodified, with authentication, and with losses that no server reports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_scenario_is_played_with_any_program() {
-    let Some(()) = processes::slow() else { return };
     let page = block("docs/test-a-split.md", "sh", "just partition --run target/debug/examples/hello");
     let line = page.lines().find_map(|line| line.strip_prefix("just partition --run ")).unwrap();
     let (program, name) = line.split_once(' ').unwrap();

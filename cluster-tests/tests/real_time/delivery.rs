@@ -43,8 +43,8 @@ async fn a_stall_of_3_s_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_stall_of_10_s_loses_nothing() {
-    let Some(()) = processes::slow() else { return };
     frozen("frozen for 10 s", 10).await;
 }
 
@@ -54,8 +54,8 @@ async fn a_partition_of_2_s_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_partition_of_10_s_loses_nothing() {
-    let Some(()) = processes::slow() else { return };
     cut_off("cut off for 10 s", 10).await;
 }
 
@@ -79,8 +79,8 @@ async fn cut_off(scenario: &str, seconds: u64) {
 
 /// `a` and `c` know of each other only through `b`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn servers_that_never_link_report_their_losses() {
-    let Some(()) = processes::slow() else { return };
     let Some(cluster) = Workload::start(&[(A, C)]).await else { return };
     // How long the clients send across the partition.
     sleep(Duration::from_secs(2)).await;
@@ -104,31 +104,37 @@ async fn a_rolling_restart_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_1_0_loses_nothing() {
     rolling_update(Release::V0_1_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_1_1_loses_nothing() {
     rolling_update(Release::V0_1_1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_2_0_loses_nothing() {
     rolling_update(Release::V0_2_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_3_0_loses_nothing() {
     rolling_update(Release::V0_3_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_4_0_loses_nothing() {
     rolling_update(Release::V0_4_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_rolling_update_from_0_5_0_loses_nothing() {
     rolling_update(Release::V0_5_0).await;
 }
@@ -149,8 +155,8 @@ async fn rolling_update(release: Release) {
 
 /// One server is in another data centre. Its links stay up, and it finds its peers again after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn links_between_data_centres_stay_up_and_lose_nothing() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = Workload::start(&[]).await else { return };
     for server in [A, B] {
         cluster.relay.delay(server, C, Duration::from_millis(80));
@@ -169,8 +175,8 @@ async fn links_between_data_centres_stay_up_and_lose_nothing() {
 /// The backlog from a partition is delivered to 2,000 clients of one server at once. This does not use the `chat` example, because that
 /// also sends each new client the list of all clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_backlog_reaches_every_client_of_a_large_room() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = Workload::of(processes::server(), &[]).await else { return };
     cluster.call("quiet", json!({})).await;
     for _ in 0..LISTENERS / WAVE {

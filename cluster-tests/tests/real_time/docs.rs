@@ -13,8 +13,8 @@ use crate::socketio_clients::{Clients, assert_all_received_in_order};
 /// Follows the page as a user would: create a package, write a server, see the test fail, apply the change, and see it pass.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_split_is_tested_as_the_page_says() {
-    let Some(()) = processes::slow() else { return };
     let page = "docs/test-a-split.md";
     let folder = folder("split");
     std::os::unix::fs::symlink(ROOT, folder.join("roomcast")).unwrap();

@@ -144,8 +144,8 @@ async fn servers_without_a_default_route_link() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn own_machines_are_a_cluster_behind_their_firewalls() {
-    let Some(()) = processes::slow() else { return };
     let has_tools = ["openssl", "ufw", "tcpdump", "ping"].iter().all(|tool| processes::tool(tool).is_some());
     let Some(node) = processes::node().filter(|_| has_tools) else { return };
     let folder = folder("machines");

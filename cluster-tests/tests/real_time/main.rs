@@ -27,6 +27,8 @@ mod replay_faults;
 mod reports;
 mod request_forwarding_faults;
 mod rust_defaults;
+#[cfg(unix)]
+mod scripts;
 mod shutdown;
 mod socketio_clients;
 mod status;

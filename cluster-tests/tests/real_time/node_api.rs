@@ -282,8 +282,8 @@ async fn an_emitter_reaches_clients_of_all_servers_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_emitters_burst_beyond_the_budget_of_a_server_arrives() {
-    let Some(()) = support::slow() else { return };
     let (nodes, secret) = cluster(1).await;
     let (client, seen) = connect(&chat(&nodes[0]));
     client.join("0").unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 pub(crate) use support::prepare::{node, python_with};
 pub(crate) use support::programs::{chat, emitter, hello, moved, returns, roomcast, server};
-pub(crate) use support::skips::{chromium, require, slow, tool};
+pub(crate) use support::skips::{chromium, require, tool};
 pub(crate) use support::{JS, PACKAGE};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -164,7 +164,8 @@ impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let lines = &self.printed.lock().unwrap()[1];
-            let file = format!("{}/printed-{}.log", env!("CARGO_TARGET_TMPDIR"), self.id);
+            let logs = support::variable("TEST_LOGS").unwrap_or(env!("CARGO_TARGET_TMPDIR").into());
+            let file = format!("{logs}/printed-{}.txt", self.id);
             let _ = fs::write(&file, lines.join("\n"));
             let last = lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
             eprintln!("--- {} printed last (all is in {file}):\n{last}", self.name);

@@ -12,15 +12,11 @@ const TOKEN: &str = "change-me";
 
 /// Two servers with the Redis port, each with a client in the lobby, and the URL for emitters.
 async fn servers() -> Option<([Server; 2], Clients, String)> {
-    servers_with(&[]).await
-}
-
-async fn servers_with(variables: &[(&str, &str)]) -> Option<([Server; 2], Clients, String)> {
     let ip = own_ip();
     let ports = format!("{ip}:6379-6380");
     let mut clients = Clients::start()?;
     let redis = [("ROOMCAST_REDIS", ports.as_str()), ("ROOMCAST_EMIT_TOKEN", TOKEN)];
-    let servers = Server::cluster(&[&redis, variables].concat()).await;
+    let servers = Server::cluster(&redis).await;
     for (client, server) in ["ann", "bob"].into_iter().zip(&servers) {
         clients.connect(client, server.http, json!({})).await;
         clients.emit_with_ack(client, "join", "lobby").await;
@@ -69,8 +65,8 @@ async fn emitters_in_node_js_need_only_another_url() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn emitters_in_python_need_only_another_url() {
-    let Some(()) = processes::slow() else { return };
     let packages = ["python-socketio==5.20.0", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
     let Some(python) = processes::python_with("emitters", &packages) else { return };
     // Needs an older Redis client.
@@ -94,12 +90,12 @@ async fn emitters_in_python_need_only_another_url() {
 
 /// Different versions of python-socketio use three formats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn python_socketio_sends_one_argument_for_a_list_and_none_for_none() {
     const PROGRAM: &str = "import socketio, sys
 manager = socketio.RedisManager(sys.argv[1], write_only=True)
 for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
     manager.emit('said', data, room='lobby')";
-    let Some(()) = processes::slow() else { return };
     for version in ["5.13.0", "5.14.0", "5.20.0"] {
         let packages = [&format!("python-socketio=={version}"), "redis==8.2.1"];
         let Some(python) = processes::python_with(&format!("python-socketio-{version}"), &packages) else {
@@ -119,27 +115,12 @@ for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
     }
 }
 
-/// Parsed into a tree of values, each of these messages would take several times the memory that the server may still allocate.
-#[cfg(target_os = "linux")]
+/// A unit test in `src/ingress/redis` checks that no such message is parsed into a tree of values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_with_little_memory_survives_messages_of_many_small_values() {
-    use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
+#[ignore = "slow"]
+async fn a_server_survives_messages_of_many_small_values() {
     const ITEMS: usize = 4 << 20;
-    let Some(()) = processes::slow() else { return };
-    // Otherwise glibc keeps freed buffers for each thread, and the scheduler decides how many threads have had one.
-    let allocator = [("MALLOC_MMAP_THRESHOLD_", "131072")];
-    let Some(([a, _b], clients, url)) = servers_with(&allocator).await else { return };
-    let status = std::fs::read_to_string(format!("/proc/{}/status", a.process.id())).unwrap();
-    let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
-    let cap = Some(used.unwrap().parse::<u64>().unwrap() * 1024 + (96 << 20));
-    prlimit(
-        Pid::from_raw(a.process.id().cast_signed()),
-        Resource::Data,
-        Rlimit { current: cap, maximum: cap },
-    )
-    .unwrap();
-
+    let Some((_servers, clients, url)) = servers().await else { return };
     let list = |item: u8| [&[0xdd][..], &(ITEMS as u32).to_be_bytes(), &vec![item; ITEMS]].concat();
     let packet =
         |arg: &[u8], rooms: &[u8]| [b"\x93\xa0\x81\xa4data\x92\xa1e", arg, b"\x81\xa5rooms", rooms].concat();

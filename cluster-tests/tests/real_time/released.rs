@@ -1,6 +1,6 @@
 //! Backward compatibility: released servers form one cluster with today's.
 //!
-//! Building a release takes minutes, so every test that runs one needs `ROOMCAST_SLOW=1`. `just test-released` runs those with the newest
+//! Building a release takes minutes, so every test that runs one is ignored by default. `just test-released` runs those with the newest
 //! release, in this and other modules: it selects them by the version in their names.
 
 use std::net::SocketAddr;
@@ -24,6 +24,7 @@ const SERVER_JS: &str = "tests/versions-server.mjs";
 
 /// With a shared library, the mixed-version tests would compare today's code with itself.
 #[test]
+#[ignore = "builds a release"]
 fn the_library_of_0_5_0_is_not_todays() {
     assert!(Release::NEWEST == Release::V0_5_0, "`just test-released` and this test name the newest release");
     let Some(released) = Release::NEWEST.build() else { return };
@@ -32,36 +33,42 @@ fn the_library_of_0_5_0_is_not_todays() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_1_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_1_0).await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_1_1_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_1_1).await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_2_0).await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_3_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_3_0).await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_4_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_4_0).await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_5_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_5_0).await;
 }
@@ -136,26 +143,31 @@ async fn are_one_cluster(release: Release) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn presence_lists_clients_of_a_0_1_1_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_1_1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn presence_lists_clients_of_a_0_2_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_2_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn presence_lists_clients_of_a_0_3_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_3_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn presence_lists_clients_of_a_0_4_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_4_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn presence_lists_clients_of_a_0_5_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_5_0).await;
 }
@@ -183,21 +195,25 @@ async fn are_in_the_list_until_they_leave(release: Release) {
 /// Before a command, today's server flushes its late-join buffer to its peers. Version 0.1.0 would deliver those messages to all clients in
 /// the room, including clients that have moved from another server and already have them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_1_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_3_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_3_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_4_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_4_0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_5_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_5_0).await;
 }
@@ -233,26 +249,31 @@ async fn moved_clients_get_nothing_twice(release: Release) {
 /// Version 0.1.0 suspects a server that is silent for 1.8 s. Today's idle server sends a heartbeat only every 2 s, but responds to its
 /// peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_1_0() {
     an_idle_server_is_not_suspected(Release::V0_1_0, "0.1.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_2_0() {
     an_idle_server_is_not_suspected(Release::V0_2_0, "0.2.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_3_0() {
     an_idle_server_is_not_suspected(Release::V0_3_0, "0.3.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_4_0() {
     an_idle_server_is_not_suspected(Release::V0_4_0, "0.4.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_5_0() {
     an_idle_server_is_not_suspected(Release::V0_5_0, "0.5.0").await;
 }
@@ -279,36 +300,42 @@ async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_1_0() {
     node_js_servers_are_updated(Release::V0_1_0);
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_1_1_and_back() {
     node_js_servers_are_updated(Release::V0_1_1);
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_2_0_and_back() {
     node_js_servers_are_updated(Release::V0_2_0);
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_3_0_and_back() {
     node_js_servers_are_updated(Release::V0_3_0);
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_4_0_and_back() {
     node_js_servers_are_updated(Release::V0_4_0);
 }
 
 #[cfg(unix)]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_servers_are_updated_from_0_5_0_and_back() {
     node_js_servers_are_updated(Release::V0_5_0);
 }
@@ -325,12 +352,14 @@ fn node_js_servers_are_updated(release: Release) {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_workers_without_settings_are_reloaded_from_0_4_0_and_back() {
     node_js_workers_are_reloaded(Release::V0_4_0);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "builds a release"]
 fn node_js_workers_without_settings_are_reloaded_from_0_5_0_and_back() {
     node_js_workers_are_reloaded(Release::V0_5_0);
 }

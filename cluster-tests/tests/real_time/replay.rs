@@ -280,8 +280,8 @@ async fn except_follows_the_rooms_that_the_server_gives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_room_that_a_slow_page_has_not_rejoined_does_not_except_it_from_new_messages() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut pages) = Pages::start().await else { return };
     let [a] = Server::cluster(|_| ()).await;
     pages.open("ann", &a, &["news", "muted"]).await;

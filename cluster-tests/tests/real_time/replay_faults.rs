@@ -335,8 +335,8 @@ fn seed() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_that_are_cut_off_miss_nothing() {
-    let Some(()) = processes::slow() else { return };
     for parser in ["json", "msgpack"] {
         let Some(mut cluster) = ReplayCluster::start(false, parser).await else { return };
         for pause in [700, 1500, 300, 2000] {
@@ -358,8 +358,8 @@ async fn clients_of_servers_that_are_killed_and_ended_miss_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_of_a_stalled_server_miss_nothing() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = ReplayCluster::start(false, "json").await else { return };
     for server in 0..2 {
         cluster.servers[server].process.signal("STOP").await;
@@ -382,8 +382,8 @@ async fn clients_of_a_stalled_server_miss_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = ReplayCluster::start(true, "json").await else { return };
     cluster.restart(0, "KILL").await;
     // A gap survives a crash only if the page has a position from after the previous end.
@@ -395,8 +395,8 @@ async fn a_client_alone_in_its_room_misses_nothing_of_a_killed_server() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_of_python_servers_miss_nothing() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut cluster) = ReplayCluster::with_python([python_server(); 3]).await else { return };
     // Each server has all clients when it ends.
     for (server, signal) in [(2, "TERM"), (1, "KILL"), (0, "TERM")] {
@@ -409,8 +409,8 @@ async fn clients_of_python_servers_miss_nothing() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_that_move_between_python_node_js_and_rust_miss_nothing() {
-    let Some(()) = processes::slow() else { return };
     let [rust, node_js, _] = programs();
     let Some(mut cluster) = ReplayCluster::with_python([python_server(), node_js, rust]).await else {
         return;
@@ -432,24 +432,28 @@ async fn clients_that_move_between_python_node_js_and_rust_miss_nothing() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
     rolling_update(Release::V0_2_0, "with 0.2.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn pages_of_0_3_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
     rolling_update(Release::V0_3_0, "with 0.3.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn pages_of_0_4_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
     rolling_update(Release::V0_4_0, "with 0.4.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn pages_of_0_5_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
     rolling_update(Release::V0_5_0, "with 0.5.0").await;
 }

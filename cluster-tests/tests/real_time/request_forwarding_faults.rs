@@ -29,14 +29,14 @@ const B: usize = 1;
 const C: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_reconnect_while_servers_are_killed_frozen_and_updated() {
-    let Some(()) = processes::slow() else { return };
     reconnect_during_faults([processes::chat(); 3], "Rust").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn clients_of_node_js_servers_reconnect_too() {
-    let Some(()) = processes::slow() else { return };
     if prepare::npm_package().is_some() {
         reconnect_during_faults([Path::new(NODE_JS); 3], "Node.js").await;
         reconnect_during_faults(
@@ -49,18 +49,21 @@ async fn clients_of_node_js_servers_reconnect_too() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_3_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::V0_3_0, "0.3.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_4_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::V0_4_0, "0.4.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_of_0_5_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::V0_5_0, "0.5.0").await;
 }
@@ -110,7 +113,8 @@ async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
 
 /// Servers of 0.1.0 do not forward, so the balancer keeps its affinity until the last of them is gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn affinity_ends_after_a_rolling_update() {
+#[ignore = "builds a release"]
+async fn affinity_ends_after_a_rolling_update_from_0_1_0() {
     let Some(released) = Release::V0_1_0.build() else { return };
     let today = processes::chat();
     let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };

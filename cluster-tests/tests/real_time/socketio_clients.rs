@@ -219,8 +219,8 @@ pub(crate) async fn assert_all_received_in_order(clients: &mut Clients, listener
 /// Clients receive the connect packet before the connect handler runs, and asynchronous handlers overtake each other. `hello` and the
 /// tutorial's server avoid both problems with a middleware and `in_order`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
-    let Some(()) = processes::slow() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let mut command = Command::new(processes::hello());
     command.env("HTTP", "127.0.0.1:0").env("ROOMCAST_ID", "hello");

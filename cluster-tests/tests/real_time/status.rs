@@ -55,8 +55,8 @@ fn watch(server: &Server, room: &str) -> Process {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_server_reports_a_partial_partition_a_split_and_a_stall() {
-    let Some(()) = processes::slow() else { return };
     let (relay, mut servers) = (Relay::new(3, 1), Vec::new());
     for (index, id) in ["a", "b", "c"].into_iter().enumerate() {
         let seeds = (0..index).map(|seed| relay.address(seed).to_string()).collect::<Vec<_>>().join(",");
@@ -126,6 +126,7 @@ async fn dropped_messages_are_a_problem() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
     let Some(released) = Release::V0_2_0.build() else { return };
     let [a, old] = Server::cluster_of([processes::chat(), &released.server], &[]).await;
@@ -142,18 +143,21 @@ async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_and_command_lines_of_0_3_0_and_today_survey_and_watch_each_other() {
     survey_and_watch_each_other(Release::V0_3_0, "0.3.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_and_command_lines_of_0_4_0_and_today_survey_and_watch_each_other() {
     survey_and_watch_each_other(Release::V0_4_0, "0.4.0").await;
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
 async fn servers_and_command_lines_of_0_5_0_and_today_survey_and_watch_each_other() {
     survey_and_watch_each_other(Release::V0_5_0, "0.5.0").await;
 }

@@ -18,13 +18,10 @@ use roomcast_testing::{Cluster, Rule, Setup};
 
 use crate::{logs, seeded};
 
-/// One scenario for each kind of fault. The others belong to the slow tests.
-const QUICK: [&str; 8] =
-    ["split", "long_split", "bridge", "disorder", "long_frozen", "gone", "rolling_restart", "clock_back"];
-
 macro_rules! simulated {
-    ($($name:ident),* $(,)?) => {
+    ($($(#[$slow:meta])? $name:ident),* $(,)?) => {
         $(#[test]
+        $(#[$slow])?
         fn $name() {
             let scenario = Scenario::find(stringify!($name)).expect("it is in the table");
             passes_and_repeats(scenario, scenario.servers, 1);
@@ -38,52 +35,50 @@ macro_rules! simulated {
     };
 }
 
-simulated!(
-    calm,
-    two_places,
+// The quick tests have one scenario for each kind of fault.
+simulated! {
+    #[ignore = "slow"] calm,
+    #[ignore = "slow"] two_places,
     split,
-    one_way,
+    #[ignore = "slow"] one_way,
     bridge,
-    flapping,
+    #[ignore = "slow"] flapping,
     long_split,
-    heard_again,
-    minutes,
-    half_open,
-    lossy,
+    #[ignore = "slow"] heard_again,
+    #[ignore = "slow"] minutes,
+    #[ignore = "slow"] half_open,
+    #[ignore = "slow"] lossy,
     disorder,
-    slow_way,
-    overload,
-    many_rooms,
-    frozen,
-    paused,
+    #[ignore = "slow"] slow_way,
+    #[ignore = "slow"] overload,
+    #[ignore = "slow"] many_rooms,
+    #[ignore = "slow"] frozen,
+    #[ignore = "slow"] paused,
     long_frozen,
-    killed,
+    #[ignore = "slow"] killed,
     gone,
-    restart_in_split,
+    #[ignore = "slow"] restart_in_split,
     rolling_restart,
-    rollout,
-    fleet,
-    all_at_once,
-    new_addresses,
-    clocks_ahead,
-    slewed_clocks,
+    #[ignore = "slow"] rollout,
+    #[ignore = "slow"] fleet,
+    #[ignore = "slow"] all_at_once,
+    #[ignore = "slow"] new_addresses,
+    #[ignore = "slow"] clocks_ahead,
+    #[ignore = "slow"] slewed_clocks,
     clock_back,
-    start_beside_dead,
-    many_restarts,
-    busy,
-    chaos,
-);
+    #[ignore = "slow"] start_beside_dead,
+    #[ignore = "slow"] many_restarts,
+    #[ignore = "slow"] busy,
+    #[ignore = "slow"] chaos,
+}
 
-/// Plays a scenario. A second process checks that the seed repeats it: for two short scenarios, and with the slow tests for all.
+/// Plays a scenario. A second process checks that the seed repeats it: for two short scenarios, and with `ROOMCAST_SLOW=1` for all.
 fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
     let command = |seed: u64| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_scenario"));
         command.args([scenario.name, &seed.to_string(), &servers.to_string()]);
         command
     };
-    if !QUICK.contains(&scenario.name) && support::slow().is_none() {
-        return;
-    }
     let repeat = scenario.repeat(servers, seed);
     if support::runs_slow_tests() || ["split", "clock_back"].contains(&scenario.name) {
         seeded::assert_repeats(command, seed, &repeat);
@@ -94,6 +89,7 @@ fn passes_and_repeats(scenario: &Scenario, servers: usize, seed: u64) {
 
 /// With this seed, a survey reaches a new server through a relay, and the first query gets no response.
 #[test]
+#[ignore = "slow"]
 fn a_lost_relayed_query_is_repeated() {
     let scenario = Scenario::find("rollout").unwrap();
     passes_and_repeats(scenario, scenario.servers, 134);
@@ -159,8 +155,8 @@ fn a_drain_waits_for_a_crashed_server_but_advises_more_time_only_for_a_silent_on
 
 /// With gossip alone, each server would suspect a peer about every 20 s, because servers gossip rarely in a stable cluster.
 #[test]
+#[ignore = "slow"]
 fn a_stable_cluster_suspects_nobody() {
-    let Some(()) = support::slow() else { return };
     const SERVERS: usize = 12;
     seeded::play([1], |seed| {
         let mut simulation = Simulation::new(seed, |_| {});
@@ -401,8 +397,8 @@ fn a_presence_watch_survives_a_long_stall_in_an_idle_cluster() {
 
 /// An application that allows each user one connection: a login disconnects the room of the user on all servers, and then joins it.
 #[test]
+#[ignore = "slow"]
 fn a_login_ends_older_ones_and_no_newer_one() {
-    let Some(()) = support::slow() else { return };
     const SERVERS: usize = 3;
     const SECOND: Duration = Duration::from_secs(1);
     seeded::play([1], |seed| {

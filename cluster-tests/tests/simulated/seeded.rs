@@ -30,7 +30,7 @@ pub(crate) fn play(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sy
     }
 }
 
-/// Like [`play`], and prints the sum of the counts that the plays return, even if the test passes.
+/// Like [`play`], and prints the sum of the counts that the plays return. Only a sweep shows it without `--nocapture`.
 pub(crate) fn play_and_sum<T>(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) -> T + Sync)
 where
     T: Default + AddAssign + Display + serde::Serialize + serde::de::DeserializeOwned,
@@ -44,12 +44,13 @@ where
         print(&counts);
     };
     let Some(seeds) = to_spawn(seeds, report) else { return };
+    let is_sweep = seeds.len() >= SWEEP || support::variable(SEEDS).is_some();
     let mut sum = T::default();
     for output in run_children(seeds) {
         let counts = output.lines().find_map(|line| line.strip_prefix(COUNTS));
         sum += serde_json::from_str(counts.expect("the process reports its counts")).unwrap();
     }
-    print(&sum);
+    if is_sweep { print(&sum) } else { eprintln!("{name}: {sum}") }
 }
 
 /// Plays each seed in a child process, checks that all succeed, and returns the standard output of each.
@@ -111,7 +112,7 @@ pub(crate) fn assert_passes(command: &mut Command, repeat: &str) -> Vec<u8> {
 /// The command that repeats the running test with one seed.
 fn repeat(seed: u64) -> String {
     format!(
-        "{SEED}={seed} cargo test -p roomcast-testing --test simulated -- --include-ignored --exact {} --nocapture",
+        "{SEED}={seed} cargo test --workspace --test simulated -- --include-ignored --exact {} --nocapture",
         test_name()
     )
 }

@@ -152,7 +152,7 @@ pub(crate) fn compile_code(pages: impl Iterator<Item = String>, folder: &Path) {
     rustc(&file, &folder.join("code.rmeta"), &["--test", "--emit=metadata"]);
 }
 
-/// Cargo itself would run them last, after the list of skipped tests.
+/// Cargo itself would run them last, after the lines of `summary.rs`.
 #[test]
 fn the_examples_in_the_api_documentation_pass() {
     let mut cargo = prepare::without_package_variables(env!("CARGO"));

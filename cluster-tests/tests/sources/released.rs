@@ -26,8 +26,8 @@ fn released_programs_compile_with_todays_library() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn examples_and_pages_of_older_releases_compile_with_todays_library() {
-    let Some(()) = support::slow() else { return };
     for release in Release::ALL.into_iter().filter(|release| *release < Release::NEWEST) {
         compile_examples_and_pages(release);
     }

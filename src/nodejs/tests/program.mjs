@@ -36,9 +36,10 @@ export function writeProgram(source) {
 /** Starts a program. It is killed with its workers when the test ends. */
 export function startProgram(t, source, env = {}) {
   const folder = writeProgram(source);
+  const { NODE_OPTIONS, TEST_ROOMCAST_MTU } = process.env;
   const child = spawn(process.execPath, ["main.mjs"], {
     cwd: folder,
-    env: { TMPDIR: folder, NODE_OPTIONS: process.env.NODE_OPTIONS, ...env },
+    env: { TMPDIR: folder, NODE_OPTIONS, TEST_ROOMCAST_MTU, ...env },
     detached: true,
   });
   let isOver = false;

@@ -1,9 +1,11 @@
 // A reporter for `node --test`: one line for each file, then the failures and the totals. If a file times out, it names the tests that were
 // still running. With `ROOMCAST_REQUIRE_ALL=1`, a skipped test fails the run.
 
-import { relative } from "node:path";
+import { writeFileSync } from "node:fs";
+import { basename, join, relative } from "node:path";
 import { inspect } from "node:util";
 
+const { TEST_COMMAND = "just test-node", TEST_LOGS } = process.env;
 /** How many of a file's last output lines a failure shows. */
 const SHOWN_LINES = 40;
 /** How long the runner may take to exit after the report. */
@@ -45,13 +47,22 @@ export default async function* report(events) {
     }
   }
   for (const [path, { failures, output }] of files) {
-    if (failures.length > 0 && output)
-      yield `\n--- ${path} printed last:\n${output.split("\n").slice(-SHOWN_LINES).join("\n")}`;
+    if (failures.length === 0) continue;
+    if (output) yield keepOutput(path, output);
     for (const failure of failures) yield `\nFAILED ${path} > ${failure}\n`;
+    yield `to repeat: ${TEST_COMMAND} ${basename(path, ".test.mjs")}\n`;
   }
   yield* totals;
   // The children of a file that has timed out can keep its pipes open, and the runner would wait for them.
   setTimeout(() => process.exit(), EXIT_MS).unref();
+}
+
+/** Returns the end of a file's output. The logs of the run get all of it. */
+function keepOutput(path, output) {
+  const log = TEST_LOGS && join(TEST_LOGS, `printed-${basename(path, ".test.mjs")}.txt`);
+  if (log) writeFileSync(log, output);
+  const last = output.split("\n").slice(-SHOWN_LINES).join("\n");
+  return `\n--- ${path} printed last${log ? ` (all is in ${log})` : ""}:\n${last}`;
 }
 
 /** Where a file was when it failed. A test that blocks its thread can keep its own start from being reported. */

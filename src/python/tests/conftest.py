@@ -3,6 +3,7 @@
 import os
 import signal
 import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -33,8 +34,12 @@ def pytest_configure(config):
             del os.environ[name]
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     for item in items:
+        # So that `-m slow` selects the long variants too.
+        if IS_SLOW and "is_slow" in item.fixturenames:
+            item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("slow") and not IS_SLOW:
             item.add_marker(pytest.mark.skip(reason=SLOW))
 
@@ -46,8 +51,17 @@ def pytest_runtest_makereport():
         report.outcome = "failed"
         report.longrepr = f"{report.longrepr[2]}, but ROOMCAST_REQUIRE_ALL=1 allows no skipped test"
     if report.failed:
-        report.sections += [(process.name, process.output[-10_000:]) for process in harness.started if process.output]
+        report.sections += [(process.name, _keep_output(process)) for process in harness.started if process.output]
     return report
+
+
+def _keep_output(process):
+    """Returns the end of a process's output. The logs of the run get all of it."""
+    if "TEST_LOGS" not in os.environ:
+        return process.output[-10_000:]
+    log = Path(os.environ["TEST_LOGS"], f"printed-{process.pid}.txt")
+    log.write_text(process.output)
+    return f"{process.output[-10_000:]}\n(all is in {log})"
 
 
 @pytest.fixture(autouse=True, scope="module")

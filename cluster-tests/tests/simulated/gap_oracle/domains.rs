@@ -52,8 +52,8 @@ async fn leave(world: &mut World<'_>, server: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_with_two_pods_fail_one_after_the_other() {
-    let Some(()) = support::slow() else { return };
     directed(NODES, async |world| {
         for host in ["a", "b", "c", "a"] {
             for server in world.unused() {
@@ -71,8 +71,8 @@ fn nodes_with_two_pods_fail_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_fails_just_after_its_new_pod_is_ready() {
-    let Some(()) = support::slow() else { return };
     for after_ms in [0, 40, 300] {
         directed(NODES, async |world| {
             go_away(world).await;
@@ -86,8 +86,8 @@ fn a_node_fails_just_after_its_new_pod_is_ready() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_pods_of_a_zone_end_in_different_ways() {
-    let Some(()) = support::slow() else { return };
     directed(&["a", "b", "c", "a", "a", "a"], async |world| {
         for server in world.unused() {
             world.start(server, 0).await;
@@ -172,8 +172,8 @@ fn a_page_that_opens_just_after_a_partition_is_not_told_of_its_gaps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_pod_inherits_the_fence_and_an_emitter_cannot_flush_behind_it() {
-    let Some(()) = support::slow() else { return };
     directed(&["a", "b", "c", "a", "a", "a"], async |world| {
         world.start(3, 0).await;
         world.rate = 0;
@@ -207,8 +207,8 @@ async fn assert_goes_on_alone(world: &mut World<'_>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn closed_ports_fence_nobody() {
-    let Some(()) = support::slow() else { return };
     directed(NODES, async |world| {
         world.kill(1).await;
         world.kill(2).await;
@@ -217,8 +217,8 @@ fn closed_ports_fence_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ports_that_do_not_stay_closed_do_not_prevent_the_fence() {
-    let Some(()) = support::slow() else { return };
     directed(NODES, async |world| {
         world.kill(1).await;
         world.kill(2).await;
@@ -233,8 +233,8 @@ fn ports_that_do_not_stay_closed_do_not_prevent_the_fence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_of_two_domains_goes_on_alone() {
-    let Some(()) = support::slow() else { return };
     directed(&["a", "b", "b", "a", "b", "b"], async |world| {
         assert!(is_complete_on(world, 1, 0).await);
         world.power_off("b").await;
@@ -244,8 +244,8 @@ fn one_of_two_domains_goes_on_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_in_another_domain_lifts_the_fence_for_good() {
-    let Some(()) = support::slow() else { return };
     directed(NODES, async |world| {
         world.power_off("b").await;
         world.power_off("c").await;

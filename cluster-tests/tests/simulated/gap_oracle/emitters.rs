@@ -55,8 +55,8 @@ fn delivers_after_a_pause(pause: Duration, replaced: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_emitter_delivers_after_one_server_was_replaced() {
-    let Some(()) = support::slow() else { return };
     delivers_after_a_pause(11 * SECOND, 1);
 }
 
@@ -116,8 +116,8 @@ fn a_clock_jump_during_the_pause_of_an_emitter_does_not_hide_its_next_message() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_page_gets_the_messages_of_an_emitter_that_cannot_reach_its_server_and_ends() {
-    let Some(()) = support::slow() else { return };
     directed(async |world| {
         reconnect(world, 0).await;
         let emitter = world.connect_emitter().await;
@@ -278,8 +278,8 @@ fn a_connected_page_is_told_of_messages_whose_loss_only_another_server_hears_of(
 }
 
 #[test]
+#[ignore = "slow"]
 fn ten_emitters_a_second_leave_nothing_in_the_cursor() {
-    let Some(()) = support::slow() else { return };
     directed(async |world| {
         reconnect(world, 0).await;
         world.rate = 0;

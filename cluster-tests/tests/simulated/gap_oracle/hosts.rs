@@ -24,8 +24,8 @@ pub(super) async fn kill_host(world: &mut World<'_>, host: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_verdict_is_right_when_hosts_crash() {
-    let Some(()) = support::slow() else { return };
     seeded::play_and_sum(1..=2, |seed| {
         world::play(seed, async |world| {
             share_hosts(world);
@@ -87,8 +87,8 @@ fn a_gap_survives_the_crash_of_a_host() {
 
 /// The new workers hear of the old ones before anybody has noticed the crash.
 #[test]
+#[ignore = "slow"]
 fn a_gap_survives_the_crash_of_a_host_that_restarts_at_once() {
-    let Some(()) = support::slow() else { return };
     host_crashes(true);
 }
 
@@ -115,8 +115,8 @@ fn a_sibling_gets_the_copy_while_the_only_other_host_is_silent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_from_before_a_second_host_are_lost_with_the_first() {
-    let Some(()) = support::slow() else { return };
     directed(async |world| {
         share_hosts(world);
         world.start(HOSTS, 0).await;

@@ -73,8 +73,8 @@ fn a_later_room_of_a_loop_gets_the_messages_and_losses_from_during_the_loop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_verdict_is_right_when_faults_meet_a_loop() {
-    let Some(()) = support::slow() else { return };
     seeded::play_and_sum(1..=8, |seed| {
         world::play(seed, async |world| {
             (world.rate, world.flush_rate) = (100, 100);

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Runs the quick tests that `cargo test --workspace` leaves out: those of both packages, and those in real time. It installs what they need
+# from npm and PyPI, and reuses that command's build of the engine. Each suite runs even if an earlier one has failed.
+set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+cd "$ROOT"
+
+# No compiler may run beside the tests.
+"$SCRIPTS/prepare.sh" integration
+
+# Most of their tests wait, so the packages run side by side. Unlike a background job, a pipeline leaves SIGINT to the tests and their servers.
+failed=()
+set +e
+{ "$SCRIPTS/test-node.sh" >&3 | "$SCRIPTS/test-python.sh"; } 3>&1
+statuses=("${PIPESTATUS[@]}")
+set -e
+[ "${statuses[0]}" -eq 0 ] || failed+=(Node.js)
+[ "${statuses[1]}" -eq 0 ] || failed+=(Python)
+# This test starts a process, which would hold the sockets of the other tests for a moment.
+spawns=a_socket_that_another_process_has
+cargo test --workspace --lib -- --ignored --skip $spawns && cargo test --workspace --lib -- --ignored $spawns || failed+=("unit tests")
+cargo test --workspace --test real_time || failed+=(real_time)
+
+printf '\nThe logs are in %s.\n' "$TEST_LOGS"
+grep -hE '^SKIPPED |: skipped: needs ' "$TEST_LOGS"/*.log | grep -v ROOMCAST_SLOW || true
+if [ ${#failed[@]} -gt 0 ]; then
+    echo "FAILED: ${failed[*]}"
+    grep -h '^to repeat: ' "$TEST_LOGS"/*.log
+    exit 1
+fi
+echo "All suites have passed."
