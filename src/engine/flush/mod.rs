@@ -312,3 +312,16 @@ impl Flushes {
         &self.rpc.router
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_request_matches_the_released_bytes() {
+        let mut recording = Recording::of("flush");
+        recording.check_bytes("namespace", servers().path());
+        recording.check_bytes("event", REQUEST);
+    }
+}
