@@ -6,14 +6,19 @@
 //!
 //! The JSON messages between Node.js servers are recorded in `src/nodejs/tests/released`.
 
+use std::fs;
+use std::path::Path;
+
 use bytes::Bytes;
 use chitchat::Serializable;
 use smallvec::smallvec;
 use socketioxide_core::{Sid, Str, Value};
 
+use crate::base::domain::{Domain, Standing};
 use crate::base::trace::TraceContext;
 use crate::engine::presence::room_watch::RoomUpdate;
 use crate::gossip::chitchat::transport::read as read_gossip;
+use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, End};
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::extensions::Extension;
@@ -255,6 +260,8 @@ fn extensions_match_the_released_bytes() {
     recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
     recording.check_bytes("numbers of 0.4.0", [Extension::Retention as u8, Extension::HostReplicas as u8]);
     recording.check_bytes("numbers of 0.5.0", [Extension::Substitute as u8]);
+    let numbers = [Extension::Witness, Extension::FailureDomain, Extension::SessionFlush];
+    recording.check_bytes("numbers of 0.6.0", numbers.map(|extension| extension as u8));
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
         ("frame barrier", Header::Barrier { until_us: 1 << 33 }),
@@ -280,6 +287,62 @@ fn goodbyes_match_the_released_bytes() {
     recording.check_bytes("code left", [CloseCode::Left as u8]);
     for (name, end) in [("failed", End::Failed), ("stopped", End::Stopped), ("drained", End::Drained)] {
         recording.check_bytes(&format!("reason {name}"), end.reason());
+    }
+}
+
+#[test]
+fn failure_domains_match_the_released_bytes() {
+    let mut recording = Recording::of("domain");
+    for (name, domain, entry) in [
+        ("extension without a name", None, "\x11\x00"),
+        ("extension with a name", Domain::new("grün").ok(), "\x11\x05grün"),
+    ] {
+        let recorded = recording.check_bytes(name, entry);
+        // The whole list changes with the version, and with each new extension.
+        let written = extensions::encode(false, domain.as_ref());
+        assert!(written.windows(recorded.len()).any(|it| it == recorded), "{name}");
+        let read = extensions::decode(&recorded).unwrap();
+        assert!(read.has(Extension::FailureDomain));
+        assert_eq!(read.domain, domain);
+    }
+    let standings = [Standing::Independent, Standing::Replicated, Standing::Pledged, Standing::Fenced];
+    let recorded = recording.check_bytes("standings", standings.map(|standing| standing as u8));
+    assert!(recorded.into_iter().map(Standing::from_byte).eq(standings));
+    let heartbeat =
+        Heartbeat { applied: 7, clock_us: 1 << 33, complete_until_us: 1 << 32, difference_us: None };
+    let frame = encode(&Header::Heartbeat(heartbeat), &[Standing::Pledged as u8]);
+    let recorded = recording.check_bytes("pledged heartbeat", frame);
+    let (_, used) = decode_header(&recorded[LENGTH_BYTES..]).unwrap();
+    assert_eq!(Standing::from_byte(recorded[LENGTH_BYTES + used]), Standing::Pledged);
+}
+
+#[test]
+fn the_refusal_by_another_cluster_matches_the_released_bytes() {
+    let error = |ours: &str, theirs: &str| LinkError::Cluster { ours: ours.into(), theirs: theirs.into() };
+    let text = error("chat", "game").to_string();
+    // The advice after the last quote may change.
+    let start = &text[..=text.rfind('"').unwrap()];
+    Recording::of("refusal").check_bytes("by another cluster", start);
+    assert_eq!(LinkError::refused(start), error("game", "chat"));
+}
+
+/// A [`Recording`] notices only unchecked lines of its own kind, so a rewrite could drop a whole test unnoticed.
+#[test]
+fn every_kind_of_the_released_bytes_has_a_test() {
+    // The tests of these kinds read the lines themselves.
+    let mut kinds = ["frame ", "answer ", "gossip ", "stream "].map(String::from).to_vec();
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() && !path.ends_with("node_modules") {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(path).unwrap();
+            let calls = text.split("Recording::of(\"").skip(1);
+            kinds.extend(calls.map(|call| format!("{} ", call.split('"').next().unwrap())));
+        }
+    }
+    for line in RECORDED.lines() {
+        assert!(kinds.iter().any(|kind| line.starts_with(kind)), "no test checks `{line}`");
     }
 }
 

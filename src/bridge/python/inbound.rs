@@ -236,3 +236,14 @@ fn record(client: &Client, request: &Request<'_, '_>) -> SocketRecord {
     }
     record
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_request_for_room_types_matches_the_released_bytes() {
+        Recording::of("room types").check_bytes("request", WITH_TYPES);
+    }
+}

@@ -10,6 +10,11 @@ use super::folder::Folder;
 use super::scope;
 use crate::node::Node;
 
+/// Part of the key under which a server lists its script.
+const SCRIPT: &str = "script";
+/// Precedes that key when a process notes that it has warned.
+const WARNED: &str = "warned";
+
 /// What a server without settings runs, in the binding's words.
 #[derive(Deserialize)]
 pub(in crate::bridge) struct Script {
@@ -22,7 +27,7 @@ pub(in crate::bridge) struct Script {
 impl Script {
     /// Lists the server until it stops. One process warns if the script runs in several groups.
     pub(in crate::bridge) fn watch(self, node: &Node, temp_dir: PathBuf) {
-        let (id, scope) = (node.id().to_string(), scope(node.cluster(), "script"));
+        let (id, scope) = (node.id().to_string(), scope(node.cluster(), SCRIPT));
         // Without a usable folder, there is no warning.
         node.run_until_stopped(async move { _ = self.look(id, scope, temp_dir).await });
     }
@@ -33,7 +38,7 @@ impl Script {
         let registration = board.register(&keys, &self.group)?;
         let is_apart = board.list::<String>(&keys)?.iter().any(|group| *group != self.group);
         let warning = async {
-            if is_apart && let Some(claim) = board.claim(&[format!("warned {scope} {}", self.key)]).await {
+            if is_apart && let Some(claim) = board.claim(&[format!("{WARNED} {scope} {}", self.key)]).await {
                 tracing::warn!(node = %id, "this script runs in several processes or threads that are not joined, so broadcasts reach \
                     only some clients: give createAdapter a cluster name and findWorkers: \"name\". If they are unrelated, the option \
                     findWorkers: false hides this warning");
@@ -42,5 +47,18 @@ impl Script {
         };
         tokio::join!(registration.keep(), warning);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_keys_match_the_released_bytes() {
+        let mut recording = Recording::of("worker script");
+        recording.check_bytes("key", SCRIPT);
+        recording.check_bytes("key of the warning", WARNED);
     }
 }

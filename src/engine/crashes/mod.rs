@@ -114,3 +114,19 @@ fn serve(rpc: &Rpc, payload: &[u8], reply: &Reply) {
     reply
         .spawn(async move { responder.respond_with(&timeout(PROBE_TIME, suspect.unlinked()).await.is_ok()) });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_request_and_its_responses_match_the_released_bytes() {
+        let mut recording = Recording::of("witness");
+        recording.check_bytes("namespace", servers().path());
+        recording.check_bytes("event", REQUEST);
+        recording.check_body("suspect", &InstanceId([250, 251, 252, 253, 254, 255]));
+        recording.check_body("response without a link", &true);
+        recording.check_body("response with a link", &false);
+    }
+}

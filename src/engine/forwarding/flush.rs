@@ -125,3 +125,14 @@ impl Flush {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_end_of_a_flush_matches_the_released_bytes() {
+        Recording::of("WebSocket flush").check_bytes("end", [NOOP]);
+    }
+}

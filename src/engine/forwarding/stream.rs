@@ -298,7 +298,10 @@ mod tests {
         recording.check_body("refusal code", &REFUSED.into_inner());
         let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), ..Preamble::default() };
         let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
-        for (name, preamble) in [("preamble", plain), ("preamble with a receipt", poll)] {
+        let flush = Preamble { is_flush: true, ..Preamble::default() };
+        for (name, preamble) in
+            [("preamble", plain), ("preamble with a receipt", poll), ("preamble of a flush", flush)]
+        {
             let recorded = recording.check_bytes(name, preamble.encode());
             assert_eq!(Preamble::decode(&recorded[1..]), preamble);
         }

@@ -14,14 +14,15 @@ use super::backfill::Query;
 use super::clock::Stamp;
 use super::emitters::Summary;
 use super::exchange::{Kind, Part, REQUEST, Request};
-use super::ledger::{End, Host, Record};
+use super::ledger::{Backup, End, Host, Record, Sighting, Site};
 use super::log::Message;
 use super::offset::{Encoded, Offset};
 use super::protocol::{Control, ResumeRequest, Version};
 use super::replicas::MessageRange;
-use super::ticket::{Since, Ticket};
+use super::ticket::{MARKED, Since, Ticket};
 use super::verdict::{ALL_EMITTERS, Cursor, Horizon, Incomplete, Loss};
 use super::{client_hash, legacy};
+use crate::base::domain::{Domain, Place};
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::quic::tls::ClusterSecret;
 use crate::quic::wire::PayloadKind;
@@ -168,15 +169,7 @@ fn retention_matches_the_released_bytes() {
         ("request journals", Kind::Journals(vec![newest, Offset { origin: B, number: 0 }])),
         ("request emitter gap", Kind::EmitterGap(A)),
     ] {
-        let request = Request {
-            stamp: Stamp(STAMP + 1),
-            horizon: HORIZON,
-            has_replay: true,
-            was_apart: false,
-            knows_emitters: true,
-            kind,
-        };
-        recording.check_body(name, &request);
+        recording.check_body(name, &request(kind));
     }
     let summary = Summary { newest, first_arrival: Stamp(STAMP), last_arrival: Stamp(STAMP + 1) };
     for (name, part) in [
@@ -211,15 +204,53 @@ fn substitutes_match_the_released_bytes() {
         ("request fetch range", Kind::FetchRange(range)),
         ("request unsent", Kind::Unsent(vec![ROOM, 21])),
     ] {
-        let request = Request {
-            stamp: Stamp(STAMP + 1),
-            horizon: HORIZON,
-            has_replay: true,
-            was_apart: false,
-            knows_emitters: true,
-            kind,
+        recording.check_body(name, &request(kind));
+    }
+}
+
+#[test]
+fn sightings_match_the_released_bytes() {
+    let mut recording = Recording::of("replay sighting");
+    let query =
+        Query { room: ROOM, position: Stamp(STAMP), first_readable: Stamp(300), cursor: vec![(A, 7)] };
+    for (name, queries) in [("request fetch", Some(vec![query])), ("request fetch of all rooms", None)] {
+        let kind = Kind::FetchWithSightings {
+            version: 9,
+            emitters_version: 10,
+            alive: vec![A],
+            queries,
+            absent: vec![B],
         };
-        recording.check_body(name, &request);
+        recording.check_body(name, &request(kind));
+    }
+    for (name, lost) in [("part linked", None), ("part lost", Some(Stamp(STAMP + 1)))] {
+        let sighting =
+            Sighting { id: B, is_linked: lost.is_none(), ran_until: Stamp(STAMP), lost, site: None };
+        recording.check_body(name, &vec![Part::Sighting(sighting)]);
+    }
+}
+
+#[test]
+fn backups_and_sites_match_the_released_bytes() {
+    let mut recording = Recording::of("replay domain");
+    let backup = Backup { began: Stamp(STAMP), omitted: vec![A, B] };
+    recording.check_body("request back up", &request(Kind::BackUp));
+    recording.check_body("request backed up", &request(Kind::BackedUp(backup.clone())));
+    let domain = Domain::new("grün").unwrap();
+    let site = |ip: &str, until: Option<u64>, flag: &str| -> Site {
+        from_fields(json!({
+            "place": Place::new(ip.parse().unwrap(), Some(&domain)), "single_domain_until": until,
+            "is_pledged": flag == "pledged", "is_written_off": flag == "written off", "was_listed": flag == "listed",
+        }))
+    };
+    for (name, part) in [
+        ("part backed up", Part::BackedUp(backup)),
+        ("part single until", Part::SingleDomainUntil(Stamp(STAMP))),
+        ("part server site pledged", Part::ServerSite(site("10.0.0.7", Some(STAMP), "pledged"))),
+        ("part server site written off", Part::ServerSite(site("fd00::7", None, "written off"))),
+        ("part sighting site listed", Part::SightingSite(site("10.0.0.7", None, "listed"))),
+    ] {
+        recording.check_body(name, &vec![part]);
     }
 }
 
@@ -253,6 +284,7 @@ fn tickets_match_the_released_bytes() {
             assert_eq!(Ticket::read(&keys, str::from_utf8(&recorded).unwrap(), "/chat", room), Some(ticket));
         }
     }
+    recording.check_body("issuer with an unreported gap", &MARKED);
 }
 
 #[test]
@@ -323,6 +355,17 @@ fn flushed(mut control: Control, version: Version, kind: PayloadKind) -> Vec<u8>
         true
     });
     sent.take()
+}
+
+fn request(kind: Kind) -> Request {
+    Request {
+        stamp: Stamp(STAMP + 1),
+        horizon: HORIZON,
+        has_replay: true,
+        was_apart: false,
+        knows_emitters: true,
+        kind,
+    }
 }
 
 fn message(event: Encoded<'static>) -> Message {

@@ -290,3 +290,17 @@ impl Membership {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn the_announced_rooms_match_the_released_bytes() {
+        let mut recording = Recording::of("server room");
+        for (name, room) in ["clients", "no recovery", "misses hosts"].into_iter().zip(ROOMS) {
+            recording.check_bytes(name, room);
+        }
+    }
+}

@@ -80,6 +80,21 @@ fn departures_refusals_and_delivery_match_the_released_bytes() {
     assert_eq!(serde_json::from_slice::<Summary>(&recorded).unwrap(), summary);
 }
 
+#[test]
+fn failure_domains_and_seed_errors_match_the_released_bytes() {
+    let mut recording = Recording::of("survey domains");
+    let mut summary = Summary {
+        failure_domain: Some("grün".into()),
+        is_fenced: true,
+        seed_error: Some("no server".into()),
+        linked: None,
+        ..summary()
+    };
+    summary.unlinked[0].failure_domain = Some("blau".into());
+    let recorded = recording.check_bytes("summary", serde_json::to_vec(&summary).unwrap());
+    assert_eq!(serde_json::from_slice::<Summary>(&recorded).unwrap(), summary);
+}
+
 fn summary() -> Summary {
     Summary {
         address: "[fd00::7]:7946".parse().unwrap(),

@@ -2,18 +2,22 @@
 // messages, at most with additional fields.
 //
 // `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and
-// reconnects to the first one. Bob is a client of the second server, which closes. `released/messages-0.4.0.json` has the additions of 0.4.0.
+// reconnects to the first one. Bob is a client of the second server, which closes. The files with a version have that release's additions.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { ParserPackets } from "../dist/parsers.js";
 import { Reader } from "../dist/records.js";
+import { keyOfName } from "../dist/workers.js";
 import { startServer } from "./cluster.mjs";
 import { PARSERS } from "./fixtures/parsers.mjs";
 
 const RECORDED = JSON.parse(readFileSync(new URL("released/messages.json", import.meta.url)));
 const ADDED = JSON.parse(readFileSync(new URL("released/messages-0.4.0.json", import.meta.url)));
+const ADDED_0_6_0 = JSON.parse(readFileSync(new URL("released/messages-0.6.0.json", import.meta.url)));
+/** The rooms of the only client in the responses of 0.6.0. */
+const TYPED_ROOMS = ["ann", 7, "8", "\x02x"];
 const RECOVERY = "\0";
 const shown = JSON.parse(RECORDED.find(({ ask }) => ask === "Sockets").answer.slice(1));
 const ann = JSON.parse(find("take").answer).sessions[0].session;
@@ -251,4 +255,68 @@ test("a session from 0.4.0 does not get a message that an emitter sends again", 
   // The log of the previous server no longer has the message.
   sessions.unpack({ ...ADDED.inherit, entries: [] });
   assert.deepEqual(sessions.clientsWith(ADDED.emitted.emit.except[0].slice(RECOVERY.length)), [bob.sid]);
+});
+
+test("the types of rooms are sent and requested as in 0.6.0", async (t) => {
+  const { leave, queries } = ADDED_0_6_0;
+  const sent = [];
+  const { io, adapter } = await start(t, ({ ask }) => {
+    const [, , op, names, { flags, rooms, except }] = ask;
+    const answer = queries.find((query) => query.op === op)?.answer;
+    sent.push({ op, names, flags, rooms, except, ...(answer && { answer }) });
+    return JSON.stringify(answer);
+  });
+  io.in([7, "8"]).except("7").socketsLeave(9);
+  assert.deepEqual([...(await adapter.allRooms())], TYPED_ROOMS);
+  assert.deepEqual([...(await io.fetchSockets())[0].rooms], TYPED_ROOMS);
+  assert.deepEqual(sent, [leave, ...queries]);
+});
+
+test("requests of 0.6.0 list and select rooms by their types", async (t) => {
+  let answer;
+  let end;
+  const { io, adapter } = await start(t, (head, payload) => {
+    if (head.answer) {
+      answer = JSON.parse(payload.replace(adapter.node.serverId(io), "b"));
+    } else if (head.end) {
+      end(answer);
+    }
+  });
+  const serve = ({ op, names, flags, rooms, except }) =>
+    new Promise((resolve) => {
+      end = resolve;
+      const to = { kind: "Native", flags, rooms, except, socket: null, attachments: [] };
+      const request = { op, names, timeout_ms: 5000, to };
+      adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: true }, Buffer.alloc(0));
+    });
+  const { sockets } = io.of("/");
+  const left = [];
+  const add = (...rooms) => {
+    const [id] = rooms;
+    sockets.set(id, {
+      id,
+      data: {},
+      handshake: {},
+      rooms: new Set(rooms),
+      leave: (room) => left.push([id, room]),
+    });
+    adapter.addAll(id, new Set(rooms));
+  };
+  try {
+    add(...TYPED_ROOMS);
+    for (const query of ADDED_0_6_0.queries) {
+      assertReadable(await serve(query), query.answer);
+    }
+    add("excepted", 7, "7", 9, "9");
+    add("unselected", 8, 9, "9");
+    await serve(ADDED_0_6_0.leave);
+    assert.deepEqual(left, [["ann", 9]]);
+  } finally {
+    // The server cannot close these stand-ins.
+    sockets.clear();
+  }
+});
+
+test("named workers meet under the key of 0.6.0", () => {
+  assert.equal(keyOfName("chat"), ADDED_0_6_0.namedWorkerKey);
 });

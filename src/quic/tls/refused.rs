@@ -94,6 +94,7 @@ mod tests {
     use quinn::TransportErrorCode;
 
     use super::*;
+    use crate::quic::wire::recorded::Recording;
 
     #[test]
     fn untrusted_text_is_truncated_and_sanitized() {
@@ -113,5 +114,12 @@ mod tests {
         );
         assert_eq!(closed(TransportErrorCode::PROTOCOL_VIOLATION, String::new()), None);
         assert_eq!(explain(&ConnectionError::TimedOut), None);
+    }
+
+    #[test]
+    fn the_alerts_between_clusters_match_the_released_bytes() {
+        let mut recording = Recording::of("alert");
+        recording.check_body("other cluster", &BAD_CERTIFICATE);
+        recording.check_body("neighbour", &ACCESS_DENIED);
     }
 }
