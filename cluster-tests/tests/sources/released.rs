@@ -10,8 +10,17 @@ use support::{ROOT, folder};
 use crate::docs::compile_code;
 
 /// The programs in `tests/released`.
-const PROGRAMS: [&str; 7] =
-    ["api.rs", "kit.rs", "api_0_2_0.rs", "kit_0_2_0.rs", "api_0_3_0.rs", "api_0_4_0.rs", "api_0_5_0.rs"];
+const PROGRAMS: [&str; 9] = [
+    "api.rs",
+    "kit.rs",
+    "api_0_2_0.rs",
+    "kit_0_2_0.rs",
+    "api_0_3_0.rs",
+    "api_0_4_0.rs",
+    "api_0_5_0.rs",
+    "api_0_6_0.rs",
+    "kit_0_6_0.rs",
+];
 
 /// The programs are compiled unchanged, because everything they use is stable API.
 #[test]
@@ -62,6 +71,7 @@ fn released_variables_routes_metrics_and_flags_are_still_in_the_reference() {
         include_str!("../released/names_0_3_0.txt"),
         include_str!("../released/names_0_4_0.txt"),
         include_str!("../released/names_0_5_0.txt"),
+        include_str!("../released/names_0_6_0.txt"),
     ];
     for line in names.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#')) {
         let is_match =

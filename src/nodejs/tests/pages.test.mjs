@@ -80,6 +80,7 @@ test(
     cpSync(join(PACKAGE, "tests/released/api-0.3.0.ts"), join(folder, "released-api-0.3.0.ts"));
     cpSync(join(PACKAGE, "tests/released/api-0.4.0.ts"), join(folder, "released-api-0.4.0.ts"));
     cpSync(join(PACKAGE, "tests/released/api-0.5.0.ts"), join(folder, "released-api-0.5.0.ts"));
+    cpSync(join(PACKAGE, "tests/released/api-0.6.0.ts"), join(folder, "released-api-0.6.0.ts"));
     const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) =>
       codeOf(page).map((code) => ({ page, code })),
     );

@@ -1,11 +1,14 @@
 """Programs for a release keep working. The files in `released` are never edited: a later release adds a folder of its own."""
 
 import json
+import sys
 
 import pytest
 import signatures
 from harness import free_port, python, serve, until
 from released_programs import RELEASED, TODAY, check_client, check_job, environment, start_chat
+
+needs_hosts = pytest.mark.skipif(sys.platform != "linux", reason="the loopback addresses of Linux")
 
 
 @pytest.fixture(scope="module")
@@ -51,6 +54,7 @@ def test_a_removed_name_or_base_is_incompatible(api):
         ("v0_4_0/kit.py", "features"),
         pytest.param("v0_4_0/kit.py", "faults", marks=pytest.mark.slow),
         pytest.param("v0_5_0/posts_kit.py", "posts", marks=pytest.mark.slow),
+        pytest.param("v0_6_0/hosts_kit.py", "host", marks=[pytest.mark.slow, needs_hosts]),
     ],
 )
 def test_servers_and_their_tests_pass(file, selected):
@@ -64,6 +68,11 @@ def test_servers_and_their_tests_pass(file, selected):
 @pytest.mark.slow
 def test_a_program_with_all_settings_starts_and_stops_its_managers_and_runs_the_command():
     assert python("-m", "settings", env=environment(PORT=free_port(3))).wait() == 0
+
+
+@pytest.mark.slow
+def test_a_program_runs_two_clusters_with_failure_domains():
+    assert python("-m", "domains_settings", env=environment(PORT=free_port(4))).wait() == 0
 
 
 @pytest.mark.parametrize("program", ["job_threads", "job_asyncio"])
