@@ -26,7 +26,7 @@ runs() { [[ $options == *" --language"[\ =]"$1 "* ]]; }
 "$SCRIPTS/prepare.sh" node
 if runs python; then "$SCRIPTS/prepare.sh" python-example; fi
 
-release=236a18a
+release=e4572fec
 export WORKER_NODES=0
 if [[ $options == *" --nodes "* ]]; then
     WORKER_NODES=3

@@ -43,8 +43,12 @@ export const NODE_SCENES = {
  * @param {Site} site
  */
 async function updateFromRelease(site) {
-  await assert.rejects(site.metric("failure_domains"), /no series/, "the old pods know no failure domains");
+  // Both versions may have the same number, so only the image tells them apart.
+  const countReleased = async () =>
+    (await site.pods()).filter(({ spec }) => spec.containers[0].image.includes("-released")).length;
+  assert.equal(await countReleased(), site.replicas, "the release's pods before the update");
   await site.rollOut();
+  assert.equal(await countReleased(), 0, "the release's pods after the update");
   await untilSpread(site);
 }
 

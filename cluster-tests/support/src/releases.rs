@@ -16,6 +16,7 @@ pub enum Release {
     V0_3_0,
     V0_4_0,
     V0_5_0,
+    V0_6_0,
 }
 
 /// The programs of a released version.
@@ -36,8 +37,8 @@ pub struct Released {
 
 impl Release {
     /// All of them, from the oldest to the newest.
-    pub const ALL: [Self; 6] =
-        [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0, Self::V0_3_0, Self::V0_4_0, Self::V0_5_0];
+    pub const ALL: [Self; 7] =
+        [Self::V0_1_0, Self::V0_1_1, Self::V0_2_0, Self::V0_3_0, Self::V0_4_0, Self::V0_5_0, Self::V0_6_0];
     /// The release that users update from.
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
@@ -77,6 +78,7 @@ impl Release {
             Self::V0_3_0 => "d7dbae1",
             Self::V0_4_0 => "1898295",
             Self::V0_5_0 => "236a18a",
+            Self::V0_6_0 => "e4572fec",
         }
     }
 }

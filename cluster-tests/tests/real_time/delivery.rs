@@ -139,6 +139,12 @@ async fn a_rolling_update_from_0_5_0_loses_nothing() {
     rolling_update(Release::V0_5_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn a_rolling_update_from_0_6_0_loses_nothing() {
+    rolling_update(Release::V0_6_0).await;
+}
+
 /// Updates a release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };

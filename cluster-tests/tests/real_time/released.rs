@@ -25,8 +25,8 @@ const SERVER_JS: &str = "tests/versions-server.mjs";
 /// With a shared library, the mixed-version tests would compare today's code with itself.
 #[test]
 #[ignore = "builds a release"]
-fn the_library_of_0_5_0_is_not_todays() {
-    assert!(Release::NEWEST == Release::V0_5_0, "`just test-released` and this test name the newest release");
+fn the_library_of_0_6_0_is_not_todays() {
+    assert!(Release::NEWEST == Release::V0_6_0, "`paths.sh` and this test name the newest release");
     let Some(released) = Release::NEWEST.build() else { return };
     assert_ne!(released.library, support::programs::library());
 }
@@ -71,6 +71,13 @@ async fn servers_of_0_4_0_and_today_are_one_cluster_in_both_languages() {
 #[ignore = "builds a release"]
 async fn servers_of_0_5_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::V0_5_0).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_0_6_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::V0_6_0).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
@@ -172,6 +179,12 @@ async fn presence_lists_clients_of_a_0_5_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::V0_5_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn presence_lists_clients_of_a_0_6_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::V0_6_0).await;
+}
+
 async fn are_in_the_list_until_they_leave(release: Release) {
     let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
@@ -216,6 +229,12 @@ async fn clients_that_move_to_a_server_of_0_4_0_get_nothing_twice() {
 #[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_5_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::V0_5_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn clients_that_move_to_a_server_of_0_6_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::V0_6_0).await;
 }
 
 async fn moved_clients_get_nothing_twice(release: Release) {
@@ -276,6 +295,12 @@ async fn an_idle_server_is_not_suspected_by_0_4_0() {
 #[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_5_0() {
     an_idle_server_is_not_suspected(Release::V0_5_0, "0.5.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn an_idle_server_is_not_suspected_by_0_6_0() {
+    an_idle_server_is_not_suspected(Release::V0_6_0, "0.6.0").await;
 }
 
 async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
@@ -340,6 +365,13 @@ fn node_js_servers_are_updated_from_0_5_0_and_back() {
     node_js_servers_are_updated(Release::V0_5_0);
 }
 
+#[cfg(unix)]
+#[test]
+#[ignore = "builds a release"]
+fn node_js_servers_are_updated_from_0_6_0_and_back() {
+    node_js_servers_are_updated(Release::V0_6_0);
+}
+
 /// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
 #[cfg(unix)]
 fn node_js_servers_are_updated(release: Release) {
@@ -362,6 +394,13 @@ fn node_js_workers_without_settings_are_reloaded_from_0_4_0_and_back() {
 #[ignore = "builds a release"]
 fn node_js_workers_without_settings_are_reloaded_from_0_5_0_and_back() {
     node_js_workers_are_reloaded(Release::V0_5_0);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "builds a release"]
+fn node_js_workers_without_settings_are_reloaded_from_0_6_0_and_back() {
+    node_js_workers_are_reloaded(Release::V0_6_0);
 }
 
 #[cfg(target_os = "linux")]

@@ -68,6 +68,13 @@ async fn servers_of_0_5_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::V0_5_0, "0.5.0").await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_0_6_0_and_today_forward_to_each_other_in_both_languages() {
+    forward_to_each_other(Release::V0_6_0, "0.6.0").await;
+}
+
 /// The last server is the one that drains, so each version takes that place once.
 #[cfg(unix)]
 async fn forward_to_each_other(release: Release, version: &str) {

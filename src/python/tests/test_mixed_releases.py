@@ -17,7 +17,7 @@ from released_programs import CHAT_SERVERS, TODAY, check_client, check_job, conn
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module", params=["0_4_0", "0_5_0"])
+@pytest.fixture(scope="module", params=["0_4_0", "0_5_0", "0_6_0"])
 def released(request):
     """The folder that has the release's package."""
     variable = f"RELEASED_PYTHON_{request.param}"
