@@ -8,16 +8,18 @@ import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import msgpack from "socket.io-msgpack-parser";
 import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, readTogether, streamOf } from "./batches.mjs";
-import { startClient, startServer, until } from "./cluster.mjs";
+import { startClient, startCluster, until } from "./cluster.mjs";
+import { startDefaultClient, webSocketTo } from "./differential/default-client.mjs";
+import { QUICK_SEEDS, seedsToPlay } from "./differential/seeds.mjs";
+import { SMALL_THRESHOLDS, THRESHOLDS, digest, isSizedText, payloadsAround } from "./differential/sizes.mjs";
 
-const { BATCH_SEED, ROOMCAST_SLOW } = process.env;
-const SEEDS = BATCH_SEED
-  ? [Number(BATCH_SEED)]
-  : Array.from({ length: ROOMCAST_SLOW === "1" ? 200 : 3 }, (_, index) => index + 1);
+const SEEDS = seedsToPlay(process.env.BATCH_SEED);
 const STEPS = 250;
 const CLIENTS = 8;
 /** So many of them start with long-polling. */
 const POLLING = 2;
+/** So many further clients have the default transports, and their WebSockets on another server. */
+const FORWARDED = 2;
 const ROOMS = ["a", "a", "a", "b", "c"];
 /** Just below the limits of a short frame header, a joined message and a batched message. */
 const LENGTHS = [0, 0, 0, 0, 70, 70, 70, 960, 960, 10_180];
@@ -38,7 +40,8 @@ async function play(t, seed, batchWrites) {
   const pick = (values) => values[below(values.length)];
   const parser = seed % 3 === 0 ? { parser: msgpack } : {};
   const recovery = seed % 4 >= 2 ? { connectionStateRecovery: {} } : {};
-  const server = await startServer([], {
+  const [server, relay] = await startCluster(2, {
+    upgradeTimeout: 200_000,
     ...parser,
     ...recovery,
     roomcast: { batchWrites, keepMissed: seed % 2 === 0 },
@@ -47,17 +50,28 @@ async function play(t, seed, batchWrites) {
   const peers = [];
   t.after(() => {
     peers.forEach(({ client }) => client.io.engine.close());
-    return io.close();
+    return Promise.all([io.close(), relay.io.close()]);
   });
   while (peers.length < CLIENTS) {
     const transports = peers.length < POLLING ? ["polling", "websocket"] : ["websocket"];
+    const route = peers.length === POLLING - 1 ? webSocketTo(relay) : {};
     peers.push(
-      await connect(server, { ...parser, transports, upgrade: false, auth: pick([{}, REPLAY_AUTH]) }),
+      await connect(server, {
+        ...parser,
+        ...route,
+        transports,
+        upgrade: false,
+        auth: pick([{}, REPLAY_AUTH]),
+      }),
     );
+  }
+  while (peers.length < CLIENTS + FORWARDED) {
+    peers.push(await connect(server, { ...parser, auth: peers.length % 2 ? REPLAY_AUTH : {} }, relay));
   }
   const paths = countPaths(server);
   const polling = peers.slice(0, POLLING);
   const webSockets = peers.slice(POLLING);
+  const direct = peers.slice(POLLING, CLIENTS);
   const stalled = [];
   const anySocket = (peer = pick(peers)) => peer.sockets[below(5) === 0 ? 1 : 0];
   let number = 0;
@@ -119,7 +133,7 @@ async function play(t, seed, batchWrites) {
         .emit(...event(), () => {}),
     () => polling.pop()?.client.io.engine._probe("websocket"),
     () => {
-      stalled.push(streamOf(anySocket(pick(webSockets))));
+      stalled.push(streamOf(anySocket(pick(direct))));
       stalled.at(-1).cork();
     },
     () => stalled.shift()?.uncork(),
@@ -153,6 +167,20 @@ async function play(t, seed, batchWrites) {
   remoteBurst();
   remoteBurst();
   polling.forEach(({ sockets }) => below(2) === 0 && sockets[0].join("a"));
+  for (const [index, threshold] of THRESHOLDS.entries()) {
+    const isSmall = SMALL_THRESHOLDS.includes(threshold);
+    // The quick seeds share the large ones, which go to one direct and one forwarded client.
+    if (!isSmall && index % QUICK_SEEDS !== seed % QUICK_SEEDS) continue;
+    const rooms = isSmall ? [] : [direct[0], peers[CLIENTS]].map(({ sockets }) => sockets[0].id);
+    for (const payload of payloadsAround(threshold)) {
+      io.to(rooms).emit(...event(0));
+      io.to(rooms).emit("sized", payload);
+      if (isSmall) deliverRemote(io.sockets, rooms, ["sized", payload]);
+    }
+  }
+  // The steps begin with idle connections.
+  io.emit("idle");
+  await Promise.all(peers.map((peer) => until("the sized messages have arrived", () => peer.isIdle)));
   for (let step = 0; step < STEPS; step++) {
     const result = pick(below(5) === 0 ? rare : common)();
     if (result instanceof Promise) await result;
@@ -166,9 +194,11 @@ async function play(t, seed, batchWrites) {
   return { logs: peers.map(({ log }) => log), paths };
 }
 
-/** A client with a socket in each of two namespaces. */
-async function connect(server, options) {
-  const { client, socket } = await startClient(server, "/", options);
+/** A client with a socket in each of two namespaces. With `relay`, it is a default client that this server forwards. */
+async function connect(server, options, relay) {
+  const { client, socket } = await (relay
+    ? startDefaultClient(server, relay, "/", options)
+    : startClient(server, "/", options));
   const [[second]] = await Promise.all([
     once(server.io.of("/second"), "connection"),
     once(client.io.socket("/second", options), "connect"),
@@ -176,11 +206,13 @@ async function connect(server, options) {
   const peer = {
     client,
     sockets: [socket, second],
+    isIdle: false,
     ended: new Set(),
     log: { packets: [], outgoing: [], created: 0 },
   };
   peer.sockets.forEach((socket) => socket.join(["a", "b"]));
   client.io.on("packet", ({ type, nsp, id, data }) => {
+    peer.isIdle ||= type === EVENT && data.includes("idle");
     if (type === DISCONNECT || data[0] === "end") {
       peer.ended.add(nsp);
     }
@@ -195,7 +227,10 @@ async function connect(server, options) {
 
 /** Offsets contain the random name of their server, and a time. */
 function comparable(value) {
+  if (isSizedText(value)) return digest(value);
   if (typeof value === "string")
-    return /^(said|end|~rc|(x|é|😀)y*)$/u.test(value) ? `${value.slice(0, 4)} ${value.length}` : "offset";
-  return typeof value === "object" && value !== null ? Buffer.from(value).toString("base64") : value;
+    return /^(said|sized|idle|end|~rc|(x|é|😀)y*)$/u.test(value)
+      ? `${value.slice(0, 4)} ${value.length}`
+      : "offset";
+  return typeof value === "object" && value !== null ? digest(value) : value;
 }

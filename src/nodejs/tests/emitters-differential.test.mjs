@@ -14,11 +14,14 @@ import notepack2 from "notepack.io";
 import { createClient } from "redis";
 import { Server } from "socket.io";
 import * as msgpack from "socket.io-msgpack-parser";
-import { startClient, until } from "./cluster.mjs";
+import { startClient, startServer, until } from "./cluster.mjs";
+import { startDefaultClient } from "./differential/default-client.mjs";
+import { THRESHOLDS, digest, payloadsAround } from "./differential/sizes.mjs";
 import { startRedis, startWithRedisPort } from "./redis.mjs";
 
 const SEED = Number(process.env.ROOMCAST_SEED || 1);
 const EVENTS = 400;
+const PATIENT = { upgradeTimeout: 250_000 };
 
 const redis = await startRedis();
 after(() => redis?.kill());
@@ -121,6 +124,7 @@ async function startOfficial(t, options, isStream) {
   const http = createServer().listen(0, "127.0.0.1");
   const io = new Server(http, {
     ...options,
+    ...PATIENT,
     adapter: isStream ? streamsAdapter(pub) : redisAdapter(pub, sub),
   });
   t.after(async () => {
@@ -153,19 +157,33 @@ for (const [name, createEmitter] of Object.entries(EMITTERS)) {
     const title = `events of ${name} arrive as through Redis, with ${options.parser ? "MessagePack" : "the default parser"}`;
     test(title, { skip: !redis && "redis-server", timeout: 250_000 }, async (t) => {
       const isStream = createEmitter === streamsEmitter;
-      const own = await startWithRedisPort(options);
+      const own = await startWithRedisPort({ ...options, ...PATIENT });
       t.after(() => own.io.close());
+      const relay = await startServer([own.node.address], options);
+      t.after(() => relay.io.close());
+      await until("the servers know each other", () =>
+        [own, relay].every(({ node }) => node.members().filter(({ state }) => state === "live").length === 2),
+      );
       const results = [];
       for (const server of [await startOfficial(t, options, isStream), own]) {
-        const { client } = await startClient(server, "/", options);
-        t.after(() => client.disconnect());
+        const clients = [
+          await startClient(server, "/", options),
+          await startDefaultClient(server, server === own ? relay : server, "/", options),
+        ].map(({ client }) => client);
+        t.after(() => clients.forEach((client) => client.disconnect()));
         const publisher = await createClient({ url: server.redisUrl, socket: { reconnectStrategy: false } })
           .on("error", () => {})
           .connect();
         const emitter = createEmitter(publisher);
-        const [atClient, atServer] = [[], []];
+        const atClients = clients.map(() => []);
+        const atServer = [];
         let hasSubscribed = false;
-        client.onAny((...event) => (event[0] === "probe" ? (hasSubscribed = true) : atClient.push(event)));
+        clients.forEach((client, index) =>
+          client.onAny((...event) => {
+            if (event[0] === "probe") hasSubscribed = true;
+            else atClients[index].push(event[0] === "sized" ? event.slice(1).map(digest) : event);
+          }),
+        );
         await until(
           "the adapter has subscribed",
           async () => hasSubscribed || void (await emitter.emit("probe")),
@@ -177,14 +195,23 @@ for (const [name, createEmitter] of Object.entries(EMITTERS)) {
         const forServers = isStream ? [] : events;
         events.forEach((event) => emitter.emit(...event));
         forServers.forEach((event) => emitter.serverSideEmit(...event));
-        await until(
-          "all have arrived",
-          () => !client.connected || (atClient.length === EVENTS && atServer.length === forServers.length),
-        );
-        assert.ok(client.connected);
+        let sent = EVENTS;
+        const isConnected = () => clients.every(({ connected }) => connected);
+        const hasAll = () =>
+          atClients.every(({ length }) => length === sent) && atServer.length === forServers.length;
+        for (const threshold of THRESHOLDS) {
+          const payloads = payloadsAround(threshold).filter(
+            (payload) => !isStream || typeof payload === "string",
+          );
+          payloads.forEach((payload) => emitter.emit("sized", payload));
+          sent += payloads.length;
+          // All at once would come close to the limit of Redis for a subscriber's backlog.
+          await until("all have arrived", () => !isConnected() || hasAll());
+          assert.ok(isConnected());
+        }
         await publisher.close();
         // In a server event, roomcast restores a `Buffer`, whereas the official adapter delivers its JSON form.
-        results.push([...withBuffers(atClient), ...JSON.parse(JSON.stringify(atServer))]);
+        results.push([...withBuffers(atClients.flat()), ...JSON.parse(JSON.stringify(atServer))]);
       }
       results[0].forEach((expected, index) =>
         assert.deepEqual(results[1][index], expected, `event ${index} of seed ${SEED}`),

@@ -17,6 +17,7 @@ export async function startRedisCluster(port, key, { parser }) {
     const http = createServer().listen(0, "127.0.0.1");
     const io = new Server(http, {
       parser,
+      upgradeTimeout: TIMEOUT_MS,
       adapter: createAdapter(connect(), connect(), { key, requestsTimeout: TIMEOUT_MS }),
     });
     await once(http, "listening");
@@ -31,6 +32,7 @@ export async function startRedisCluster(port, key, { parser }) {
 export async function startRoomcastCluster({ parser, keepMissed }) {
   const servers = await startCluster(SERVERS, {
     parser,
+    upgradeTimeout: TIMEOUT_MS,
     roomcast: { keepMissed, requestsTimeout: TIMEOUT_MS },
   });
   const emitter = new Emitter({
@@ -42,7 +44,7 @@ export async function startRoomcastCluster({ parser, keepMissed }) {
   });
   await emitter.flush();
   const cluster = await whenReady(servers, emitter, parser, () => {});
-  return { ...cluster, close: () => emitter.close().then(cluster.close) };
+  return { ...cluster, forwards: true, close: () => emitter.close().then(cluster.close) };
 }
 
 async function whenReady(servers, emitter, parser, afterClose) {

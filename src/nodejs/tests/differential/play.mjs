@@ -3,7 +3,9 @@
 import { EventEmitter, once } from "node:events";
 import { inspect } from "node:util";
 import { startClient } from "../cluster.mjs";
-import { CLIENTS, EMITTER, SERVERS, TIMEOUT_MS } from "./program.mjs";
+import { startDefaultClient } from "./default-client.mjs";
+import { CLIENTS, DEFAULT_CLIENTS, EMITTER, SERVERS, TIMEOUT_MS } from "./program.mjs";
+import { digest, isSizedText } from "./sizes.mjs";
 
 const SETTLE = "settle";
 
@@ -39,15 +41,16 @@ export class Play {
 
   /** Connects the clients that are not connected. */
   async connect() {
-    const { servers, parser } = this.#cluster;
+    const { servers, parser, forwards } = this.#cluster;
+    const path = this.namespaces[0].name;
     for (let index = 0; index < CLIENTS; index++) {
       if (this.sockets[index]?.connected) continue;
       const options = { parser, auth: { index }, query: { index }, timeout: TIMEOUT_MS };
-      const { client, socket } = await startClient(
-        servers[index % SERVERS],
-        this.namespaces[0].name,
-        options,
-      );
+      const owner = servers[index % SERVERS];
+      const via = forwards ? servers[(index + 1) % SERVERS] : owner;
+      const { client, socket } = DEFAULT_CLIENTS.includes(index)
+        ? await startDefaultClient(owner, via, path, options)
+        : await startClient(owner, path, options);
       this.#clients[index] = client;
       this.sockets[index] = socket;
       this.#names.set(socket.id, `socket ${this.#names.size}`);
@@ -71,6 +74,16 @@ export class Play {
 
   async call(sender, call) {
     this.#log.push({ kind: call.kind, result: await this.#execute(sender, call) });
+  }
+
+  /** Sends an event from a client. Returns the payload that its server got, or the reasons of the disconnection on both sides. */
+  async upload(index, payload) {
+    const [client, socket] = [this.#clients[index], this.sockets[index]];
+    client.emit("sized", payload);
+    return Promise.race([
+      once(socket, "sized").then(([got]) => digest(got)),
+      Promise.all([socket, client].map(async (side) => (await once(side, "disconnect"))[0])),
+    ]);
   }
 
   /** Returns whether the clients reach this number of events. */
@@ -170,7 +183,12 @@ export class Play {
 
   #sorted(values) {
     const text = (value) =>
-      inspect(value, { depth: null, breakLength: Infinity, compact: true, maxStringLength: null });
+      inspect(withDigests(value), {
+        depth: null,
+        breakLength: Infinity,
+        compact: true,
+        maxStringLength: null,
+      });
     return values
       .map((value) => text(value).replace(/(?<=')[\w-]{20}(?=')/g, (id) => this.#names.get(id) ?? id))
       .sort();
@@ -204,6 +222,16 @@ export class Play {
     clearTimeout(timer);
     return !isLate;
   }
+}
+
+/** `inspect` shows only the first 50 bytes of a buffer. */
+function withDigests(value) {
+  if (isSizedText(value) || Buffer.isBuffer(value) || value instanceof ArrayBuffer)
+    return `${value.constructor.name}: ${digest(value)}`;
+  if (Array.isArray(value)) return value.map(withDigests);
+  return value?.constructor === Object
+    ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, withDigests(item)]))
+    : value;
 }
 
 function describe({ id, rooms, data, handshake }) {

@@ -1,10 +1,13 @@
 // Generates a program from a seed: steps, each with a few calls from one sender. Volatile messages depend on timing, and are left out.
 
 import { createHash } from "node:crypto";
+import { SMALL_THRESHOLDS, THRESHOLDS, UPLOAD_BYTES, payloadsAround } from "./sizes.mjs";
 
 export const SERVERS = 3;
 /** Client `n` connects to server `n % SERVERS`. */
 export const CLIENTS = 5;
+/** These have the default transports. With roomcast, their WebSockets reach the next server. */
+export const DEFAULT_CLIENTS = [0, 4];
 export const EMITTER = "emitter";
 /** No request of a program times out. */
 export const TIMEOUT_MS = 60_000;
@@ -55,6 +58,7 @@ const PLAIN = [
   ],
 ];
 const BINARY = [Buffer.alloc(0), Buffer.from([0, 255]), Buffer.alloc(2000, 1)];
+const SIZED = SMALL_THRESHOLDS.flatMap(payloadsAround);
 
 /** The kinds of calls, repeated by their weight. */
 const ONE_WAY = [
@@ -80,6 +84,26 @@ const REQUESTS = [
 /** These have their own step: a client that joins on its own server can also get the messages from just before. */
 const SINGLE = ["join", "join", "leave", "setData", "handlerJoins", "handlerLeaves"];
 
+/** Sends text and binary data on both sides of each size threshold. Acknowledgements carry them back, as far as a client may send them. */
+export function* programOfSizes() {
+  for (const threshold of THRESHOLDS) {
+    const isSmall = SMALL_THRESHOLDS.includes(threshold);
+    const payloads = payloadsAround(threshold);
+    // A direct client and a default client, both of server 1.
+    const to = isSmall ? [] : [{ idOf: 1 }, { idOf: 4 }];
+    const calls = (kind, isSent = () => true) =>
+      payloads
+        .filter(isSent)
+        .map((payload) => ({ kind, to, except: [], rooms: [], event: "sized", args: [payload] }));
+    yield { sender: 0, calls: calls("emit") };
+    yield { sender: 0, calls: calls("emitWithAck", ({ length }) => length < UPLOAD_BYTES) };
+    if (threshold.bytes < UPLOAD_BYTES) {
+      yield { sender: EMITTER, calls: calls("emit") };
+      yield { sender: 0, calls: calls("serverSideEmitWithAck", (payload) => typeof payload === "string") };
+    }
+  }
+}
+
 /** The MessagePack parser can carry `undefined`, which the Redis adapter turns into `null`, so programs for it have none. */
 export function programOf(seed, hasParser) {
   const plain = hasParser ? PLAIN : [...PLAIN, undefined];
@@ -98,6 +122,10 @@ export function programOf(seed, hasParser) {
       ? items
       : Object.fromEntries(items.map((item) => [pick(["a", "type", "data", "1", ""]), item]));
   };
+  const argument = (hasBinary) =>
+    below(6) === 0
+      ? pick(SIZED.filter((payload) => hasBinary || typeof payload === "string"))
+      : value(hasBinary ? [...plain, ...BINARY] : plain);
   const call = (kind, isLast = true) => ({
     kind,
     to: some(kind === "disconnectSockets" ? 1 : 0, 2, () => pick([room, room, room, fixedRoom])()),
@@ -115,7 +143,7 @@ export function programOf(seed, hasParser) {
     rooms: some(1, 3, room),
     client: below(CLIENTS),
     event: pick(EVENTS),
-    args: some(0, 3, () => value(kind.startsWith("serverSide") ? plain : [...plain, ...BINARY])),
+    args: some(0, 3, () => argument(!kind.startsWith("serverSide"))),
     close: below(2) === 0,
     method:
       kind === "fetched" ? pick(["emit", "emitWithAck", "join", "leaveListed", "disconnect"]) : undefined,
