@@ -8,12 +8,16 @@ import time
 import urllib.request
 
 import websocket
+from default_clients import ASK_ROUTE, UNCOMPRESSED, assert_route
 from harness import DEADLINE_SECONDS
+from sizes import SMALL_THRESHOLDS, THRESHOLDS, UPLOAD_BYTES, sizes_around
 from socketio.packet import ACK, BINARY_ACK, BINARY_EVENT, CONNECT, CONNECT_ERROR, EVENT, Packet
 
 NAMESPACES = ["/", "/other"]
 # For each client: which of two servers has its session, and which one has its connection.
-ROUTES = [(0, 0), (1, 1), (0, 1), (1, 0)]
+ROUTES = [(0, 0), (1, 1), (0, 1), (1, 0), (1, 0)]
+# This one is the official JavaScript client.
+DEFAULT_CLIENT = 4
 STEPS = 16
 # The first steps only join.
 JOINS = 6
@@ -38,6 +42,7 @@ class Case:
     """`steps` has the client, the namespace and the expression of each step. `<N>` stands for the id of client N."""
 
     def __init__(self, seed):
+        self.client_options = {}
         self._random = random.Random(seed)
         self._present = {namespace: list(range(len(ROUTES))) for namespace in NAMESPACES}
         self.steps = []
@@ -78,6 +83,8 @@ class Case:
         return choose(["None", f"'<{client}>'", self._room(rooms), self._room(rooms), several, several, f"range({choose([2, 3, 4])})"])
 
     def _arguments(self):
+        if self._random.randrange(6) == 0:
+            return f"payload{self._random.choice(sizes_around(self._random.choice(SMALL_THRESHOLDS)))}"
         count = self._random.choice([0, 1, 1, 1, 2, 3])
         return repr(self._value(3) if count == 1 else tuple(self._value(2) for _ in range(count)))
 
@@ -89,28 +96,44 @@ class Case:
         return items if kind == "list" else {f"key {index}": item for index, item in enumerate(items)}
 
 
+class SizesCase:
+    """Text and binary data on both sides of each size threshold. Acknowledgements carry them back, as far as a client may send them."""
+
+    def __init__(self):
+        self.client_options = UNCOMPRESSED
+        self.steps = []
+        for threshold in THRESHOLDS:
+            to = None if threshold in SMALL_THRESHOLDS else ["<1>", f"<{DEFAULT_CLIENT}>"]
+            for form, size in sizes_around(threshold):
+                arguments = f"'sized', payload({form!r}, {size}), to={to}"
+                self.steps.append((0, "/", f"sio.emit({arguments})"))
+                if size < UPLOAD_BYTES:
+                    callback = f"lambda value: answers[sid, {len(self.steps)}].append(digest(value))"
+                    self.steps.append((0, "/", f"sio.emit({arguments}, callback={callback})"))
+
+
 class Client:
     """Upgrades to a WebSocket, records all packets, and acknowledges events with their arguments."""
 
-    def __init__(self, name, owner, via):
+    def __init__(self, name, owner, via, default_clients=None, **options):
         self.received = []
         self.sids = {}
         self.result = None
         self.done = self.acknowledged = 0
         headers = {"X-Tenant": name}
-        handshake = urllib.request.Request(f"{owner.url}/socket.io/?EIO=4&transport=polling", headers=headers)
-        with urllib.request.urlopen(handshake, timeout=DEADLINE_SECONDS) as response:
-            session = json.loads(response.read()[1:])["sid"]
-        url = f"ws://127.0.0.1:{via.port}/socket.io/?EIO=4&transport=websocket&sid={session}"
-        self.socket = websocket.create_connection(url, DEADLINE_SECONDS, header=headers, suppress_origin=True)
-        self.socket.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket.send("2probe")
-        assert self.socket.recv() == "3probe"
-        self.socket.send("5")
+        if default_clients:
+            target = default_clients.target(f"{owner.url}/socket.io/", f"{via.url}/socket.io/", extraHeaders=headers, **options)
+            self._open(default_clients.port, target, {})
+            assert self.socket.recv() == "0"
+        else:
+            self._upgrade(owner, via, headers)
         for namespace, is_refused in [("/other", True), *((path, False) for path in [*NAMESPACES, "/control"])]:
             self.send(Packet(CONNECT, {"refuse": is_refused, "name": name}, namespace))
             while self.read() not in (CONNECT, CONNECT_ERROR):
                 pass
+        if default_clients:
+            self.socket.send(ASK_ROUTE)
+            assert_route(self.socket.recv(), f"{via.url}/socket.io/")
 
     def fileno(self):
         return self.socket.fileno()
@@ -122,6 +145,8 @@ class Client:
 
     def read(self):
         text = self.socket.recv()
+        if not text:
+            raise ConnectionError("the server has closed the WebSocket")
         if text == "6":
             return None
         packet = Packet(encoded_packet=text[1:])
@@ -136,18 +161,42 @@ class Client:
         elif namespace == "/control":
             self.done += 1
         else:
-            self.received.append((kind, namespace, repr(packet.data), packet.id is not None))
+            data = packet.data
+            if kind == EVENT and data[0] == "sized":
+                # A failure would otherwise print megabytes.
+                data = [(type(value), len(value), hash(value)) for value in data[1:]]
+            self.received.append((kind, namespace, repr(data), packet.id is not None))
             if kind == EVENT and packet.id is not None:
                 self.acknowledged += 1
                 self.send(Packet(ACK, packet.data[1:], namespace, packet.id))
         return kind
 
+    def _upgrade(self, owner, via, headers):
+        handshake = urllib.request.Request(f"{owner.url}/socket.io/?EIO=4&transport=polling", headers=headers)
+        with urllib.request.urlopen(handshake, timeout=DEADLINE_SECONDS) as response:
+            session = json.loads(response.read()[1:])["sid"]
+        self._open(via.port, f"/socket.io/?EIO=4&transport=websocket&sid={session}", headers)
+        self.socket.send("2probe")
+        assert self.socket.recv() == "3probe"
+        self.socket.send("5")
 
-def play(case, servers):
+    def _open(self, port, target, headers):
+        # The library's validation is a loop in Python, and decoding finds the same errors.
+        options = {"header": headers, "suppress_origin": True, "skip_utf8_validation": True}
+        self.socket = websocket.create_connection(f"ws://127.0.0.1:{port}{target}", DEADLINE_SECONDS, **options)
+        self.socket.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def play(case, servers, default_clients):
     """Returns each step's expression and result, and what each client has received."""
     pause = JOIN_PAUSE_SECONDS if servers[0] is not servers[1] else 0
     time.sleep(pause)
-    clients = [Client(f"client {number}", servers[owner], servers[via]) for number, (owner, via) in enumerate(ROUTES)]
+    clients = [
+        Client(
+            f"client {number}", servers[owner], servers[via], default_clients if number == DEFAULT_CLIENT else None, **case.client_options
+        )
+        for number, (owner, via) in enumerate(ROUTES)
+    ]
 
     def pump(is_over):
         while not is_over():

@@ -6,13 +6,17 @@ import os
 import re
 import ssl
 import urllib.request
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from default_clients import DefaultClients
 from harness import DEADLINE_SECONDS, free_port, scope, serve, until
 from roomcast._pacing import STEP_BYTES
 from roomcast._writes import BUSY_FLUSHES, COLLECT_SECONDS, EMPTY_TURNS, Load
-from write_plans import RawClient, Site, emit, play
+from seeds import long_count
+from sizes import SMALL_THRESHOLDS, THRESHOLDS
+from write_plans import RawClient, Site, emit, play, play_sizes
 
 SLOW_SETUPS = {
     "wsproto": {"ws": "wsproto"},
@@ -63,15 +67,19 @@ def self_signed(pem: Path) -> Path:
     return pem
 
 
-def compare(servers: Servers, seeds: int) -> None:
-    def summary(server: str, seed: int) -> list[list[tuple]]:
+def compare(servers: Servers, seeds: int, thresholds: list[dict] = THRESHOLDS) -> None:
+    default_clients = DefaultClients()
+
+    def summary(server: str, plan: Callable, argument: object) -> list[list[tuple]]:
         with scope():
-            return [[(it[:24], hash(it)) for it in packets] for packets in play(servers.site, server, seed)]
+            return [[(it[:24], len(it), hash(it)) for it in packets] for packets in plan(servers.site, server, default_clients, argument)]
 
     first, _, last = os.environ.get("BATCH_SEEDS", f"1-{seeds}").partition("-")
-    for seed in range(int(first), int(last or first) + 1):
-        for number, (batched, single) in enumerate(zip(summary("on", seed), summary("off", seed), strict=True)):
-            assert batched == single, f"client {number} with seed {seed}"
+    plans = {f"seed {seed}": (play, seed) for seed in range(int(first), int(last or first) + 1)}
+    plans["the size thresholds"] = (play_sizes, thresholds)
+    for name, plan in plans.items():
+        for number, (batched, single) in enumerate(zip(summary("on", *plan), summary("off", *plan), strict=True)):
+            assert batched == single, f"client {number} with {name}"
     until(lambda: all(servers.deliveries(*it) for it in [("on", "batched"), ("on", "single"), ("off", "single")]), "both paths")
     assert servers.deliveries("off", "batched") == 0
     assert "failed to write" not in servers.process.output
@@ -79,20 +87,20 @@ def compare(servers: Servers, seeds: int) -> None:
 
 
 def test_clients_get_the_same_packets_under_uvicorn(uvicorn: Servers, is_slow: bool):
-    compare(uvicorn, 40 if is_slow else 2)
+    compare(uvicorn, long_count(slow=10, nightly=40) if is_slow else 2)
     assert uvicorn.process.tracebacks == []
 
 
 @pytest.mark.slow
 def test_clients_get_the_same_packets_under_gevent():
-    compare(Servers({"gevent": True}), 40)
+    compare(Servers({"gevent": True}), long_count(slow=10, nightly=40))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SLOW_SETUPS)
 def test_clients_get_the_same_packets_in_other_setups(name: str, tmp_path: Path):
     setup = SLOW_SETUPS[name]
-    compare(Servers(setup, self_signed(tmp_path / "test.pem") if "tls" in setup else None), 8)
+    compare(Servers(setup, self_signed(tmp_path / "test.pem") if "tls" in setup else None), long_count(slow=2, nightly=8), SMALL_THRESHOLDS)
 
 
 @pytest.mark.slow

@@ -1,22 +1,60 @@
 """Two workers with roomcast give the same results as one with python-socketio's default manager."""
 
 import pytest
-from differential import Case, play
-from harness import cluster_name, serve
+from default_clients import DefaultClients
+from differential import Case, Client, SizesCase, play
+from harness import at_end, cluster_name, serve
 from puppets import MODES
+from seeds import long_count
+from sizes import ENVELOPE_BYTES, UPLOAD_BYTES
+from socketio.packet import ACK, EVENT, Packet
 
 
-@pytest.mark.parametrize("mode", ["asgi", *(pytest.param(mode, marks=pytest.mark.slow) for mode in ["threading", "gevent"])])
-def test_clients_and_handlers_see_no_difference(mode, is_slow):
+@pytest.fixture(scope="module")
+def default_clients():
+    return DefaultClients()
+
+
+@pytest.fixture(scope="module", params=["asgi", *(pytest.param(mode, marks=pytest.mark.slow) for mode in ["threading", "gevent"])])
+def servers(request):
+    """One with the default manager, and two workers."""
+    mode = request.param
     kind, _, *args = MODES[mode]
     settings = [{}, *[{"ROOMCAST_CLUSTER": cluster_name(mode)}] * 2]
     servers = [serve(kind, "differential_app:app", *args, env={"MODE": mode, **env}, wait=False) for env in settings]
-    alone, *workers = [server.wait_until_listening() for server in servers]
+    return [server.wait_until_listening() for server in servers]
+
+
+def compare(case, servers, default_clients, label):
+    """Returns the number of events."""
+    alone, *workers = servers
     events = 0
-    for seed in range(200 if is_slow else 12):
-        case = Case(seed)
-        for expected, found in zip(play(case, [alone, alone]), play(case, workers), strict=True):
-            assert found == expected, f"seed {seed}"
-            events += sum(map(len, expected[-1])) if len(expected) > 1 else 0
-    assert events > 5 * seed
+    for expected, found in zip(play(case, [alone, alone], default_clients), play(case, workers, default_clients), strict=True):
+        assert found == expected, label
+        events += sum(map(len, expected[-1])) if len(expected) > 1 else 0
     assert [text for server in workers for text in server.tracebacks] == []
+    return events
+
+
+def test_clients_and_handlers_see_no_difference(servers, default_clients, is_slow):
+    count = long_count(slow=20, nightly=200) if is_slow else 12
+    assert sum(compare(Case(seed), servers, default_clients, f"seed {seed}") for seed in range(count)) > 5 * count
+
+
+def test_messages_on_both_sides_of_each_size_threshold_arrive_alike(servers, default_clients):
+    case = SizesCase()
+    assert compare(case, servers, default_clients, "sizes") >= 2 * len(case.steps)
+
+
+# The id of the acknowledgement adds one byte to the text.
+@pytest.mark.parametrize(("unit", "largest"), [("x", UPLOAD_BYTES - ENVELOPE_BYTES - 1), (b"x", UPLOAD_BYTES)], ids=["text", "binary"])
+def test_a_forwarded_client_has_the_same_upload_limit_as_a_sticky_one(servers, default_clients, unit, largest):
+    alone, *workers = servers
+    for owner, via in [(alone, alone), workers]:
+        client = Client("uploader", owner, via, default_clients)
+        at_end(client.socket.close)
+        client.send(Packet(EVENT, ["sized", unit * largest], "/", 1))
+        assert (client.read(), client.result) == (ACK, largest)
+        client.send(Packet(EVENT, ["sized", unit * (largest + 1)], "/", 2))
+        with pytest.raises(ConnectionError):
+            client.read()

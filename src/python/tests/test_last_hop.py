@@ -10,6 +10,7 @@ import re
 import pytest
 from harness import TESTS, Process
 from languages import SECRET, SERVERS, needs_rust, start_servers
+from seeds import long_count
 
 pytestmark = needs_rust
 QUICK = ["Rust", "Node.js", "asyncio"]
@@ -52,7 +53,7 @@ def test_a_few_seeds():
 @pytest.mark.slow
 @pytest.mark.parametrize("owner", SERVERS)
 def test_many_seeds(owner):
-    first, _, last = os.environ.get("LAST_HOP_SEEDS", "1-200").partition("-")
+    first, _, last = os.environ.get("LAST_HOP_SEEDS", f"1-{long_count(slow=20, nightly=200)}").partition("-")
     play_seeds([owner], range(int(first), int(last or first) + 1))
 
 

@@ -11,14 +11,18 @@ import urllib.request
 
 import msgpack
 import wsproto
+from default_clients import ASK_ROUTE, UNCOMPRESSED, DefaultClients, assert_route
 from harness import DEADLINE_SECONDS, at_end
 from roomcast._writes import BATCH_BYTES
+from sizes import SMALL_THRESHOLDS, sizes_around
 from wsproto import events
 from wsproto.extensions import PerMessageDeflate
 
 ROOMS = ["a", "b", "c"]
 ROUNDS = 3
-CLIENTS = 8
+CLIENTS = 9
+# This one is the official JavaScript client.
+DEFAULT_CLIENT = 4
 DEFLATES = [None, {}, {"server_max_window_bits": 9}, {"server_no_context_takeover": True}]
 Packet = str | bytes
 
@@ -28,6 +32,9 @@ class Site:
     port: int
     tls: ssl.SSLContext | None
     is_msgpack: bool
+
+    def url(self, server: str) -> str:
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}/{server}/"
 
 
 class RawClient:
@@ -104,23 +111,26 @@ class RawClient:
         return f"4{kind}{ack or ''}{json.dumps(data or {})}"
 
     def _poll(self, body: bytes | None = None) -> str:
-        url = f"{'https' if self._site.tls else 'http'}://127.0.0.1:{self._site.port}/{self._server}/{self._query}&transport=polling"
+        url = f"{self._site.url(self._server)}{self._query}&transport=polling"
         with urllib.request.urlopen(url, body, DEADLINE_SECONDS, context=self._site.tls) as response:
             return response.read().decode()
 
     def _open(self, server: str) -> None:
+        self._connect(self._site.port, f"/{server}/{self._query}&transport=websocket", self._site.tls)
+
+    def _connect(self, port: int, target: str, tls: ssl.SSLContext | None) -> None:
         plain = socket.socket()
         plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # With the loopback interface's large segments, such a small buffer would make TCP wait for its timers.
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
         plain.settimeout(DEADLINE_SECONDS)
-        plain.connect(("127.0.0.1", self._site.port))
-        self._socket = self._site.tls.wrap_socket(plain) if self._site.tls else plain
+        plain.connect(("127.0.0.1", port))
+        self._socket = tls.wrap_socket(plain) if tls else plain
         at_end(self._socket.close)
         self._protocol = wsproto.WSConnection(wsproto.ConnectionType.CLIENT)
         extensions = [] if self._deflate is None else [PerMessageDeflate(**self._deflate)]
-        self._socket.sendall(self._protocol.send(events.Request("test", f"/{server}/{self._query}&transport=websocket", extensions)))
+        self._socket.sendall(self._protocol.send(events.Request("test", target, extensions)))
         assert isinstance(self._next_event(), events.AcceptConnection)
 
     def _send(self, packet: Packet) -> None:
@@ -145,17 +155,39 @@ class RawClient:
         return self._unread.popleft()
 
 
+class ForwardedDefaultClient(RawClient):
+    """The official client, whose WebSocket reaches the server's relay. It always reads."""
+
+    def __init__(self, site: Site, server: str, default_clients: DefaultClients, **options: object):
+        self._options = options
+        self._default_clients = default_clients
+        self._via = site.url(f"{server}-relay")
+        super().__init__(site, server)
+        self._send(ASK_ROUTE)
+        assert_route(self._receive(), self._via)
+
+    def _open(self, server: str) -> None:
+        # The certificate of the tests names no host.
+        target = self._default_clients.target(self._site.url(server), self._via, rejectUnauthorized=False, **self._options)
+        self._connect(self._default_clients.port, target, None)
+
+
 def emit(label: str, to: object = None, form: str = "words", size: int = 50, skipped: tuple = (), asks: bool = False) -> list:
     """`to` has rooms, or the number of a client."""
     return ["emit", label, to, skipped, form, size, asks]
 
 
-def play(site: Site, server: str, seed: int) -> list[list[Packet]]:
+def play(site: Site, server: str, default_clients: DefaultClients, seed: int) -> list[list[Packet]]:
     """Returns the packets of each client. The first one sends the steps, and gets their acknowledgements."""
     rng = random.Random(seed)
     # The round during which a client upgrades, and where.
     upgrades = {1: (rng.randrange(ROUNDS), server), 2: (0, f"{server}-relay"), 3: (rng.randrange(ROUNDS), f"{server}-relay")}
-    clients = [RawClient(site, server, DEFLATES[(seed + it) % len(DEFLATES)], polls=it in upgrades) for it in range(CLIENTS)]
+    clients = [
+        ForwardedDefaultClient(site, server, default_clients)
+        if it == DEFAULT_CLIENT
+        else RawClient(site, server, DEFLATES[(seed + it) % len(DEFLATES)], polls=it in upgrades)
+        for it in range(CLIENTS)
+    ]
     slow = rng.sample(range(1, CLIENTS), 3)
     present = list(range(CLIENTS))
     for now in range(ROUNDS):
@@ -178,6 +210,16 @@ def play(site: Site, server: str, seed: int) -> list[list[Packet]]:
     return [client.packets for client in clients]
 
 
+def play_sizes(site: Site, server: str, default_clients: DefaultClients, thresholds: list[dict]) -> list[list[Packet]]:
+    """Like `play`, with text and binary data on both sides of each threshold, between small messages."""
+    clients = [RawClient(site, server), ForwardedDefaultClient(site, server, default_clients, **UNCOMPRESSED)]
+    for threshold in thresholds:
+        steps = [step for form, size in sizes_around(threshold) for step in [emit("small"), emit("sized", None, form, size)]]
+        clients[0].call("play", [], [*steps, emit("end")])
+        clients[1].read_until("end")
+    return [client.packets for client in clients]
+
+
 def _steps(rng: random.Random, label: str, present: list[int]) -> list[list]:
     client = rng.choice(present)
     to = rng.choice([None, None, rng.choice(ROOMS), rng.sample(ROOMS, 2), client])
@@ -189,6 +231,7 @@ def _steps(rng: random.Random, label: str, present: list[int]) -> list[list]:
         # Engine.IO's writer takes this packet, and writes it some turns later.
         [["raw", client, f"raw {label}"], *pause[: rng.randrange(4)], emit(label)],
         [emit(label, to, form, rng.randint(100, 130), asks=rng.random() < 0.3)],
+        [emit(label, to, *rng.choice(sizes_around(rng.choice(SMALL_THRESHOLDS))))],
         [emit(f"{label}.{it}", to, form, rng.randrange(300), (rng.choice(present),)) for it in range(rng.randint(2, 14))],
     ]
     return rng.choice(choices)

@@ -89,7 +89,7 @@ def step(sio: socketio.Server, sids: list[str], kind: str, args: list) -> tuple:
 
 def data_of(label: str, form: str, size: int) -> object:
     noise = random.Random(label).randbytes(size)
-    return {"text": noise.hex()[:size], "words": ("the same wörds " * size)[:size], "binary": [noise, b""]}[form]
+    return {"text": noise.hex()[:size], "words": ("the same wörds " * (size // 10 + 1))[:size], "binary": [noise, b""]}[form]
 
 
 async def start() -> socket.socket:

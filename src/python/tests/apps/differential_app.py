@@ -4,8 +4,10 @@ import collections
 import contextvars
 import decimal
 import fractions
+import hashlib
 import inspect
 import os
+import random
 import uuid
 
 import roomcast
@@ -53,6 +55,16 @@ async def describe(sid, namespace):
     return {"tenant": tenant.get(), "at connect": seen[sid], "header": header, "session": session, "rooms": rooms}
 
 
+def payload(form, size):
+    """The content has no period, so that swapped or repeated pieces show."""
+    noise = random.Random(size).randbytes(size)
+    return noise if form == "binary" else noise.hex()[:size]
+
+
+def digest(value):
+    return type(value).__name__, len(value), hashlib.sha1(value.encode() if isinstance(value, str) else value).hexdigest()
+
+
 def normal(room):
     """Of equal rooms, a manager shows the one that has come first."""
     return int(room) if isinstance(room, int | float | decimal.Decimal | fractions.Fraction) and room == int(room) else room
@@ -90,6 +102,7 @@ def adapt(function, namespace):
 
 
 sio.on("connect", lambda *_: None, "/control")
+sio.on("sized", lambda _, value: len(value))
 for path in NAMESPACES:
     sio.on("connect", adapt(connect, path), path)
     sio.on("evaluate", adapt(evaluate, path), path)

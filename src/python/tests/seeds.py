@@ -1,0 +1,7 @@
+"""The number of seeds in a long variant."""
+
+import os
+
+
+def long_count(*, slow: int, nightly: int) -> int:
+    return nightly if os.environ.get("ROOMCAST_NIGHTLY") == "1" else slow
