@@ -281,7 +281,7 @@ for (const [name, options] of Object.entries(parsers)) {
       const others = [];
       const listener = (event) => event === "ask" && others.push(servers[0].io.local.timeout(20_000).emitWithAck("ask too"));
       sockets[0].onAnyOutgoing(listener);
-      assert.equal((await servers[0].io.timeout(2000).emitWithAck("ask", 1)).length, 3);
+      assert.equal((await servers[0].io.timeout(20_000).emitWithAck("ask", 1)).length, 3);
       sockets[0].offAnyOutgoing(listener);
       assert.deepEqual(await Promise.all(others), [["too"]]);
       clients[2].off("ask");

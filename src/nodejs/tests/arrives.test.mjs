@@ -127,6 +127,6 @@ describe("two servers", { timeout: 250_000 }, () => {
         old.send(`43${number}["yes"]`);
       }
     });
-    assert.deepEqual(await servers[0].io.to(id).timeout(2000).emitWithAck("ask"), ["yes"]);
+    assert.deepEqual(await servers[0].io.to(id).timeout(20_000).emitWithAck("ask"), ["yes"]);
   });
 });

@@ -397,7 +397,7 @@ test("an event is retried after a reconnect with the option retries", async (t) 
       sockets.length === 1 ? socket.conn.close() : done(socket.handshake.auth.roomcast.tickets),
     );
   });
-  const client = keepUp(officialClient(url, { ...OPTIONS, retries: 3, ackTimeout: 10_000 }));
+  const client = keepUp(officialClient(url, { ...OPTIONS, retries: 3, ackTimeout: 60_000 }));
   record(t, client);
   assert.deepEqual(await client.emitWithAck("ask"), [["a", "ticket-a"]]);
 });

@@ -10,7 +10,7 @@ import roomcast
 import socketio
 from bots import SETTINGS, Bot, do, done
 from features import Cluster
-from harness import APPS, TESTS, at_end, free_port, python, serve, until
+from harness import APPS, DEADLINE_SECONDS, TESTS, at_end, free_port, python, serve, until
 from puppets import install
 from roomcast import testing
 from roomcast._client import acks, backlog, receiver
@@ -333,13 +333,14 @@ def test_a_callback_does_not_wait_for_the_previous_one(scripted, kind, events):
 
 
 def test_a_blocked_handler_misses_no_ping():
-    server = serve("uvicorn", "scripted:app", env={"PING_INTERVAL": 1, "PING_TIMEOUT": 4})
+    server = serve("uvicorn", "scripted:app", env={"PING_INTERVAL": 1})
     bots = [Bot(kind, transport) for kind in KINDS for transport in ["polling", "websocket"]]
     for bot in bots:
 
         @bot.on("wait")
         async def wait(bot=bot):
-            await done(bot.sio.call("outlast_pings"))
+            # A timeout would end the handler, and release the next message.
+            await done(bot.sio.call("outlast_pings", timeout=2 * DEADLINE_SECONDS))
 
         bot.connect(server.url).play(["wait"], message(1))
     for bot in bots:

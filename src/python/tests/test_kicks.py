@@ -31,7 +31,8 @@ emitter.flush().then(() => emitter.in(process.argv[2]).disconnectSockets(true)).
 
 @pytest.fixture(scope="module")
 def cluster():
-    return Cluster(*MODES[: 3 if IS_SLOW else 2], PING_TIMEOUT=20, ROOMCAST_CLIENT_MEMORY_BYTES="1GiB")
+    # Only a slow test waits for the ping timeout.
+    return Cluster(*MODES[: 3 if IS_SLOW else 2], PING_TIMEOUT=20 if IS_SLOW else 120, ROOMCAST_CLIENT_MEMORY_BYTES="1GiB")
 
 
 class WebSocketClient:

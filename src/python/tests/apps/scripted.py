@@ -1,5 +1,6 @@
 """A server without roomcast that sends whatever its client asks for. SERIALIZER is its serializer, and MAX_PAYLOAD its limit."""
 
+import asyncio
 import os
 import urllib.parse
 
@@ -11,7 +12,7 @@ sio = socketio.AsyncServer(
     serializer=os.environ.get("SERIALIZER", "default"),
     max_http_buffer_size=int(os.environ.get("MAX_PAYLOAD", 1_000_000)),
     ping_interval=float(os.environ.get("PING_INTERVAL", 25)),
-    ping_timeout=float(os.environ.get("PING_TIMEOUT", 120)),
+    ping_timeout=120,
 )
 served = socketio.ASGIApp(sio)
 auths = {}
@@ -77,6 +78,17 @@ async def ask(sid, value):
 
 @sio.event
 async def outlast_pings(sid):
-    """Acknowledges after the time in which a client that misses a ping is disconnected."""
-    await sio.sleep(2 * sio.eio.ping_interval + sio.eio.ping_timeout)
+    """Acknowledges after the client has answered three further pings. Engine.IO sends a ping only after the previous pong."""
+    session = sio.eio.sockets[sio.manager.eio_sid_from_sid(sid, "/")]
+    receive = session.receive
+    pongs = asyncio.Semaphore(0)
+
+    async def count_pongs(received):
+        if received.packet_type == packet.PONG:
+            pongs.release()
+        await receive(received)
+
+    session.receive = count_pongs
+    for _ in range(3):
+        await pongs.acquire()
     return True
