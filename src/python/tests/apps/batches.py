@@ -102,6 +102,8 @@ async def start() -> socket.socket:
     # Connections inherit these. A client that does not read soon blocks its writer.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16 << 10)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    # With the loopback interface's large segments, such a small buffer would make TCP wait for its timers.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
     return listener
 
 
