@@ -4,4 +4,4 @@ import os
 
 
 def long_count(*, slow: int, nightly: int) -> int:
-    return nightly if os.environ.get("ROOMCAST_NIGHTLY") == "1" else slow
+    return nightly if os.environ.get("TEST_NIGHTLY") == "1" else slow

@@ -1,12 +1,12 @@
 // The seeds of the quick, the slow and the nightly run.
 
-const { ROOMCAST_SLOW, ROOMCAST_NIGHTLY } = process.env;
+const { ROOMCAST_SLOW, TEST_NIGHTLY } = process.env;
 
 export const QUICK_SEEDS = 3;
 
 /** `selected` is the value of a variable that selects one seed. */
 export function seedsToPlay(selected) {
   if (selected) return [Number(selected)];
-  const slow = ROOMCAST_NIGHTLY === "1" ? 200 : 20;
+  const slow = TEST_NIGHTLY === "1" ? 200 : 20;
   return Array.from({ length: ROOMCAST_SLOW === "1" ? slow : QUICK_SEEDS }, (_, index) => index + 1);
 }
