@@ -4,6 +4,9 @@
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 set -euo pipefail
 
+# A test runner handles Ctrl-C itself, and the shell would then go on with the next one.
+trap 'exit 130' INT
+
 # No test may be skipped here: a missing tool fails the test instead.
 export ROOMCAST_REQUIRE_ALL=1
 export CARGO_TERM_COLOR=never

@@ -297,7 +297,7 @@ mod tests {
             ("ROOMCAST_CLUSTER", "Chat"),
             ("ROOMCAST_LISTEN", "localhost:0"),
             // Kubernetes leaves the reference unexpanded if the other variable comes later.
-            ("ROOMCAST_SEEDS", "$(ROOMCAST_PEERS):7946\n[::1]:7946;\n"),
+            ("ROOMCAST_SEEDS", "$(ROOMCAST_PEERS):9\n[::1]:9;\n"),
             ("ROOMCAST_PEERS", "127.0.0.1"),
             ("ROOMCAST_SECRET", &format!("\"{SECRET}\"")),
             ("ROOMCAST_ALSO_ACCEPT", &format!("'{SECRET}, {SECRET}'")),
@@ -305,7 +305,7 @@ mod tests {
             ("ROOMCAST_EMIT_TOKEN", "\"open sesame\""),
         ]);
         let builder = builder.unwrap();
-        assert_eq!(builder.seeds, ["127.0.0.1:7946", "[::1]:7946"]);
+        assert_eq!(builder.seeds, ["127.0.0.1:9", "[::1]:9"]);
         assert_eq!((builder.config.memory_bytes, builder.accepted.len()), (7_000_000, 2));
         assert_eq!(builder.emit_token.as_deref(), Some("open sesame"));
         let node = builder.start().await.unwrap();

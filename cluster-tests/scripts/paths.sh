@@ -19,18 +19,30 @@ LIBRARY=so
 VENV=$ROOT/target/python
 [ "${ROOMCAST_SLOW:-}" != 1 ] || VENV=$ROOT/target/python-slow
 
+# The tools that `.ci/run` unpacks.
+PATH=$PATH:$ROOT/target/tools/promtool/usr/bin:$ROOT/target/tools/nginx/usr/sbin
+
 # The releases, from the newest to the oldest. `support/src/releases.rs` has the same list.
 PYTHON_RELEASES=("0_6_0=e4572fec" "0_5_0=236a18a" "0_4_0=1898295")
 RELEASES=("${PYTHON_RELEASES[@]}" "0_3_0=d7dbae1" "0_2_0=a758daa" "0_1_1=7396061" "0_1_0=82a755f")
 
+# A test runner handles Ctrl-C itself, and the shell would then go on with the next one.
+trap 'exit 130' INT
+
 # The logs of this run, and of the scripts that it calls.
-export TEST_LOGS=${TEST_LOGS:-$ROOT/target/test-logs/$(date +%Y%m%d-%H%M%S)}
+export TEST_LOGS=${TEST_LOGS:-${BUILT%/*}/test-logs/$(date +%Y%m%d-%H%M%S)}
+
+# `repeating COMMAND` prints a command with the variables that select this run's tests and seeds.
+repeating() {
+    env | grep -E '^(ROOMCAST_(SLOW|REQUIRE_ALL|SEED|SEED_COUNT)|TEST_(NIGHTLY|ROOMCAST_MTU)|[A-Z_]+_SEEDS?)=[0-9-]*$' | sort | tr '\n' ' ' || true
+    echo "$1"
+}
 
 # `run_suite NAME COMMAND...` runs tests, and keeps their output. Their servers use Ethernet's packet sizes, unless the variable is
 # set to the empty string.
 run_suite() {
     local log=$TEST_LOGS/$1-$$.log status=0
-    mkdir -p "$TEST_LOGS"
+    mkdir -p "$TEST_LOGS" 2>/dev/null || log=$(mktemp)
     set -o pipefail
     TEST_ROOMCAST_MTU=${TEST_ROOMCAST_MTU-1500} "${@:2}" 2>&1 | tee -i "$log" || status=$?
     [ "$status" -eq 0 ] || echo "The log is in $log." >&2

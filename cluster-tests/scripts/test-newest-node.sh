@@ -2,7 +2,7 @@
 # Runs the tests of the npm package on the newest Node.js and the newest dependencies that its `package.json` allows.
 # A deprecation warning is an error, also in child processes. The arguments and variables are those of `test-node.sh`.
 set -euo pipefail
-export TEST_COMMAND="${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }cluster-tests/scripts/test-newest-node.sh"
+export TEST_COMMAND="cluster-tests/scripts/test-newest-node.sh"
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 

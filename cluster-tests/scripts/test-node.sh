@@ -36,7 +36,7 @@ if [ ${#files[@]} -eq 0 ]; then
     for file in tests/*.test.mjs; do
         if [[ $SLOW_FILES == *" $(basename "$file" .test.mjs) "* ]]; then
             [ "${ROOMCAST_SLOW:-}" != 1 ] || files+=("$file")
-        elif [ -z "$is_only_slow" ] || grep -q ROOMCAST_SLOW "$file"; then
+        elif [ -z "$is_only_slow" ] || grep -qE 'ROOMCAST_SLOW|/seeds.mjs' "$file"; then
             files+=("$file")
         fi
     done
@@ -47,5 +47,6 @@ fi
 
 # With extra certificates, Node.js takes four times as long to start.
 unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS
-export TEST_COMMAND=${TEST_COMMAND:-${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-node.sh}
+TEST_COMMAND=$(repeating "${TEST_COMMAND:-cluster-tests/scripts/test-node.sh}")
+export TEST_COMMAND
 CHAT=$BUILT/examples/chat run_suite nodejs node --test "${options[@]}" "${files[@]}"

@@ -35,5 +35,6 @@ done
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE
 cd "$TEST_TREE/src/python/tests"
-export TEST_COMMAND=${TEST_COMMAND:-${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-python.sh}
+TEST_COMMAND=$(repeating "${TEST_COMMAND:-cluster-tests/scripts/test-python.sh}")
+export TEST_COMMAND
 run_suite python "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"

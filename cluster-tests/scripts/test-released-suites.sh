@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `test-released-suites.sh [COMMIT|newest|older [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
+# `test-released-suites.sh [COMMIT|newest|all [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
 # ones. The default is the newest release, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
 # Only `TEST_NIGHTLY=1` plays all seeds of the release, and its mixed clusters with still older ones.
 set -euo pipefail
@@ -61,7 +61,7 @@ run_language() {
     : >"$LEFT_OUT_MATCHES"
 
     local began=$SECONDS result=passed options=(-p leave_out --numprocesses=3 --dist=loadfile)
-    export TEST_COMMAND="${TEST_NIGHTLY:+TEST_NIGHTLY=1 }cluster-tests/scripts/test-released-suites.sh $commit $language"
+    export TEST_COMMAND="cluster-tests/scripts/test-released-suites.sh $commit $language"
     if [ "${TEST_NIGHTLY:-}" != 1 ]; then
         export REDIS_SEED=1 BATCH_SEED=1 BATCH_SEEDS=1 LAST_HOP_SEEDS=1-2 TEST_RELEASES=''
         options+=(--ignore=test_mixed_releases.py)
@@ -84,12 +84,12 @@ count() {
 
 case ${1:-newest} in
 newest) releases=("${COMMITS[0]}") ;;
-older) releases=("${COMMITS[@]:1}") ;;
+all) releases=("${COMMITS[@]}") ;;
 *) releases=("$1") ;;
 esac
 languages=(node python)
 if [[ " ${COMMITS[*]} " != *" ${releases[0]} "* || " ${languages[*]} " != *" ${2:-node} "* ]]; then
-    echo "usage: test-released-suites.sh [COMMIT|newest|older [node|python [FILE]...]], where COMMIT is one of ${COMMITS[*]}" >&2
+    echo "usage: test-released-suites.sh [COMMIT|newest|all [node|python [FILE]...]], where COMMIT is one of ${COMMITS[*]}" >&2
     exit 2
 fi
 [ $# -lt 2 ] || languages=("$2")

@@ -18,8 +18,10 @@ for version; do
         exit 2
     fi
     "$SCRIPTS/prepare.sh" release "$commit"
-    # A filter that matches nothing would pass.
-    cargo test --quiet --workspace --test real_time -- --ignored --list "_$version" | grep ': test$' >/dev/null
+    if ! cargo test --quiet --workspace --test real_time -- --ignored --list "_$version" | grep ': test$' >/dev/null; then
+        echo "no test of the suite real_time has _$version in its name" >&2
+        status=1
+    fi
     cargo test --workspace --test real_time -- --ignored "_$version" || status=1
     if [[ " ${PYTHON_RELEASES[*]} " == *" $version="* ]]; then
         # These need only the packages of the quick tests.

@@ -30,5 +30,5 @@ export TEST_PYTHON=$folder/bin/python
 "$TEST_PYTHON" --version
 "$TEST_PYTHON" -m pip list --disable-pip-version-check | grep -iE 'socketio|engineio|corn|gevent|granian|aiohttp |sanic |tornado'
 
-export TEST_COMMAND="${ROOMCAST_SLOW:+ROOMCAST_SLOW=1 }cluster-tests/scripts/test-wheel.sh $1 $2"
+export TEST_COMMAND="cluster-tests/scripts/test-wheel.sh $1 $2"
 "$SCRIPTS/test-python.sh" "${@:3}"

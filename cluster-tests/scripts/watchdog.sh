@@ -27,7 +27,7 @@ fi
 
 repeat="cargo test --workspace --test $suite"
 [[ $suite != roomcast* ]] || repeat="cargo test --workspace --lib"
-[ "${ROOMCAST_SLOW:-}" != 1 ] || repeat="ROOMCAST_SLOW=1 $repeat"
+repeat=$(repeating "$repeat")
 
 kill_with_children() {
     kill -STOP "$1"
@@ -45,9 +45,9 @@ await_test() {
     kill_with_children "$program"
 }
 
-# Reads the results. Tests run side by side, so a file's duration is the sum for its tests.
+# `summarize STATUS FILE...` reads the results. Tests run side by side, so a file's duration is the sum for its tests.
 summarize() {
-    awk -v suite="$suite" -v repeat="$repeat" '
+    awk -v suite="$suite" -v repeat="$repeat" -v status="$1" '
         / FAILED/ { failures = failures "to repeat: " repeat " -- --include-ignored --exact " $2 "\n" }
         $NF ~ /^<.*s>$/ {
             file = $2
@@ -57,8 +57,9 @@ summarize() {
         END {
             for (file in seconds) if (seconds[file] >= 0.5) printf "%5.0f s  %s\n", seconds[file], file | "sort -n"
             close("sort -n")
+            if (status != 0 && !failures) failures = "\nto repeat: " repeat "\n"
             printf "%s", failures
-        }' "$@"
+        }' "${@:2}"
 }
 
 # Copies the program's output. The first line is its process id, and the last one has its exit status.
@@ -75,7 +76,7 @@ watch() {
         *"watchdog: exit status "*)
             printf '%s' "${line%watchdog: *}"
             cat "$running/.hung"
-            summarize "$running"/.{results,hung}
+            summarize "${line##* }" "$running"/.{results,hung}
             exit "${line##* }"
             ;;
         "test $name has been running for over "*)

@@ -1,5 +1,5 @@
-//! A few scenes on real sockets, with the harness's own client. They only wait for conditions, and no deadline of the servers is in reach,
-//! so the machine's load does not change their results.
+//! A few scenes on real sockets, with the harness's own client. They only wait for conditions, and no deadline of the servers is in reach.
+//! The harness allows at least 20 s for steps that take milliseconds of CPU time.
 
 #![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 

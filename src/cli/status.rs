@@ -146,6 +146,7 @@ mod tests {
     use crate::Node;
 
     #[test]
+    #[ignore = "real time"]
     fn the_status_is_found_by_an_address_or_the_url_of_the_dashboard() {
         for addr in
             ["127.0.0.1:9001", ":9001", "9001", "http://127.0.0.1:9001/", "http://127.0.0.1:9001/status"]
@@ -158,6 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn the_status_is_found_at_names_and_at_ipv6_addresses() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         for listen in ["127.0.0.1:0", "[::1]:0"] {

@@ -132,6 +132,7 @@ async fn the_page_runs_its_own_script_only() {
 }
 
 #[tokio::test]
+#[ignore = "real time"]
 async fn connections_without_a_request_make_room_for_others() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();

@@ -15,15 +15,14 @@ use arbtest::arbtest;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// Runs a test `count` times, each time with other random bytes. The seeds are fixed, unless `TEST_NIGHTLY=1` is set. A failed run prints its
+/// Runs a test `count` times, each time with other random bytes. The seeds are fixed, and `PROPERTY_SEED=7` selects others. A failed run prints its
 /// seed, and `ARBTEST_SEED=0x... cargo test NAME` repeats it.
-#[expect(clippy::disallowed_methods, reason = "the seed is printed")]
 pub(crate) fn cases(count: u32, mut test: impl FnMut(&mut Unstructured<'_>) -> Result<()>) {
     if env::var_os("ARBTEST_SEED").is_some() {
         return arbtest(test).run();
     }
-    let is_nightly = env::var("TEST_NIGHTLY").as_deref() == Ok("1");
-    let mut seeds = StdRng::seed_from_u64(if is_nightly { rand::random() } else { 1 });
+    let first = env::var("PROPERTY_SEED").map_or(1, |seed| seed.parse().expect("PROPERTY_SEED is a number"));
+    let mut seeds = StdRng::seed_from_u64(first);
     for _ in 0..count {
         // The upper half is the random seed, which must not be 0. The lower half is the number of random bytes.
         let seed = u64::from(seeds.random::<u32>().max(1)) << 32 | 4_096;

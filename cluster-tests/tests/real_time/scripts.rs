@@ -61,21 +61,32 @@ fn the_watchdog_passes_on_the_output_and_the_exit_status() {
     for status in [0, 101] {
         let output = watch("ends", "180", &format!(r"printf '  a \\n *\nno line break'; exit {status}"));
         assert_eq!(output.status.code(), Some(status));
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), "  a \\n *\nno line break");
+        let repeat = if status == 0 { "" } else { "\nto repeat: cargo test --workspace --test sh\n" };
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("  a \\n *\nno line break{repeat}"));
     }
 }
 
-/// Runs a shell script as cargo runs a test binary.
+#[test]
+fn the_watchdog_times_each_file_and_prints_how_to_repeat_a_failure() {
+    let results =
+        "test a::tests::one ... ok <1.5s>\ntest a::tests::two ... FAILED <2.5s>\ntest b::three ... ok <1.0s>";
+    let output = watch("fails", "180", &format!("echo '{results}'; exit 101"));
+    let repeat = "cargo test --workspace --test sh -- --include-ignored --exact a::tests::two";
+    let expected = format!("{results}\n    1 s  b\n    4 s  a\nto repeat: {repeat}\n");
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+}
+
+/// Runs a shell script as cargo runs a test binary, and checks that its log is kept.
 fn watch(name: &str, hang_seconds: &str, script: &str) -> Output {
     let folder = folder(name);
     let program = folder.join("sh-0123456789abcdef");
     std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
     let mut watchdog = prepare::script("watchdog.sh");
-    watchdog.arg(program).args(["-c", script]).env("HANG_SECONDS", hang_seconds);
-    for sweep in ["ROOMCAST_SEEDS", "ROOMCAST_CLIENTS", "ROOMCAST_SERVERS"] {
-        watchdog.env_remove(sweep);
-    }
-    let output = watchdog.output().unwrap();
+    watchdog.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("TEST_LOGS", folder.join("logs"));
+    let output =
+        watchdog.arg(program).args(["-c", script]).env("HANG_SECONDS", hang_seconds).output().unwrap();
+    let log = fs::read_dir(folder.join("logs")).unwrap().next().unwrap().unwrap();
+    assert_eq!(fs::read(log.path()).unwrap(), output.stdout);
     fs::remove_dir_all(folder).unwrap();
     output
 }

@@ -473,6 +473,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn connections_without_the_token_make_room_for_emitters() {
         let (node, connect) = start(3).await;
         let mut emitters = vec![connect().await];
@@ -491,6 +492,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "real time"]
     async fn only_a_burst_waits_for_an_application_that_is_behind() {
         let (node, connect) = start(1).await;
         let looks = Arc::new(AtomicU64::new(0));
