@@ -5,9 +5,6 @@ import { keepUp } from "../dist/client.js";
 import { rejoin } from "../dist/index.js";
 import { listen, startCluster, startConnecting, until } from "./cluster.mjs";
 
-/** `rejoin` ends with `pending` if a server is silent for this long. No option changes that. */
-export const VERDICT_MS = 3000;
-
 /** Servers with `keepMissed` that close after the test. */
 export async function startReplayCluster(t, count, { roomcast, ...options } = {}) {
   const servers = await startCluster(count, { ...options, roomcast: { keepMissed: true, ...roomcast } });

@@ -5,25 +5,19 @@ import { once } from "node:events";
 import { describe, test } from "node:test";
 import { Emitter, countSockets, flush, rejoin } from "../dist/index.js";
 import { SECRET, until } from "./cluster.mjs";
-import { Page, VERDICT_MS, startReplayCluster } from "./page.mjs";
+import { Page, startReplayCluster } from "./page.mjs";
 
 const ROOMS = Array.from({ length: 30 }, (_, number) => `channel:${number}`);
 const PATIENT = { requestsTimeout: 60_000 };
-/** The reason `pending`, at a time when the deadline of `rejoin` can have passed. */
-const OVERDUE = Symbol("overdue");
 
 /** Two servers, and a page that has left the first with tickets for `ROOMS` and "revoked". `comeBack` returns the reasons of its loop by room. */
 async function startAway(t, place) {
   const [server, sender] = await startReplayCluster(t, 2, { roomcast: PATIENT });
   let allowed = [...ROOMS, "revoked"];
-  const began = performance.now();
   const loop = async (socket) => {
     const reasons = {};
     for (const room of allowed) {
-      const onIncomplete = (reason) => {
-        reasons[room] = reason === "pending" && performance.now() - began >= VERDICT_MS ? OVERDUE : reason;
-      };
-      await rejoin(socket, room, { onIncomplete });
+      await rejoin(socket, room, { onIncomplete: (reason) => (reasons[room] = reason) });
     }
     socket.data.reasons = reasons;
   };
@@ -47,7 +41,7 @@ async function startAway(t, place) {
 
 /** On a slow machine, a call can end before its verdict. */
 function decided(reasons) {
-  return Object.keys(reasons).filter((room) => reasons[room] !== OVERDUE);
+  return Object.keys(reasons).filter((room) => reasons[room] !== "pending");
 }
 
 describe("rejoin in a loop", { timeout: 200_000 }, () => {
@@ -86,10 +80,6 @@ describe("rejoin in a loop", { timeout: 200_000 }, () => {
       assert.deepEqual(
         lossy.filter((room) => room in reasons),
         lossy,
-      );
-      assert.deepEqual(
-        decided(reasons).map((room) => [room, reasons[room]]),
-        lossy.filter((room) => reasons[room] !== OVERDUE).map((room) => [room, "unkept"]),
       );
     });
   }

@@ -5,7 +5,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { createInterface } from "node:readline";
-import { after, before, beforeEach, describe, test } from "node:test";
+import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Server } from "socket.io";
@@ -13,23 +13,13 @@ import msgpack from "socket.io-msgpack-parser";
 import { keepUp } from "../dist/client.js";
 import { Emitter, createAdapter, rejoin } from "../dist/index.js";
 import { SECRET, listen, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
-import { Page, VERDICT_MS } from "./page.mjs";
+import { Page } from "./page.mjs";
 
 const parsers = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
 for (const [name, options] of Object.entries(parsers)) {
   describe(`reconnecting clients with ${name}`, { timeout: 120_000 }, () => {
     let servers;
-    let testBegan;
-
-    /** The result of `rejoin`, or "overdue" if a slow machine has made it end at its deadline. */
-    async function resultOf(socket, rooms) {
-      let reason;
-      const isComplete = await rejoin(socket, rooms, { onIncomplete: (given) => (reason = given) });
-      return reason === "pending" && performance.now() - testBegan >= VERDICT_MS ? "overdue" : isComplete;
-    }
-
-    beforeEach(() => void (testBegan = performance.now()));
 
     before(async () => {
       servers = await startCluster(3, { ...options, roomcast: { keepMissed: true } });
@@ -38,12 +28,11 @@ for (const [name, options] of Object.entries(parsers)) {
           socket.on("leave", (room, ack) => (socket.leave(room), ack()));
           socket.on("say", (room, text) => socket.to(room).emit("said", text));
           const { rooms, isEarly } = socket.handshake.auth;
-          socket.emit("joined", isEarly ? socket.data.result : await resultOf(socket, rooms));
+          socket.emit("joined", isEarly || (await rejoin(socket, rooms)));
         });
         io.use(async (socket, next) => {
           const { rooms, isEarly } = socket.handshake.auth;
-          if (isEarly) socket.data.result = await resultOf(socket, rooms);
-          next(isEarly && !socket.data.result ? new Error("it resolves with true") : undefined);
+          next(isEarly && !(await rejoin(socket, rooms)) ? new Error("it resolves with true") : undefined);
         });
       }
     });
@@ -56,7 +45,9 @@ for (const [name, options] of Object.entries(parsers)) {
       client.auth = { rooms, ...auth };
       t.after(() => client.disconnect());
       const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
-      assert.equal(await reconnect(client, { url }), true);
+      const joined = once(client, "joined");
+      client.connect();
+      assert.deepEqual(await joined, [true]);
       return { client, got, rejoined };
     }
 
@@ -66,20 +57,11 @@ for (const [name, options] of Object.entries(parsers)) {
       await gone;
     }
 
-    /** Returns the result of `rejoin`. If that was overdue, the final verdicts at the client decide. */
     async function reconnect(client, { url }) {
       client.io.uri = url;
-      const rejoined = listen(client, "rejoined");
       const joined = once(client, "joined");
       client.connect();
-      const [result] = await joined;
-      if (result !== "overdue") return result;
-      const verdicts = () =>
-        [client.auth.rooms]
-          .flat()
-          .map((room) => rejoined.find(([name, ticket]) => name === String(room) && ticket));
-      await until("it has its verdicts", () => verdicts().every(Boolean));
-      return verdicts().every(([, , isComplete]) => isComplete);
+      return (await joined)[0];
     }
 
     test("a client receives missed messages once, in order and before newer messages", async (t) => {
