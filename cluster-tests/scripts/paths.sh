@@ -19,8 +19,10 @@ LIBRARY=so
 VENV=$ROOT/target/python
 [ "${ROOMCAST_SLOW:-}" != 1 ] || VENV=$ROOT/target/python-slow
 
-# The tools that `.ci/run` unpacks.
-PATH=$PATH:$ROOT/target/tools/promtool/usr/bin:$ROOT/target/tools/nginx/usr/sbin
+# The tools that `.ci/run` unpacks. PyO3 is rebuilt whenever the path changes.
+for tools in "$ROOT"/target/tools/{promtool/usr/bin,nginx/usr/sbin}; do
+    [[ ! -d $tools || $PATH == *"$tools"* ]] || PATH=$PATH:$tools
+done
 
 # The releases, from the newest to the oldest. `support/src/releases.rs` has the same list.
 PYTHON_RELEASES=("0_6_0=e4572fec" "0_5_0=236a18a" "0_4_0=1898295")

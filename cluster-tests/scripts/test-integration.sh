@@ -22,7 +22,7 @@ cargo test --workspace --lib -- --ignored --skip $spawns && cargo test --workspa
 cargo test --workspace --test real_time || failed+=(real_time)
 
 printf '\nThe logs are in %s.\n' "$TEST_LOGS"
-grep -hE '^SKIPPED |: skipped: needs ' "$TEST_LOGS"/*.log | grep -v ROOMCAST_SLOW || true
+grep -hE '^SKIPPED |: skipped: needs ' "$TEST_LOGS"/*.log || true
 if [ ${#failed[@]} -gt 0 ]; then
     echo "FAILED: ${failed[*]}"
     grep -h '^to repeat: ' "$TEST_LOGS"/*.log

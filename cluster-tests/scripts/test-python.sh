@@ -11,6 +11,7 @@ timeout=240
 options+=("--timeout=$timeout" -o "faulthandler_timeout=$((timeout + 30))" -o faulthandler_exit_on_timeout=true)
 # Most tests wait, so two files run at a time.
 [ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
+[ $# -gt 0 ] || [ "${ROOMCAST_SLOW:-}" = 1 ] || options+=(-m "not slow")
 for argument; do
     options+=("${argument#*src/python/tests/}")
 done

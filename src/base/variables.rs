@@ -35,6 +35,11 @@ impl Variables {
     }
 }
 
+/// The value of `TEST_ROOMCAST_<name>`, by which roomcast's own tests change what no setting does.
+pub(crate) fn of_tests<T: std::str::FromStr>(name: &str) -> Option<T> {
+    std::env::var(format!("TEST_ROOMCAST_{name}")).ok()?.parse().ok()
+}
+
 /// The temporary folder of the process.
 #[cfg(any(feature = "bridge", test))]
 #[expect(clippy::disallowed_methods, reason = "an empty path is replaced")]

@@ -13,6 +13,7 @@ use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig, UdpPoller};
 
 use super::coalesce::{self, CALL_BYTES};
 use super::offload;
+use crate::base::variables;
 
 /// The largest size to probe. Some clouds support 9,001 bytes, including [`HEADERS`], instead of the usual 1,500.
 const NETWORK_BYTES: u16 = 8953;
@@ -74,7 +75,7 @@ impl MtuDiscovery {
     /// The parameters that roomcast's own tests ask for: with `TEST_ROOMCAST_MTU=1500`, servers on loopback use Ethernet's packet sizes. A
     /// peer cannot send larger ones either, so this also holds for a released version.
     pub(crate) fn of_tests() -> Option<Self> {
-        let discovery = Self::up_to(Some(std::env::var("TEST_ROOMCAST_MTU").ok()?.parse().ok()?));
+        let discovery = Self::up_to(Some(variables::of_tests("MTU")?));
         Some(Self { accepted: discovery.largest, ..discovery })
     }
 

@@ -38,6 +38,7 @@ async function largestPacket(t, bytes) {
   t.after(() => a.io.close());
   const b = await startServer([advertise]);
   t.after(() => b.io.close());
+  await until("the servers are linked", () => [a, b].every(({ node }) => node.members().length === 2));
   const { client } = await startClient(b);
   const got = listen(client, "data");
 

@@ -5,6 +5,16 @@ import { keepUp } from "../dist/client.js";
 import { rejoin } from "../dist/index.js";
 import { listen, startCluster, startConnecting, until } from "./cluster.mjs";
 
+/** On the servers that `start` starts, `rejoin` waits for its verdict also on a slow machine. */
+export async function withPatientRejoin(start) {
+  process.env.TEST_ROOMCAST_VERDICT_MS = "60000";
+  try {
+    return await start();
+  } finally {
+    delete process.env.TEST_ROOMCAST_VERDICT_MS;
+  }
+}
+
 /** Servers with `keepMissed` that close after the test. */
 export async function startReplayCluster(t, count, { roomcast, ...options } = {}) {
   const servers = await startCluster(count, { ...options, roomcast: { keepMissed: true, ...roomcast } });

@@ -7,7 +7,7 @@ import { flush } from "../dist/index.js";
 import { CHAT, startChat } from "./chat.mjs";
 import { startServer, until } from "./cluster.mjs";
 import { PARSERS } from "./fixtures/parsers.mjs";
-import { Page, rejoinRooms, startReplayCluster } from "./page.mjs";
+import { Page, rejoinRooms, startReplayCluster, withPatientRejoin } from "./page.mjs";
 
 const FORMATS = { MessagePack: msgpack, "a custom format": PARSERS.JSON.parser };
 
@@ -20,7 +20,7 @@ async function startSender(t, parser, seed) {
 describe("unreadable messages", { timeout: 200_000, concurrency: true }, () => {
   for (const [format, parser] of Object.entries(FORMATS)) {
     test(`a connected client is told of a message in ${format}, only for its room`, async (t) => {
-      const [server] = await startReplayCluster(t, 1);
+      const [server] = await withPatientRejoin(() => startReplayCluster(t, 1));
       const sender = await startSender(t, parser, server.node.address);
       server.io.on("connection", rejoinRooms);
       const page = await Page.open(t, server, ["a", "b"]);
@@ -30,7 +30,7 @@ describe("unreadable messages", { timeout: 200_000, concurrency: true }, () => {
     });
 
     test(`a replay across a message in ${format} is never complete`, async (t) => {
-      const [server] = await startReplayCluster(t, 1);
+      const [server] = await withPatientRejoin(() => startReplayCluster(t, 1));
       const sender = await startSender(t, parser, server.node.address);
       server.io.on("connection", rejoinRooms);
       const page = await Page.open(t, server, ["a"]);
@@ -66,7 +66,7 @@ describe("unreadable messages", { timeout: 200_000, concurrency: true }, () => {
   }
 
   test("a client keeps the broadcasts to the whole namespace after `leaveAll`", async (t) => {
-    const [server] = await startReplayCluster(t, 1);
+    const [server] = await withPatientRejoin(() => startReplayCluster(t, 1));
     server.io.on("connection", rejoinRooms);
     const page = await Page.open(t, server, ["a"]);
     server.io.of("/").sockets.get(page.client.id).leaveAll();

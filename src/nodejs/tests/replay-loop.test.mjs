@@ -5,14 +5,14 @@ import { once } from "node:events";
 import { describe, test } from "node:test";
 import { Emitter, countSockets, flush, rejoin } from "../dist/index.js";
 import { SECRET, until } from "./cluster.mjs";
-import { Page, startReplayCluster } from "./page.mjs";
+import { Page, startReplayCluster, withPatientRejoin } from "./page.mjs";
 
 const ROOMS = Array.from({ length: 30 }, (_, number) => `channel:${number}`);
 const PATIENT = { requestsTimeout: 60_000 };
 
 /** Two servers, and a page that has left the first with tickets for `ROOMS` and "revoked". `comeBack` returns the reasons of its loop by room. */
 async function startAway(t, place) {
-  const [server, sender] = await startReplayCluster(t, 2, { roomcast: PATIENT });
+  const [server, sender] = await withPatientRejoin(() => startReplayCluster(t, 2, { roomcast: PATIENT }));
   let allowed = [...ROOMS, "revoked"];
   const loop = async (socket) => {
     const reasons = {};
@@ -39,18 +39,13 @@ async function startAway(t, place) {
   return { server, sender, page, comeBack };
 }
 
-/** On a slow machine, a call can end before its verdict. */
-function decided(reasons) {
-  return Object.keys(reasons).filter((room) => reasons[room] !== "pending");
-}
-
 describe("rejoin in a loop", { timeout: 200_000 }, () => {
   for (const place of ["handler", "middleware"]) {
     test(`replays each room once in a ${place}, and none that it omits`, async (t) => {
       const { server, sender, page, comeBack } = await startAway(t, place);
       ["revoked", ...ROOMS].forEach((room) => sender.io.to(room).emit("said", room));
       await flush(sender.io, { timeout: 60_000 });
-      assert.deepEqual(decided(await comeBack()), []);
+      assert.deepEqual(await comeBack(), {});
       for (const { io } of [server, sender]) {
         assert.equal((await io.of("/").adapter.allRooms()).has("revoked"), false);
         assert.deepEqual(
@@ -77,10 +72,7 @@ describe("rejoin in a loop", { timeout: 200_000 }, () => {
         await page.verdictsOf(ROOMS),
         ROOMS.map((room) => !lossy.includes(room) || "unkept"),
       );
-      assert.deepEqual(
-        lossy.filter((room) => room in reasons),
-        lossy,
-      );
+      assert.deepEqual(reasons, Object.fromEntries(lossy.map((room) => [room, "unkept"])));
     });
   }
 });

@@ -13,7 +13,7 @@ import msgpack from "socket.io-msgpack-parser";
 import { keepUp } from "../dist/client.js";
 import { Emitter, createAdapter, rejoin } from "../dist/index.js";
 import { SECRET, listen, startCluster, startConnecting, startServer, until } from "./cluster.mjs";
-import { Page } from "./page.mjs";
+import { Page, withPatientRejoin } from "./page.mjs";
 
 const parsers = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
@@ -22,7 +22,9 @@ for (const [name, options] of Object.entries(parsers)) {
     let servers;
 
     before(async () => {
-      servers = await startCluster(3, { ...options, roomcast: { keepMissed: true } });
+      servers = await withPatientRejoin(() =>
+        startCluster(3, { ...options, roomcast: { keepMissed: true } }),
+      );
       for (const { io } of servers) {
         io.on("connection", async (socket) => {
           socket.on("leave", (room, ack) => (socket.leave(room), ack()));
@@ -249,10 +251,12 @@ test(
   { timeout: 120_000 },
   async (t) => {
     const connectionStateRecovery = { maxDisconnectionDuration: 60_000 };
-    const servers = await startCluster(2, {
-      connectionStateRecovery,
-      roomcast: { keepMissed: true, recoveryBytes: 20_000 },
-    });
+    const servers = await withPatientRejoin(() =>
+      startCluster(2, {
+        connectionStateRecovery,
+        roomcast: { keepMissed: true, recoveryBytes: 20_000 },
+      }),
+    );
     t.after(() => Promise.all(servers.map(({ io }) => io.close())));
     const [a, b] = servers;
     const returns = [];
@@ -472,7 +476,7 @@ test("a client moves between two Socket.IO servers of one process", { timeout: 1
 });
 
 test("an emitter's messages are replayed to a reconnecting client", { timeout: 120_000 }, async (t) => {
-  const servers = await startCluster(2, { roomcast: { keepMissed: true } });
+  const servers = await withPatientRejoin(() => startCluster(2, { roomcast: { keepMissed: true } }));
   t.after(() => Promise.all(servers.map(({ io }) => io.close())));
   servers.forEach(({ io }) => io.on("connection", (socket) => void rejoin(socket, "lobby")));
   const emitter = new Emitter({ seeds: [servers[0].node.address], secret: SECRET, keepMissed: true });

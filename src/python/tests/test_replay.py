@@ -28,7 +28,7 @@ from web_servers import slow
 )
 def cluster(request):
     modes, serializer = request.param
-    return Cluster(*modes, SERIALIZER=serializer)
+    return Cluster(*modes, SERIALIZER=serializer, TEST_ROOMCAST_VERDICT_MS=60_000)
 
 
 def joined(cluster, server, room, **options):
@@ -134,8 +134,7 @@ def test_rejoin_in_a_loop_replays_each_room_once_and_none_that_it_omits(cluster,
         if handler == "event":
             client.call("do", "rejoin_each", "me", rooms)
         until(lambda: all(len(verdicts(client, room)) == connections for room in joined_rooms), lambda: client.events)
-        # On a slow machine, a call can end before its verdict.
-        assert set(client.call("do", "get", "me")) <= {None, "pending"}
+        assert set(client.call("do", "get", "me")) == {None}
 
     finish_loop(rooms, 1)
     client.leave()
