@@ -34,6 +34,8 @@ cd "$TEST_TREE/src/nodejs"
 
 if [ ${#files[@]} -eq 0 ]; then
     for file in tests/*.test.mjs; do
+        # The part `update` of the full run has this one.
+        [[ -z $is_only_slow || $file != tests/pages.test.mjs ]] || continue
         if [[ $SLOW_FILES == *" $(basename "$file" .test.mjs) "* ]]; then
             [ "${ROOMCAST_SLOW:-}" != 1 ] || files+=("$file")
         elif [ -z "$is_only_slow" ] || grep -qE 'ROOMCAST_SLOW|/seeds.mjs' "$file"; then
