@@ -89,12 +89,6 @@ install_conda() {
     micromamba create --quiet --yes --prefix "$TOOLS/$1" --override-channels --channel conda-forge "${@:2}"
 }
 
-# Installs all that the gate needs.
-install_all() {
-    step "system tools" install_system_tools
-    step "pinned packages" install_packages
-}
-
 install_packages() {
     cargo fetch --locked --quiet
     install_pinned_tools &
