@@ -30,7 +30,7 @@ python)
     echo "$ROOT/target/python-bench/bin/python"
     ;;
 returns)
-    "${CARGO:-cargo}" build --release --locked --workspace --example returns --target-dir "${BUILT%/*}"
+    "${CARGO:-cargo}" build --release --locked --workspace --example returns --features roomcast-test-support/servers --target-dir "${BUILT%/*}"
     echo "${BUILT%/*}/release/examples/returns"
     ;;
 bun)
