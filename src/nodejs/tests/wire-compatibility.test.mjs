@@ -31,8 +31,8 @@ function find(name) {
 }
 
 /** Starts a current server whose only peer is the test. `take` receives each outgoing record, and returns the response to a request. */
-async function start(t, take) {
-  const { io } = await startServer([], { connectionStateRecovery: { maxDisconnectionDuration: 60_000 } });
+async function start(t, take, options = { connectionStateRecovery: { maxDisconnectionDuration: 60_000 } }) {
+  const { io } = await startServer([], options);
   t.after(() => io.close());
   const { adapter } = io.of("/");
   const [nothing, reader] = [() => {}, new Reader()];
@@ -275,13 +275,15 @@ test("the types of rooms are sent and requested as in 0.6.0", async (t) => {
 test("requests of 0.6.0 list and select rooms by their types", async (t) => {
   let answer;
   let end;
-  const { io, adapter } = await start(t, (head, payload) => {
+  const take = (head, payload) => {
     if (head.answer) {
       answer = JSON.parse(payload.replace(adapter.node.serverId(io), "b"));
     } else if (head.end) {
       end(answer);
     }
-  });
+  };
+  // Without recovery, whose timer would look for the stand-ins below after their removal.
+  const { io, adapter } = await start(t, take, {});
   const serve = ({ op, names, flags, rooms, except }) =>
     new Promise((resolve) => {
       end = resolve;
