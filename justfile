@@ -117,7 +117,7 @@ alias bench-peers := bench-server-to-server
 bench-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench clients -- "$@"
 
-# Benchmarks three servers with up to 5,000 clients each against the Redis adapters, in all three languages; `--clients 500,5000`, `--case Rust`.
+# Benchmarks three servers with up to 5,000 default clients each against the Redis adapters, in all three languages; `--clients 500,5000`, `--case Rust`.
 bench-many-clients *OPTIONS:
     cargo bench -p roomcast-testing --bench many_clients -- "$@"
 
@@ -125,7 +125,7 @@ bench-many-clients *OPTIONS:
 bench-python *OPTIONS:
     cargo bench -p roomcast-testing --bench clients --bench many_clients -- --case Python "$@"
 
-# Finds the highest message rate in rooms of up to 900 members, against the Redis adapters and bare Bun, in all three languages; `--case plain`, `--rate 1000`.
+# Measures message rates and latency in rooms of up to 900 default clients, against the Redis adapters and bare Bun, in all three languages; `--case plain --no-search`, `--rate 1000`.
 bench-busy-rooms *OPTIONS:
     cargo bench -p roomcast-testing --bench busy_rooms -- "$@"
 

@@ -1,5 +1,5 @@
-//! `just bench-busy-rooms`: the highest rate of messages to a room with many members, in Node.js, Python and Rust. A rate counts if nothing
-//! is lost, and the 99th percentile of the latency stays under 250 ms.
+//! `just bench-busy-rooms`: messages to a room with many default clients, in Node.js, Python and Rust. It measures the rate at saturation,
+//! the latency at half of that rate, and the highest rate at which nothing is lost and the 99th percentile of the latency stays under 250 ms.
 //!
 //! Three servers and Redis share one core. All clients are one process (`cluster-tests/bench-worker`) on another.
 
@@ -10,19 +10,22 @@ mod servers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use common::{BUN, Case, Options, Outcome, ROOMCAST, Run, System, compare, output};
+use common::{BUN, Case, DIRECT, Options, Outcome, ROOMCAST, Run, STICKY, System, compare, output};
 use serde::Serialize;
 use serde_json::json;
 use servers::{
-    NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, REPLAY, RUST_REDIS, Servers, Setup, Stack,
-    pinned,
+    HAS_NAMESPACES, NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, REPLAY, RUST_REDIS, Servers,
+    Setup, Stack, print_conditions,
 };
 
 const DEFAULT_SECONDS: f64 = 10.0;
 const SERVERS: usize = 3;
 const SMALL_ROOM_MEMBERS: usize = 30;
-/// The beginning of the worker's line with the result of its search.
-const RATE_ROW: &str = "highest rate (messages/s)\t";
+/// In messages per second: too slow for batches.
+const LOW_RATE: usize = 15;
+const LOSS_PER_MILLE: u16 = 5;
+/// The beginning of a line of the worker.
+const HALF_RATE_ROW: &str = "half load: rate (messages/s)\t";
 
 /// The plan in `bench-worker/src/busy_rooms.rs` explains the fields and the variants.
 #[derive(Clone, Copy)]
@@ -39,7 +42,8 @@ enum Variant {
     ToOthers,
     Binary,
     Replay,
-    Forwarded,
+    PacketLoss,
+    LowRate,
     Churn,
     Stalled,
     Deflate,
@@ -54,50 +58,66 @@ struct Cores {
 fn main() -> Outcome<()> {
     let options = Options::parse(DEFAULT_SECONDS)?;
     let cores = cores()?;
-    let rates = RefCell::new(BTreeMap::new());
+    let mut loads = loads(&options);
+    if !*HAS_NAMESPACES {
+        println!("The cases with packet loss are skipped: they need user namespaces, `ip` and `nft`.");
+        loads.retain(|load| load.variant != Variant::PacketLoss);
+    }
+    // Latencies are comparable only at one rate. So in each case, roomcast's first measurement sets it for all its columns and rounds.
+    let half_rates = RefCell::new(BTreeMap::new());
     let has_failed = Cell::new(false);
-    let measure_from_last_rate = |run: &Run<'_, Load>| {
-        // The program tells roomcast from its baseline.
-        let key = (run.load.name(), run.system.id, run.program.to_owned());
-        let earlier_rate = rates.borrow().get(&key).copied();
-        let results = measure(run, &options, cores, earlier_rate).inspect_err(|_| has_failed.set(true))?;
-        if let Some(rate) = results.lines().find_map(|line| line.strip_prefix(RATE_ROW)) {
-            rates.borrow_mut().insert(key, rate.parse()?);
+    let measure_at_shared_rate = |run: &Run<'_, Load>| {
+        let shares_rate = is_roomcast(run.system);
+        let half_rate = half_rates.borrow().get(&run.load.name()).copied().filter(|_| shares_rate);
+        let results = measure(run, &options, cores, half_rate).inspect_err(|_| has_failed.set(true))?;
+        if shares_rate && let Some(rate) = results.lines().find_map(|line| line.strip_prefix(HALF_RATE_ROW)) {
+            half_rates.borrow_mut().insert(run.load.name(), rate.parse()?);
         }
         Ok(results)
     };
-    compare(&options, loads().into_iter().map(case).collect(), |_| Some("clients"), measure_from_last_rate)?;
+    compare(&options, loads.into_iter().map(case).collect(), |_| Some("clients"), measure_at_shared_rate)?;
+    print_conditions();
     println!(
-        "\nNetwork: loopback. The rates of a search are 19 % apart, and the other rows are measured at each system's own rate. Redis runs its \
-         plain case beside replay and forwarded clients. \"Bare Bun\" is one server without Socket.IO."
+        "\nAt half load, all columns of roomcast have half of its first rate at saturation, and other systems half of their own. The rates of \
+         a search are 19 % apart. Redis runs its plain case beside replay clients. \"Bare Bun\" is one server without Socket.IO."
     );
     if has_failed.get() { Err("some measurements have failed".into()) } else { Ok(()) }
 }
 
-fn loads() -> Vec<Load> {
-    use Variant::{Binary, Churn, Deflate, Forwarded, Plain, Replay, Stalled, ToOthers};
+fn loads(options: &Options) -> Vec<Load> {
+    use Variant::{Binary, Churn, Deflate, LowRate, PacketLoss, Plain, Replay, Stalled, ToOthers};
     let mut loads = Vec::new();
-    for (stack, members) in [(Stack::NodeJs, 900), (Stack::Uvicorn, 300), (Stack::Rust, 900)] {
-        let large = Load { stack, rooms: 1, members, variant: Plain };
-        loads.push(large);
-        loads.push(Load { rooms: members / SMALL_ROOM_MEMBERS, members: SMALL_ROOM_MEMBERS, ..large });
-        loads.extend(
-            [ToOthers, Binary, Replay, Forwarded, Churn, Stalled].map(|variant| Load { variant, ..large }),
-        );
-        if stack == Stack::Uvicorn {
-            loads.push(Load { variant: Deflate, ..large });
-            loads.extend([Stack::FastApi, Stack::Gevent].map(|stack| Load { stack, ..large }));
+    for (stack, clients) in [(Stack::NodeJs, 300), (Stack::Uvicorn, 100), (Stack::Rust, 300)] {
+        for clients in options.clients.as_deref().unwrap_or(&[clients]) {
+            let members = clients * SERVERS;
+            let large = Load { stack, rooms: 1, members, variant: Plain };
+            loads.push(large);
+            if members >= 2 * SMALL_ROOM_MEMBERS {
+                loads.push(Load {
+                    rooms: members / SMALL_ROOM_MEMBERS,
+                    members: SMALL_ROOM_MEMBERS,
+                    ..large
+                });
+            }
+            let variants = [LowRate, ToOthers, Binary, Replay, PacketLoss, Churn, Stalled];
+            loads.extend(variants.map(|variant| Load { variant, ..large }));
+            if stack == Stack::Uvicorn {
+                loads.push(Load { variant: Deflate, ..large });
+                loads.push(Load { stack: Stack::FastApi, ..large });
+                loads.extend([Plain, Replay].map(|variant| Load { stack: Stack::Gevent, variant, ..large }));
+            }
         }
     }
     loads
 }
 
 fn case(load: Load) -> Case<Load> {
-    let (mut systems, on_request) = match load.stack {
-        Stack::NodeJs => (vec![ROOMCAST, REDIS_SHARDED], vec![NODEJS_REDIS, REDIS_STREAMS]),
-        Stack::Uvicorn | Stack::FastApi | Stack::Gevent => (vec![ROOMCAST, PYTHON_REDIS], Vec::new()),
-        Stack::Rust => (vec![ROOMCAST, RUST_REDIS], Vec::new()),
+    let (redis, on_request) = match load.stack {
+        Stack::NodeJs => (REDIS_SHARDED, vec![STICKY, NODEJS_REDIS, REDIS_STREAMS]),
+        Stack::Uvicorn | Stack::FastApi | Stack::Gevent => (PYTHON_REDIS, vec![STICKY]),
+        Stack::Rust => (RUST_REDIS, vec![STICKY]),
     };
+    let mut systems = vec![ROOMCAST, DIRECT, redis];
     if load.stack == Stack::NodeJs && load.variant == Variant::Plain {
         systems.push(BUN);
     }
@@ -112,7 +132,8 @@ impl Load {
             Variant::ToOthers => "socket.to",
             Variant::Binary => "binary data",
             Variant::Replay => "replay clients",
-            Variant::Forwarded => "forwarded clients",
+            Variant::PacketLoss => "0.5 % packet loss",
+            Variant::LowRate => "low rate",
             Variant::Churn => "joins and leaves",
             Variant::Stalled => "one stalled client",
             Variant::Deflate => "permessage-deflate",
@@ -120,41 +141,42 @@ impl Load {
         format!("{}, {rooms} of {}, {variant}", self.stack.name(), self.members)
     }
 
-    /// The Redis adapters have neither replay nor forwarding.
+    /// The Redis adapters have no replay.
     fn variant_for(&self, system: System) -> Variant {
         match self.variant {
-            Variant::Replay | Variant::Forwarded if system != ROOMCAST => Variant::Plain,
+            Variant::Replay if !is_roomcast(system) => Variant::Plain,
             variant => variant,
         }
     }
 }
 
-fn measure(
-    run: &Run<'_, Load>,
-    options: &Options,
-    cores: Cores,
-    earlier_rate: Option<f64>,
-) -> Outcome<String> {
+fn is_roomcast(system: System) -> bool {
+    [ROOMCAST, DIRECT, STICKY].contains(&system)
+}
+
+fn measure(run: &Run<'_, Load>, options: &Options, cores: Cores, half_rate: Option<f64>) -> Outcome<String> {
     let load = run.load;
     let variant = load.variant_for(run.system);
     let system = if variant == Variant::Replay { REPLAY } else { run.system };
     let count = if system == BUN { 1 } else { SERVERS };
-    let servers =
-        Servers::start(load.stack, run.program, system, count, Setup::BusyRooms { core: cores.servers })?;
+    let loss_per_mille = if variant == Variant::PacketLoss { LOSS_PER_MILLE } else { 0 };
+    let setup = Setup::BusyRooms { core: cores.servers, loss_per_mille };
+    let servers = Servers::start(load.stack, run.program, system, count, setup)?;
     // JavaScript engines have to compile the hot code first.
     let warm_up_seconds: f64 = if load.stack == Stack::NodeJs { 5.0 } else { 0.5 };
     let plan = json!({
-        "servers": servers.addresses,
+        "balancer": servers.balancer(run.system),
         "processes": servers.processes(),
         "rooms": load.rooms,
         "members": load.members,
         "variant": variant,
-        "rate": options.rate,
-        "earlier_rate": earlier_rate,
+        "rate": options.rate.or((variant == Variant::LowRate).then_some(LOW_RATE)),
+        "search": !options.no_search,
+        "half_rate": half_rate,
         "warm_up_seconds": warm_up_seconds.min(options.seconds),
         "seconds": options.seconds,
     });
-    output(pinned(run.worker, cores.generator).args(["busy-rooms", &plan.to_string()]))
+    output(servers.launcher(Some(cores.generator)).arg(run.worker).args(["busy-rooms", &plan.to_string()]))
 }
 
 /// The first and the last core that this process may use.

@@ -1,4 +1,4 @@
-//! `just bench-many-clients`: three Socket.IO servers with up to 5,000 WebSocket clients each, in Node.js, Python and Rust. The clients
+//! `just bench-many-clients`: three Socket.IO servers with up to 5,000 default clients each, in Node.js, Python and Rust. The clients
 //! connect all at once, receive broadcasts, send messages to the rooms of single users, and disconnect all at once. CPU time and memory are
 //! those of all servers and Redis.
 //!
@@ -8,11 +8,12 @@ mod common;
 #[expect(dead_code, reason = "each benchmark starts only some kinds of servers")]
 mod servers;
 
-use std::process::Command;
-
-use common::{Case, Options, Outcome, ROOMCAST, Run, System, compare, output};
+use common::{Case, DIRECT, Options, Outcome, ROOMCAST, Run, STICKY, System, compare, output};
 use serde_json::json;
-use servers::{NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RUST_REDIS, Servers, Setup, Stack};
+use servers::{
+    NODEJS_REDIS, PYTHON_REDIS, REDIS_SHARDED, REDIS_STREAMS, RUST_REDIS, Servers, Setup, Stack,
+    print_conditions,
+};
 
 const SERVERS: usize = 3;
 /// The limit: a single server, with as many clients as each server of a cluster.
@@ -31,13 +32,15 @@ fn main() -> Outcome<()> {
     let mut cases = Vec::new();
     for stack in [Stack::NodeJs, Stack::Uvicorn, Stack::Gevent, Stack::Rust] {
         let (clients, systems, on_request) = match stack {
-            Stack::NodeJs => {
-                (5000, vec![ROOMCAST, NODEJS_REDIS, REDIS_SHARDED, NO_ADAPTER], vec![REDIS_STREAMS])
-            }
+            Stack::NodeJs => (
+                5000,
+                vec![ROOMCAST, DIRECT, NODEJS_REDIS, REDIS_SHARDED, NO_ADAPTER],
+                vec![STICKY, REDIS_STREAMS],
+            ),
             Stack::Uvicorn | Stack::FastApi | Stack::Gevent => {
-                (500, vec![ROOMCAST, PYTHON_REDIS], vec![NO_ADAPTER])
+                (500, vec![ROOMCAST, DIRECT, PYTHON_REDIS], vec![STICKY, NO_ADAPTER])
             }
-            Stack::Rust => (5000, vec![ROOMCAST, RUST_REDIS], vec![NO_ADAPTER]),
+            Stack::Rust => (5000, vec![ROOMCAST, DIRECT, RUST_REDIS], vec![STICKY, NO_ADAPTER]),
         };
         for &clients in options.clients.as_deref().unwrap_or(&[clients]) {
             cases.push(Case {
@@ -51,16 +54,17 @@ fn main() -> Outcome<()> {
         }
     }
     compare(&options, cases, |_| Some("clients"), |run| measure(run, options.seconds))?;
-    println!("\nNetwork: loopback. \"No adapter\" is one server with a third of the clients.");
+    print_conditions();
+    println!("\n\"No adapter\" is one server with a third of the clients.");
     Ok(())
 }
 
 fn measure(run: &Run<'_, Load>, seconds: f64) -> Outcome<String> {
     let Load { stack, clients } = *run.load;
     let count = if run.system == NO_ADAPTER { 1 } else { SERVERS };
-    let servers = Servers::start(stack, run.program, run.system, count, Setup::Usual)?;
+    let servers = Servers::start(stack, run.program, run.system, count, Setup::ManyClients)?;
     let plan = json!({
-        "servers": servers.addresses,
+        "balancer": servers.balancer(run.system),
         "processes": servers.processes(),
         "clients": clients,
         "warm_up": match stack {
@@ -70,7 +74,7 @@ fn measure(run: &Run<'_, Load>, seconds: f64) -> Outcome<String> {
         },
         "seconds": seconds,
     });
-    let results = output(Command::new(run.worker).args(["many-clients", &plan.to_string()]))?;
+    let results = output(servers.launcher(None).arg(run.worker).args(["many-clients", &plan.to_string()]))?;
     // Of a single server, only the figures for one client or delivery are comparable.
     let is_comparable = |line: &&str| count == SERVERS || line.contains(" per ");
     Ok(results.lines().filter(is_comparable).collect::<Vec<_>>().join("\n"))

@@ -1,4 +1,4 @@
-"""Draws the README's chart from the output of `just bench-busy-rooms --record FILE`. Other cases, systems and durations are ignored."""
+"""Draws the README's chart from the output of `just bench-busy-rooms --record FILE`. Other cases and systems are ignored."""
 
 import argparse
 import json
@@ -23,7 +23,7 @@ CASES = [
     Case("Python, uvicorn, one room of 300, plain", "Python\n300 members", "redis"),
     Case("Rust, one room of 900, plain", "Rust\n900 members", "redis"),
 ]
-SECONDS = 10
+ROW = "saturation: rate (messages/s)"
 BAR_HEIGHT = 0.36
 
 # The rate in each round, by case and system.
@@ -51,26 +51,32 @@ def read(records: Path) -> Rates:
         try:
             record = json.loads(line)
             key = record["case"], record["system"]
-            if key in wanted and record["seconds"] == SECONDS:
-                rates[key].append(float(record["results"]["highest rate (messages/s)"]))
+            if key in wanted:
+                rates[key].append(float(record["results"][ROW]))
         except (KeyError, TypeError, ValueError) as error:
-            raise ValueError(f"line {number} is not the record of a successful round") from error
-    for name, system in wanted:
-        if not rates[name, system]:
-            raise ValueError(f'{system} has no round of {SECONDS} s in "{name}"')
+            raise ValueError(f"line {number} is not the record of a successful round at saturation") from error
+    for case in CASES:
+        if ((case.name, "roomcast") in rates) != ((case.name, case.redis) in rates):
+            raise ValueError(f'"{case.name}" needs rounds of both roomcast and {case.redis}')
+    if not rates:
+        raise ValueError("it has none of the chart's cases")
     return rates
 
 
 def draw(rates: Rates) -> Figure:
+    cases = [case for case in CASES if (case.name, "roomcast") in rates]
     figure = Figure(figsize=(8, 3.4), layout="constrained")
     axes = figure.add_subplot()
-    draw_bars(axes, [rates[case.name, "roomcast"] for case in CASES], "roomcast", "#6ea3f5", -BAR_HEIGHT / 2)
-    draw_bars(axes, [rates[case.name, case.redis] for case in CASES], "Redis", "#c8501e", BAR_HEIGHT / 2)
-    axes.set_title("Highest message rate in one busy room", loc="left", fontweight="bold")
-    axes.set_xlabel("Messages/s: median and range of the rounds. Three servers and the broker share one core.")
+    draw_bars(axes, [rates[case.name, "roomcast"] for case in cases], "roomcast", "#6ea3f5", -BAR_HEIGHT / 2)
+    draw_bars(axes, [rates[case.name, case.redis] for case in cases], "Redis", "#c8501e", BAR_HEIGHT / 2)
+    axes.set_title("One busy room with default clients, at saturation", loc="left", fontweight="bold")
+    axes.set_xlabel(
+        "Messages/s: median and range of the rounds. Three servers and the broker share one core.\n"
+        "roomcast is behind a random load balancer, and Redis has sticky sessions."
+    )
     axes.set_xlim(0, 1.5 * max(map(max, rates.values())))
     axes.xaxis.set_major_formatter("{x:,.0f}")
-    axes.set_yticks(range(len(CASES)), [case.label for case in CASES])
+    axes.set_yticks(range(len(cases)), [case.label for case in cases])
     axes.invert_yaxis()
     axes.spines[["top", "right"]].set_visible(False)
     return figure

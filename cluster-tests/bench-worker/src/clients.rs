@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 pub(crate) use self::client::CONNECT_WITH_REPLAY;
 use self::client::{Client, Counted};
 use self::packets::Packets;
+pub(crate) use self::packets::{Http, SEPARATOR};
 use crate::measure::quantile;
 use crate::processes::Processes;
 use crate::{DEADLINE, Outcome, print};

@@ -8,6 +8,8 @@
 //! `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
 
 #[cfg(feature = "clients")]
+mod balancer;
+#[cfg(feature = "clients")]
 mod busy_rooms;
 #[cfg(feature = "clients")]
 mod busy_server;

@@ -5,12 +5,12 @@ mod client;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use self::client::{Client, Progress};
+use crate::balancer::Balancer;
 use crate::clients::many_files;
 use crate::measure::quantile;
 use crate::processes::{Processes, Usage};
@@ -25,8 +25,7 @@ const BYTES: usize = 256;
 
 #[derive(Deserialize)]
 pub(crate) struct Plan {
-    /// The client address of each server, `host:port`.
-    servers: Vec<String>,
+    balancer: Balancer,
     processes: Processes,
     /// Clients per server.
     clients: usize,
@@ -39,24 +38,30 @@ pub(crate) struct Plan {
 /// Measures, and prints the results. Fails unless every client gets exactly its messages. Must run in a `LocalSet`.
 pub(crate) async fn run(plan: &Plan) -> Outcome<()> {
     many_files()?;
-    let count = (plan.clients * plan.servers.len()) as f64;
+    let count = (plan.clients * plan.balancer.servers.len()) as f64;
     let duration = Duration::from_secs_f64(plan.seconds);
-    let warm_up = plan.warm_up * plan.servers.len();
+    let warm_up = plan.warm_up * plan.balancer.servers.len();
     let processes = &plan.processes;
 
     let cpu_before = processes.idle().await?;
+    let files_before = processes.open_files()?;
     let resident_before = processes.resident_kib()?;
     let begun = Instant::now();
     let mut crowd = Crowd::connect(plan).await?;
     print("connect: time for all clients (ms)", begun.elapsed().as_secs_f64() * 1e3);
     print("connect: CPU time per client (µs)", (processes.idle().await? - cpu_before) / count);
     print("resident memory per client (KiB)", (processes.resident_kib()? - resident_before) / count);
+    print("open files per client", (processes.open_files()? - files_before) / count);
+    let forwarded = crowd.clients.iter().filter(|client| client.is_forwarded).count();
+    print("forwarded clients (%)", forwarded as f64 * 100.0 / count);
 
     crowd.broadcast(|due| due < warm_up).await?;
+    let bytes_before = processes.link_bytes()?;
     let stopwatch = processes.start()?;
     let latencies_ms = crowd.broadcast(|_| stopwatch.elapsed() < duration).await?;
     print_usage("broadcast", &stopwatch.stop()?, latencies_ms.len() as f64 * count);
     print("broadcast: time until the last client has it (ms)", quantile(&latencies_ms, 0.5));
+    processes.print_traffic("broadcast: ", bytes_before, latencies_ms.len())?;
 
     crowd.message_users(|due| due < warm_up).await?;
     let stopwatch = processes.start()?;
@@ -92,14 +97,13 @@ struct Crowd {
 impl Crowd {
     async fn connect(plan: &Plan) -> Outcome<Self> {
         let progress = Rc::new(Progress::default());
-        let servers = plan.servers.iter().enumerate().map(|(number, server)| {
-            let users = stream::iter(number * plan.clients..(number + 1) * plan.clients);
-            let clients =
-                users.map(async |user| timeout(DEADLINE, Client::connect(server, user, &progress)).await?);
-            clients.buffered(HANDSHAKES).try_collect::<Vec<_>>()
-        });
-        let clients = try_join_all(servers).await?.into_iter().flatten().collect();
-        Ok(Self { clients, progress, window: WINDOW * plan.servers.len(), due: 0, random: 0 })
+        let servers = plan.balancer.servers.len();
+        let clients = stream::iter(0..plan.clients * servers)
+            .map(async |user| timeout(DEADLINE, Client::connect(&plan.balancer, user, &progress)).await?)
+            .buffered(HANDSHAKES * servers)
+            .try_collect()
+            .await?;
+        Ok(Self { clients, progress, window: WINDOW * servers, due: 0, random: 0 })
     }
 
     /// Broadcasts one message at a time, while `goes_on` holds for the deliveries so far. Returns the time that each took to its last

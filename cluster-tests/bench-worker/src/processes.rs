@@ -1,12 +1,13 @@
-//! The CPU time and the memory of the measured processes. Every benchmark with clients takes them from here, in all languages.
+//! The CPU time, memory, files and traffic of the measured processes. Every benchmark with clients takes them from here, in all languages.
 
+use std::process::Command;
 use std::time::Duration;
 
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::measure::quantile;
-use crate::{DEADLINE, Outcome};
+use crate::{DEADLINE, Outcome, print};
 
 /// The processes count as idle after this long below [`IDLE_SHARE`] of a core.
 const IDLE_TIME: Duration = Duration::from_millis(200);
@@ -18,6 +19,8 @@ pub(crate) struct Processes {
     servers: Vec<u32>,
     /// The broker and the relays, if there are any.
     others: Vec<u32>,
+    /// Whether all run in the namespace of `benches/servers/namespace.rs`.
+    has_link_counter: bool,
 }
 
 impl Processes {
@@ -53,6 +56,30 @@ impl Processes {
         let mut sizes = self.servers.iter().copied().map(resident_kib).collect::<Outcome<Vec<_>>>()?;
         sizes.sort_by(f64::total_cmp);
         Ok(quantile(&sizes, 0.5))
+    }
+
+    /// The open files of all of them.
+    pub(crate) fn open_files(&self) -> Outcome<f64> {
+        self.all().map(|process| Ok(std::fs::read_dir(format!("/proc/{process}/fd"))?.count() as f64)).sum()
+    }
+
+    /// The bytes that they have sent to each other so far, with IP headers. This starts a program, so call it between measurements.
+    pub(crate) fn link_bytes(&self) -> Outcome<Option<f64>> {
+        if !self.has_link_counter {
+            return Ok(None);
+        }
+        let counter =
+            String::from_utf8(Command::new("nft").arg("list counter ip bench links").output()?.stdout)?;
+        first_number(counter.split_once("bytes").ok_or("nft does not show the counter of the links")?.1)
+            .map(Some)
+    }
+
+    /// Prints their traffic since an earlier result of [`Self::link_bytes`].
+    pub(crate) fn print_traffic(&self, prefix: &str, before: Option<f64>, messages: usize) -> Outcome<()> {
+        if let Some((before, now)) = before.zip(self.link_bytes()?) {
+            print(&format!("{prefix}bytes between servers per message"), (now - before) / messages as f64);
+        }
+        Ok(())
     }
 
     /// Starts a measurement.

@@ -27,6 +27,10 @@ pub(crate) struct System {
 }
 
 pub(crate) const ROOMCAST: System = System { id: "roomcast", title: "roomcast" };
+/// roomcast with clients that begin with a WebSocket, in the benchmarks where [`ROOMCAST`] has default clients.
+pub(crate) const DIRECT: System = System { id: "roomcast-direct", title: "roomcast, direct clients" };
+/// roomcast with default clients and sticky sessions.
+pub(crate) const STICKY: System = System { id: "roomcast-sticky", title: "roomcast, sticky sessions" };
 /// roomcast with every request forwarded.
 pub(crate) const FORWARDED: System = System { id: "roomcast-detour", title: "forwarded" };
 /// One server with the native publishing of Bun, without Socket.IO.
@@ -105,7 +109,8 @@ pub(crate) fn compare<T>(
                 eprintln!("{step}");
                 let run = match &options.baseline {
                     Some(program) if system == BASELINE => {
-                        Run { worker: &worker, program, system: ROOMCAST, load: &case.load }
+                        let system = if case.systems[0] == DIRECT { DIRECT } else { ROOMCAST };
+                        Run { worker: &worker, program, system, load: &case.load }
                     }
                     _ => Run { worker: &worker, program, system, load: &case.load },
                 };
@@ -125,7 +130,7 @@ pub(crate) fn compare<T>(
         table.print();
     }
     println!(
-        "\nRounds: {}, with measurements of {} s. The tables show medians. In brackets: the ratio of roomcast to that system. If each was ahead in \
+        "\nRounds: {}, with measurements of {} s. The tables show medians. In brackets: the ratio of the first column to that system. If each was ahead in \
          some round, it is \"level\" up to a factor of 1.25, and \"inconclusive\" beyond. The tables of the noise have the range of the rounds, and of their ratios.",
         options.rounds, options.seconds
     );
@@ -179,7 +184,10 @@ pub(crate) fn output(command: &mut Command) -> Outcome<String> {
     if output.status.success() {
         Ok(String::from_utf8(output.stdout)?)
     } else {
-        Err(format!("{} has failed", command.get_program().display()).into())
+        // The arguments name the program behind a launcher. The load generator's plan is too long to repeat.
+        let words = std::iter::once(command.get_program()).chain(command.get_args());
+        let words = words.map(|word| word.to_string_lossy()).filter(|word| !word.starts_with('{'));
+        Err(format!("`{}` has failed", Vec::from_iter(words).join(" ")).into())
     }
 }
 

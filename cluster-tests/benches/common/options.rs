@@ -13,9 +13,11 @@ cargo bench -p roomcast-testing --bench server_to_server|clients|many_clients|bu
   --case TEXT    only cases with this in their name; `a|b` for either, and repeated for both
   --systems a,b  these systems instead of each case's usual ones
   --list         prints the cases and their systems
-  --clients a,b  clients per server in many_clients; default is 5000, and 500 in Python
+  --clients a,b  clients per server in many_clients; default is 5000, and 500 in Python.
+                 In busy_rooms: members per server; default is 300, and 100 in Python
   --rate N       messages per second for the latency in clients; the default depends on the case.
-                 In busy_rooms: one step at this rate, instead of the search for the highest
+                 In busy_rooms: one step at this rate, instead of all others
+  --no-search    in busy_rooms: only saturation and half load, without the slow search for the highest rate
   --record FILE  appends each measurement to this file when it ends, as a line of JSON
 
 What is not named here is built, with the profile of the published packages:
@@ -24,7 +26,8 @@ What is not named here is built, with the profile of the published packages:
   --nodejs DIR   src/nodejs or a copy of it, with dist, roomcast.node and node_modules
   --python FILE  an interpreter with the packages that cluster-tests/scripts/prepare-bench.sh installs
   --bun FILE     the program bun, for busy_rooms
-  --baseline P   adds a column for roomcast in another worker, package or interpreter; select one language with --case";
+  --baseline P   adds a column for roomcast in another worker, package or interpreter; select one language with --case.
+                 It has direct clients if the first column has them";
 
 #[derive(Default)]
 pub(crate) struct Options {
@@ -35,6 +38,7 @@ pub(crate) struct Options {
     pub(super) list: bool,
     pub(crate) clients: Option<Vec<usize>>,
     pub(crate) rate: Option<usize>,
+    pub(crate) no_search: bool,
     pub(super) record: Option<PathBuf>,
     pub(super) worker: Option<PathBuf>,
     pub(super) nodejs: Option<PathBuf>,
@@ -63,6 +67,7 @@ impl Options {
                     options.clients = Some(value()?.split(',').map(str::parse).collect::<Result<_, _>>()?);
                 }
                 "--rate" => options.rate = Some(value()?.parse()?),
+                "--no-search" => options.no_search = true,
                 "--record" => options.record = Some(resolve(&value()?)),
                 "--worker" => options.worker = Some(existing(&value()?)?),
                 "--nodejs" => options.nodejs = Some(existing(&value()?)?),
@@ -80,8 +85,9 @@ impl Options {
             || !options.seconds.is_normal()
             || options.seconds < 0.0
             || options.rate == Some(0)
+            || options.clients.as_ref().is_some_and(|clients| clients.contains(&0))
         {
-            return Err("--rounds, --seconds and --rate must be positive".into());
+            return Err("--rounds, --seconds, --clients and --rate must be positive".into());
         }
         Ok(options)
     }

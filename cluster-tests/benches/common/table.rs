@@ -1,6 +1,6 @@
 //! The results of all rounds, as Markdown tables.
 
-use super::{FORWARDED, Outcome, ROOMCAST, System};
+use super::{DIRECT, FORWARDED, Outcome, ROOMCAST, STICKY, System};
 
 /// With fewer rounds, a difference cannot be told from noise.
 const MIN_ROUNDS: usize = 3;
@@ -51,6 +51,7 @@ impl Table {
             Some(format!("{median} ({ratio:.2}{verdict})"))
         });
         self.print_forwarded();
+        self.print_extra_per_client();
         if self.rounds > 1 {
             self.print_cells(&format!("noise: {}", self.title), |row, system| {
                 let (least, most) = range(&row.measured(system))?;
@@ -91,9 +92,29 @@ impl Table {
         }
     }
 
+    /// The memory and files that forwarding adds: the difference for an average client, divided by the share of forwarded clients.
+    fn print_extra_per_client(&self) {
+        let median = |name: &str, wanted: System| {
+            let system = self.systems.iter().position(|system| *system == wanted)?;
+            self.rows.iter().find(|row| row.name == name)?.median(system)
+        };
+        let Some(percent) = median("forwarded clients (%)", ROOMCAST) else { return };
+        for other in [DIRECT, STICKY] {
+            let extra = |name| Some((median(name, ROOMCAST)? - median(name, other)?) * 100.0 / percent);
+            if let Some((kib, files)) =
+                extra("resident memory per client (KiB)").zip(extra("open files per client"))
+            {
+                println!(
+                    "\nA forwarded client adds {kib:.1} KiB and {files:.2} open files on all servers together, against \"{}\".",
+                    other.title
+                );
+            }
+        }
+    }
+
     /// The ratio of roomcast's median to that of another system.
     fn ratio(&self, row: &Row, system: usize) -> Option<f64> {
-        if system == 0 || self.systems[0].id != ROOMCAST.id {
+        if system == 0 || ![ROOMCAST.id, DIRECT.id].contains(&self.systems[0].id) {
             return None;
         }
         Some(row.median(0)? / row.median(system)?).filter(|ratio| ratio.is_finite())

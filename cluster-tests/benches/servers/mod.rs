@@ -4,14 +4,20 @@
 //! own HTTP address, followed by the id of its worker process if it has one, and ends when its standard input closes.
 //! A further argument `busy-rooms` selects [`Setup::BusyRooms`].
 
+mod namespace;
+
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
-use crate::common::{BUN, FORWARDED, Outcome, Program, ROOMCAST, Running, System, broker, free};
+use self::namespace::Namespace;
+use crate::common::{
+    BUN, DIRECT, FORWARDED, Outcome, Program, ROOMCAST, Running, STICKY, System, broker, free,
+};
 
 const PYTHON_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/python/bench/server.py");
 const BUN_SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/bench/bun-server.mjs");
@@ -26,20 +32,31 @@ pub(crate) const REPLAY: System = System { id: "roomcast-missed", title: "roomca
 /// roomcast with a TCP relay in front of each server: the lower bound for the cost of forwarding.
 pub(crate) const RELAYED: System = System { id: "roomcast-relay", title: "roomcast behind a relay" };
 
-#[derive(Clone, Copy)]
+/// Whether this machine can count and drop the packets between servers.
+pub(crate) static HAS_NAMESPACES: LazyLock<bool> = LazyLock::new(|| Namespace::create(1, 1).is_ok());
+
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Setup {
-    /// On all cores, and without pings.
+    /// On all cores, without pings, and with loopback's packet size.
     Usual,
-    /// All processes share this core. Pings have their default interval, and a client's events are handled in order.
-    BusyRooms { core: usize },
+    /// The same with Ethernet's packet size, in a [`Namespace`] if possible.
+    ManyClients,
+    /// In such a network, all processes share this core. Pings have their default interval, and a client's events are handled in order.
+    BusyRooms { core: usize, loss_per_mille: u16 },
 }
 
 impl Setup {
-    fn command(self, program: &Path) -> Command {
-        match self {
-            Self::Usual => Command::new(program),
-            Self::BusyRooms { core } => pinned(program, core),
-        }
+    fn namespace(self, broker_port: u16) -> Outcome<Option<Namespace>> {
+        let loss_per_mille = match self {
+            Self::Usual => return Ok(None),
+            Self::ManyClients => 0,
+            Self::BusyRooms { loss_per_mille, .. } => loss_per_mille,
+        };
+        HAS_NAMESPACES.then(|| Namespace::create(broker_port, loss_per_mille)).transpose()
+    }
+
+    fn core(self) -> Option<usize> {
+        if let Self::BusyRooms { core, .. } = self { Some(core) } else { None }
     }
 
     fn argument(self) -> Option<&'static str> {
@@ -77,9 +94,9 @@ impl Stack {
         }
     }
 
-    fn command(self, program: &Path, system: System, setup: Setup) -> Command {
-        let mut command =
-            setup.command(if self == Self::NodeJs && system != BUN { Path::new("node") } else { program });
+    /// Appends the program of a server, and its first arguments.
+    fn add_program(self, command: &mut Command, program: &Path, system: System) {
+        command.arg(if self == Self::NodeJs && system != BUN { Path::new("node") } else { program });
         match self {
             Self::Rust => command.arg("serve"),
             Self::NodeJs if system == BUN => command.arg(BUN_SERVER),
@@ -88,7 +105,6 @@ impl Stack {
             Self::FastApi => command.args([PYTHON_SERVER, "fastapi"]),
             Self::Gevent => command.args([PYTHON_SERVER, "gevent"]),
         };
-        command
     }
 }
 
@@ -100,7 +116,8 @@ pub(crate) struct Servers {
     server_ids: Vec<u32>,
     other_ids: Vec<u32>,
     running: Vec<Running>,
-    _broker: Option<Running>,
+    broker: Option<Running>,
+    namespace: Option<Namespace>,
 }
 
 impl Servers {
@@ -112,22 +129,30 @@ impl Servers {
         setup: Setup,
     ) -> Outcome<Self> {
         let address = free()?;
-        let broker = if system.id.starts_with("redis") { listening_redis(address, setup)? } else { None };
         let mut servers = Self {
             addresses: Vec::new(),
             server_ids: Vec::new(),
-            other_ids: broker.iter().map(|broker| broker.0.id()).collect(),
+            other_ids: Vec::new(),
             running: Vec::new(),
-            _broker: broker,
+            broker: None,
+            namespace: setup.namespace(address.port())?,
         };
-        let adapter = if [FORWARDED, RELAYED].contains(&system) { ROOMCAST.id } else { system.id };
-        let start = |number: usize| {
-            let mut command = stack.command(program, system, setup);
+        if system.id.starts_with("redis") {
+            servers.start_redis(address, setup)?;
+        }
+        let adapter =
+            if [FORWARDED, RELAYED, DIRECT, STICKY].contains(&system) { ROOMCAST.id } else { system.id };
+        let start = |servers: &Self, number: usize| {
+            let mut command = servers.launcher(setup.core());
+            stack.add_program(&mut command, program, system);
+            if setup != Setup::Usual {
+                command.env("TEST_ROOMCAST_MTU", "1500");
+            }
             spawn(command.args([adapter, &number.to_string(), &address.to_string()]).args(setup.argument()))
         };
         // The others start together, once their seed listens.
-        servers.add(start(0)?, program, system)?;
-        for process in (1..count).map(start).collect::<Outcome<Vec<_>>>()? {
+        servers.add(start(&servers, 0)?, program, system)?;
+        for process in (1..count).map(|number| start(&servers, number)).collect::<Outcome<Vec<_>>>()? {
             servers.add(process, program, system)?;
         }
         Ok(servers)
@@ -135,7 +160,47 @@ impl Servers {
 
     /// The processes to measure, for the plan of the load generator.
     pub(crate) fn processes(&self) -> Value {
-        json!({ "servers": self.server_ids, "others": self.other_ids })
+        json!({ "servers": self.server_ids, "others": self.other_ids, "has_link_counter": self.namespace.is_some() })
+    }
+
+    /// How the clients of a system reach these servers, for the same plan. Only roomcast works without sticky sessions.
+    pub(crate) fn balancer(&self, system: System) -> Value {
+        let routing = match system {
+            ROOMCAST => "Random",
+            DIRECT | BUN => "Direct",
+            _ => "Sticky",
+        };
+        json!({ "servers": self.addresses, "routing": routing })
+    }
+
+    /// A command that runs its arguments in the network of these servers. With a core, all their threads and children stay on it.
+    pub(crate) fn launcher(&self, core: Option<usize>) -> Command {
+        let mut command = self.namespace.as_ref().map_or_else(|| Command::new("env"), Namespace::enter);
+        if let Some(core) = core {
+            command.args(["taskset", "--cpu-list", &core.to_string()]);
+        }
+        command
+    }
+
+    /// Returns once Redis listens.
+    fn start_redis(&mut self, address: SocketAddr, setup: Setup) -> Outcome<()> {
+        self.broker = broker("redis", address, None, |program| {
+            let mut command = self.launcher(setup.core());
+            command.arg(program);
+            command
+        })?;
+        let Running(redis) = self.broker.as_mut().ok_or("Redis has no program")?;
+        self.other_ids.push(redis.id());
+        // This process cannot connect to another namespace, so it looks for a socket in the state LISTEN.
+        let listener = format!(":{:04X} 00000000:0000 0A", address.port());
+        let table = format!("/proc/{}/net/tcp", redis.id());
+        while !std::fs::read_to_string(&table).is_ok_and(|sockets| sockets.contains(&listener)) {
+            if let Some(status) = redis.try_wait()? {
+                return Err(format!("the broker ended: {status}").into());
+            }
+            std::thread::yield_now();
+        }
+        Ok(())
     }
 
     fn add(&mut self, server: Running, program: &Path, system: System) -> Outcome<()> {
@@ -162,26 +227,22 @@ impl Servers {
     }
 }
 
-/// A command whose process runs on one core, with all its threads and children.
-pub(crate) fn pinned(program: &Path, core: usize) -> Command {
-    let mut command = Command::new("taskset");
-    command.args(["--cpu-list", &core.to_string()]).arg(program);
-    command
+/// Describes the clients and the network of `many_clients` and `busy_rooms`.
+pub(crate) fn print_conditions() {
+    println!(
+        "\nDefault clients begin with long-polling. In the column \"roomcast\", each of their requests goes to a random server, and Redis has \
+         sticky sessions. Direct clients begin with a WebSocket."
+    );
+    if *HAS_NAMESPACES {
+        println!("\nNetwork: loopback, with packets of 1,500 bytes between the servers and to the broker.");
+    } else {
+        println!(
+            "\nNetwork: loopback, with packets of 1,500 bytes only for roomcast. The bytes between servers are not counted: that needs user \
+             namespaces, `ip` and `nft`."
+        );
+    }
 }
 
 fn spawn(command: &mut Command) -> Outcome<Running> {
     Ok(Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
-}
-
-fn listening_redis(address: SocketAddr, setup: Setup) -> Outcome<Option<Running>> {
-    let mut broker = broker("redis", address, None, |program| setup.command(program.as_ref()))?;
-    while let Some(Running(broker)) = &mut broker
-        && TcpStream::connect(address).is_err()
-    {
-        if let Some(status) = broker.try_wait()? {
-            return Err(format!("the broker ended: {status}").into());
-        }
-        std::thread::yield_now();
-    }
-    Ok(broker)
 }

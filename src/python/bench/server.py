@@ -107,7 +107,10 @@ def create_wsgi_app() -> Any:
 
     @sio.event
     def join(sid: str, room: str) -> None:
-        sio.enter_room(sid, room)
+        if HAS_REPLAY:
+            manager.rejoin(sid, room)
+        else:
+            sio.enter_room(sid, room)
 
     @sio.event
     def share(_sid: str, room: str, text: str) -> None:

@@ -1,23 +1,20 @@
 //! A Socket.IO client: it connects, joins its room, answers pings, and enters its messages in the ledger.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-
 use socket2::{Domain, Socket, Type};
 use tokio::time::Instant;
 
 use super::frames::{self, TEXT};
 use super::ledger::{Ledger, Recipient};
 use super::websocket::{Event, WebSocket};
-use super::{Plan, Variant, packets};
-use crate::clients::CONNECT_WITH_REPLAY;
-use crate::{DEADLINE, Outcome};
+use super::{Variant, packets};
+use crate::Outcome;
+use crate::balancer::Target;
 
 /// A client's place in the benchmark, which outlasts its connections.
 #[derive(Clone, Copy)]
 pub(super) struct Seat {
     pub(super) room: usize,
-    /// Counts the clients with this room and role, and selects the server.
+    /// Counts the clients with this room and role.
     pub(super) index: usize,
     pub(super) role: Role,
 }
@@ -39,6 +36,7 @@ pub(super) struct Client {
 struct Session {
     seat: Seat,
     variant: Variant,
+    is_upgrade: bool,
     membership: Membership,
     recipient: Recipient,
     awaits_attachment: bool,
@@ -53,14 +51,8 @@ enum Membership {
 
 impl Client {
     /// Starts to connect. [`Self::read`] does the rest.
-    pub(super) fn connect(plan: &Plan, seat: Seat) -> Outcome<Self> {
-        let variant = plan.variant;
-        let mut server = plan.servers[seat.index % plan.servers.len()];
-        let mut path = "/socket.io/?EIO=4&transport=websocket".to_owned();
-        if variant == Variant::Forwarded {
-            path += &format!("&sid={}", open_session(server)?);
-            server = plan.servers[(seat.index + 1) % plan.servers.len()];
-        }
+    pub(super) fn connect(target: Target, seat: Seat, variant: Variant) -> Outcome<Self> {
+        let Target { server, path, is_upgrade, .. } = target;
         let tcp = Socket::new(Domain::for_address(server), Type::STREAM, None)?;
         if seat.role == Role::Stalled {
             // With the large segments of loopback, the kernel would buffer megabytes before the server notices the stall.
@@ -79,6 +71,7 @@ impl Client {
             session: Session {
                 seat,
                 variant,
+                is_upgrade,
                 membership: Membership::Connecting,
                 recipient,
                 awaits_attachment: false,
@@ -136,7 +129,7 @@ impl Session {
     ) -> Outcome<()> {
         let body = match event {
             Event::Opened => {
-                if self.variant == Variant::Forwarded {
+                if self.is_upgrade {
                     frames::write(TEXT, b"2probe", outbox);
                 }
                 return Ok(());
@@ -170,15 +163,14 @@ impl Session {
 
     /// Handles all packets other than text events.
     fn handle_other(&mut self, packet: &[u8], outbox: &mut Vec<u8>) -> Outcome<()> {
-        let connect = if self.variant == Variant::Replay { CONNECT_WITH_REPLAY } else { "40" };
         let mut send = |packet: &str| frames::write(TEXT, packet.as_bytes(), outbox);
         match packet {
             _ if packet.starts_with(br#"451-["said","#) => self.awaits_attachment = true,
-            [b'0', ..] => send(connect),
+            [b'0', ..] => send(self.variant.connect_packet()),
             b"2" => send("3"),
             b"3probe" => {
                 send("5");
-                send(connect);
+                self.request("join", outbox);
             }
             [b'4', b'3', ..] if self.membership == Membership::Connecting => {
                 self.membership = Membership::Joined
@@ -194,18 +186,4 @@ impl Session {
     fn request(&self, event: &str, outbox: &mut Vec<u8>) {
         frames::write(TEXT, format!(r#"420["{event}","room-{}"]"#, self.seat.room).as_bytes(), outbox);
     }
-}
-
-/// Opens a long-polling session, and returns its id.
-fn open_session(server: SocketAddr) -> Outcome<String> {
-    let mut stream = TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(DEADLINE))?;
-    let request = format!(
-        "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    let id = response.split_once(r#""sid":""#).and_then(|(_, rest)| rest.split('"').next());
-    Ok(id.ok_or_else(|| format!("a server opened no session: {response}"))?.to_owned())
 }

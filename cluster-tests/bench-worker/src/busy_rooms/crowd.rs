@@ -4,7 +4,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
-use tokio::time::Instant;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant, timeout};
 
 use super::client::{Client, Role, Seat};
 use super::ledger::{AUTHORS, Ledger, QUIET_ROOM};
@@ -14,7 +15,7 @@ use super::{Plan, Variant};
 use crate::{DEADLINE, Outcome};
 
 pub(super) const FIRST_BUSY_ROOM: usize = QUIET_ROOM + 1;
-/// One on each server.
+/// As many as there are servers.
 const QUIET_MEMBERS: usize = 3;
 const VISITORS: usize = 30;
 /// Fewer than a listener's backlog.
@@ -33,6 +34,8 @@ pub(super) struct Crowd<'a> {
     writers: Vec<usize>,
     /// The start of the step.
     begun: Instant,
+    /// For the long-polling requests before an upgrade.
+    runtime: Runtime,
     poll: Poll,
     events: Events,
     buffer: Vec<u8>,
@@ -58,6 +61,7 @@ impl<'a> Crowd<'a> {
             clients: Vec::new(),
             writers: Vec::new(),
             begun: Instant::now(),
+            runtime: Builder::new_current_thread().enable_all().build()?,
             poll: Poll::new()?,
             events: Events::with_capacity(READS_AT_A_TIME),
             buffer: vec![0; READ_BUFFER_BYTES],
@@ -65,6 +69,8 @@ impl<'a> Crowd<'a> {
         for seat in 0..crowd.seats.len() {
             let client = crowd.connect(seat)?;
             crowd.clients.push(client);
+            // Upgrades would time out during the handshakes of later clients.
+            crowd.turn()?;
         }
         crowd.until_connecting(0)?;
         Ok(crowd)
@@ -139,7 +145,9 @@ impl<'a> Crowd<'a> {
 
     fn connect(&mut self, seat: usize) -> Outcome<Client> {
         self.until_connecting(CONNECTING_AT_A_TIME)?;
-        let mut client = Client::connect(self.plan, self.seats[seat])?;
+        let handshake = self.plan.balancer.handshake(seat, self.plan.variant.connect_packet());
+        let target = self.runtime.block_on(async { timeout(DEADLINE, handshake).await })??;
+        let mut client = Client::connect(target, self.seats[seat], self.plan.variant)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut client.socket.stream, Token(seat), interest)?;
         Ok(client)

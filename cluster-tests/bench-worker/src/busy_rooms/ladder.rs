@@ -25,16 +25,13 @@ impl Rung {
         (LOWEST_RATE * (f64::from(self.0) / f64::from(RUNGS_PER_DOUBLING)).exp2()).round()
     }
 
-    pub(super) fn above(self) -> Self {
+    fn above(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
 /// The highest rung above `from` whose probe passes, or else `from`. `attempt` runs a step, and returns its report if it has passed.
-pub(super) fn estimate<T>(
-    from: Rung,
-    attempt: &mut impl FnMut(Rung, Length) -> Outcome<Option<T>>,
-) -> Outcome<Rung> {
+fn estimate<T>(from: Rung, attempt: &mut impl FnMut(Rung, Length) -> Outcome<Option<T>>) -> Outcome<Rung> {
     let mut best = from;
     let mut stride = RUNGS_PER_DOUBLING;
     while stride > 0 {
@@ -51,12 +48,12 @@ pub(super) fn estimate<T>(
     Ok(best)
 }
 
-/// Finds a rung that passes a full step while the next one fails it. Neither the guess nor a probe decides the result.
+/// Finds a rung that passes a full step while the next one fails it, if there is one. Neither the guess nor a probe decides the result.
 /// A step that fails ends early, so it is faster to guess too high than too low.
 pub(super) fn highest<T>(
     guess: Rung,
     attempt: &mut impl FnMut(Rung, Length) -> Outcome<Option<T>>,
-) -> Outcome<(Rung, T)> {
+) -> Outcome<Option<(Rung, T)>> {
     let mut rung = guess;
     let mut best = None;
     while let Some(report) = attempt(rung, Length::Full)? {
@@ -66,10 +63,10 @@ pub(super) fn highest<T>(
     let lowest_untried = best.as_ref().map_or(0, |(passed, _)| passed.above().0);
     for lower in (lowest_untried..rung.0).rev().map(Rung) {
         if let Some(report) = attempt(lower, Length::Full)? {
-            return Ok((lower, report));
+            return Ok(Some((lower, report)));
         }
     }
-    best.ok_or_else(|| "the servers do not sustain even the lowest rate".into())
+    Ok(best)
 }
 
 #[cfg(test)]
@@ -84,10 +81,10 @@ mod tests {
                     Ok((rung.0 <= if length == Length::Full { 20 } else { probe_limit }).then_some(length))
                 };
                 assert_eq!(estimate(Rung(0), &mut attempt).unwrap(), Rung(probe_limit));
-                assert_eq!(highest(Rung(guess), &mut attempt).unwrap(), (Rung(20), Length::Full));
+                assert_eq!(highest(Rung(guess), &mut attempt).unwrap(), Some((Rung(20), Length::Full)));
             }
         }
-        assert!(highest(Rung(3), &mut |_, _| Ok(None::<()>)).is_err());
+        assert!(highest(Rung(3), &mut |_, _| Ok(None::<()>)).unwrap().is_none());
     }
 
     #[test]

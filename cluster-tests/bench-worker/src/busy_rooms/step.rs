@@ -1,5 +1,4 @@
-//! One step: messages at a fixed rate, whatever the servers do (open loop). It passes if nothing is lost, and 99 % of the deliveries in
-//! the busy rooms are in time.
+//! One step: messages at one [`Pace`]. It passes if nothing is lost, and 99 % of the deliveries in the busy rooms are in time.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,16 +20,23 @@ const TIMER_ERROR_US: u64 = 1000;
 /// Missing deliveries are lost once no client has received anything for this long.
 const SILENCE: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum OnFailure {
-    /// Stops emitting as soon as the step cannot pass any more.
-    Abort,
-    Continue,
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    /// Messages per second, whatever the servers do (open loop).
+    Fixed(f64),
+    /// The same, but only while the step can still pass.
+    Trial(f64),
+    /// As fast as the servers deliver, with this many messages in flight (closed loop).
+    Window(u64),
 }
 
 pub(super) struct Report {
     pub(super) has_passed: bool,
     pub(super) lost: u64,
+    /// The messages to the busy rooms.
+    pub(super) messages: usize,
+    /// Delivered messages per second, until the last delivery.
+    pub(super) rate: f64,
     delivered: u64,
     usage: Usage,
     /// The median and the 99th percentile.
@@ -39,21 +45,34 @@ pub(super) struct Report {
 }
 
 /// Returns once the servers have delivered their backlog, so that it does not burden the next step.
-pub(super) fn run(crowd: &mut Crowd<'_>, rate: f64, seconds: f64, on_failure: OnFailure) -> Outcome<Report> {
+pub(super) fn run(crowd: &mut Crowd<'_>, pace: Pace, seconds: f64) -> Outcome<Report> {
     let plan = crowd.plan;
-    let mut busy = Schedule::new(rate, seconds);
-    let mut quiet = Schedule::new(QUIET_RATE, seconds);
+    let recipients = crowd.recipients(FIRST_BUSY_ROOM) as u64;
+    let mut busy = match pace {
+        Pace::Fixed(rate) | Pace::Trial(rate) => Schedule::new(rate, seconds),
+        Pace::Window(_) => Schedule::default(),
+    };
+    let mut quiet = Schedule::new(QUIET_RATE, if plan.variant == Variant::LowRate { 0.0 } else { seconds });
     let mut churn = Schedule::new(CHURN_RATE, if plan.variant == Variant::Churn { seconds } else { 0.0 });
-    let tolerated = (busy.total * crowd.recipients(FIRST_BUSY_ROOM) / 100) as u64;
+    let tolerated = busy.total as u64 * recipients / 100;
+    let mut messages = 0;
 
     crowd.begin_step()?;
     let stopwatch = plan.processes.start()?;
-    while busy.taken < busy.total && (crowd.ledger.late <= tolerated || on_failure == OnFailure::Continue) {
+    while match pace {
+        Pace::Fixed(_) => messages < busy.total,
+        Pace::Trial(_) => messages < busy.total && crowd.ledger.late <= tolerated,
+        Pace::Window(_) => stopwatch.elapsed().as_secs_f64() < seconds,
+    } {
         let now_us = crowd.now_us();
-        while let Some((turn, due_us)) = busy.take(now_us) {
-            let room = turn % plan.rooms;
-            // Consecutive messages go to different servers.
-            crowd.emit(FIRST_BUSY_ROOM + room, turn / plan.rooms + room, due_us);
+        while let Some(due_us) = match pace {
+            Pace::Fixed(_) | Pace::Trial(_) => busy.take(now_us).map(|(_, due_us)| due_us),
+            Pace::Window(window) => (crowd.ledger.missing < window * recipients).then_some(now_us),
+        } {
+            let room = messages % plan.rooms;
+            // Consecutive messages are spread over the servers.
+            crowd.emit(FIRST_BUSY_ROOM + room, messages / plan.rooms + room, due_us);
+            messages += 1;
         }
         while let Some((turn, due_us)) = quiet.take(now_us) {
             crowd.emit(QUIET_ROOM, turn, due_us);
@@ -72,6 +91,8 @@ pub(super) fn run(crowd: &mut Crowd<'_>, rate: f64, seconds: f64, on_failure: On
     Ok(Report {
         has_passed: ledger.missing == 0 && ledger.late <= tolerated,
         lost: ledger.missing,
+        messages,
+        rate: (messages as f64 - ledger.missing as f64 / recipients as f64) / usage.seconds,
         delivered: ledger.delivered,
         usage,
         busy_ms: [0.5, 0.99].map(|share| ledger.busy.quantile_ms(share)),
@@ -96,12 +117,15 @@ fn drain(crowd: &mut Crowd<'_>) -> Outcome<()> {
 }
 
 impl Report {
-    pub(super) fn print(&self) {
+    pub(super) fn print(&self, prefix: &str) {
+        let print = |name: &str, value| print(&format!("{prefix}{name}"), value);
         print("throughput (deliveries/s)", self.delivered as f64 / self.usage.seconds);
         print("CPU time per delivery (ns)", self.usage.cpu_us * 1e3 / self.delivered as f64);
-        for (prefix, [median, tail]) in [("", self.busy_ms), ("quiet room: ", self.quiet_ms)] {
-            print(&format!("{prefix}median latency (ms)"), median);
-            print(&format!("{prefix}99th percentile latency (ms)"), tail);
+        for (room, [median, tail]) in [("", self.busy_ms), ("quiet room: ", self.quiet_ms)] {
+            if !median.is_nan() {
+                print(&format!("{room}median latency (ms)"), median);
+                print(&format!("{room}99th percentile latency (ms)"), tail);
+            }
         }
         print("servers and broker (% of a core)", self.usage.cpu_us / 1e4 / self.usage.seconds);
         print("load generator (% of a core)", self.usage.own_percent);
@@ -122,6 +146,7 @@ impl fmt::Display for Report {
 }
 
 /// Events at equal intervals.
+#[derive(Default)]
 struct Schedule {
     interval_us: f64,
     total: usize,

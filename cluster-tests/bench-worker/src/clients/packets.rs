@@ -11,7 +11,7 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 use crate::Outcome;
 
 /// Separates two packets in one body.
-const SEPARATOR: char = '\x1e';
+pub(crate) const SEPARATOR: char = '\x1e';
 /// tungstenite zeroes its buffer before each read, and the default has 128 KiB.
 const READ_BUFFER_BYTES: usize = 4096;
 
@@ -24,13 +24,12 @@ pub(super) struct Packets {
 impl Packets {
     /// Opens a session on the server at `own`, both `host:port`; all requests for it go to `via`.
     pub(super) async fn connect(own: &str, via: &str, polling: bool) -> Outcome<Self> {
-        let opened = Http::connect(own).await?.ask("GET", "", "").await?;
-        let id = opened.split('"').nth(3).ok_or("a server opened no session")?;
+        let id = Http::connect(own).await?.open_session().await?;
         let ((to, told), (tell, from)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         if polling {
             let (reader, writer) = (Http::connect(via).await?, Http::connect(via).await?);
-            tokio::spawn(poll(reader, id.to_owned(), to.clone().downgrade(), tell));
-            tokio::spawn(post(writer, id.to_owned(), told));
+            tokio::spawn(poll(reader, id.clone(), to.clone().downgrade(), tell));
+            tokio::spawn(post(writer, id, told));
         } else {
             let stream = TcpStream::connect(via).await?;
             stream.set_nodelay(true)?;
@@ -98,17 +97,23 @@ async fn post(mut http: Http, id: String, mut told: mpsc::UnboundedReceiver<Stri
 }
 
 /// A keep-alive connection for sequential requests.
-struct Http(BufReader<TcpStream>, String);
+pub(crate) struct Http(BufReader<TcpStream>, String);
 
 impl Http {
-    async fn connect(host: &str) -> Outcome<Self> {
+    pub(crate) async fn connect(host: &str) -> Outcome<Self> {
         let stream = TcpStream::connect(host).await?;
         stream.set_nodelay(true)?;
         Ok(Self(BufReader::new(stream), host.to_owned()))
     }
 
+    /// Returns the id of a new long-polling session.
+    pub(crate) async fn open_session(&mut self) -> Outcome<String> {
+        let opened = self.ask("GET", "", "").await?;
+        Ok(opened.split('"').nth(3).ok_or("a server opened no session")?.to_owned())
+    }
+
     /// Returns the response body.
-    async fn ask(&mut self, method: &str, id: &str, body: &str) -> Outcome<String> {
+    pub(crate) async fn ask(&mut self, method: &str, id: &str, body: &str) -> Outcome<String> {
         let Self(stream, host) = self;
         let session = if id.is_empty() { String::new() } else { format!("&sid={id}") };
         let request = format!(

@@ -12,6 +12,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
+use crate::balancer::{Balancer, Target};
 use crate::{DEADLINE, Outcome};
 
 /// The default of 128 KiB would take 2 GiB for 15,000 clients.
@@ -52,26 +53,39 @@ impl Progress {
 pub(super) struct Client {
     /// The number of messages that were addressed to it.
     pub(super) expected: usize,
+    pub(super) is_forwarded: bool,
     outgoing: mpsc::UnboundedSender<String>,
     /// Returns the number of messages that it received.
     task: JoinHandle<Outcome<usize>>,
 }
 
 impl Client {
-    /// Connects to `host:port`, and joins the room of the user.
-    pub(super) async fn connect(server: &str, user: usize, progress: &Rc<Progress>) -> Outcome<Self> {
+    /// Connects, and joins the room of the user.
+    pub(super) async fn connect(balancer: &Balancer, user: usize, progress: &Rc<Progress>) -> Outcome<Self> {
+        let Target { server, path, is_upgrade, is_forwarded } = balancer.handshake(user, "40").await?;
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
-        let url = format!("ws://{server}/socket.io/?EIO=4&transport=websocket");
+        let url = format!("ws://{server}{path}");
         let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
         let (mut socket, _) = client_async_with_config(url, stream, Some(config)).await?;
-        expect(&mut socket, "0").await?;
-        socket.send(Message::text("40")).await?;
-        expect(&mut socket, r#"42["ready""#).await?;
+        if is_upgrade {
+            socket.send(Message::text("2probe")).await?;
+            expect(&mut socket, "3probe").await?;
+            socket.send(Message::text("5")).await?;
+        } else {
+            expect(&mut socket, "0").await?;
+            socket.send(Message::text("40")).await?;
+            expect(&mut socket, r#"42["ready""#).await?;
+        }
         socket.send(Message::text(format!(r#"420["join","user-{user}"]"#))).await?;
         expect(&mut socket, "430").await?;
         let (outgoing, queued) = mpsc::unbounded_channel();
-        Ok(Self { expected: 0, outgoing, task: spawn_local(run(socket, queued, Rc::clone(progress))) })
+        Ok(Self {
+            expected: 0,
+            is_forwarded,
+            outgoing,
+            task: spawn_local(run(socket, queued, Rc::clone(progress))),
+        })
     }
 
     pub(super) fn send(&self, packet: String) -> Outcome<()> {
@@ -80,7 +94,7 @@ impl Client {
 
     /// Starts the closing handshake at once. The future waits for its end, and fails on a lost, repeated or misrouted message.
     pub(super) fn close(self) -> impl Future<Output = Outcome<()>> {
-        let Self { expected, outgoing, task } = self;
+        let Self { expected, outgoing, task, .. } = self;
         drop(outgoing);
         async move {
             match task.await?? {
