@@ -2,6 +2,7 @@
 //! the input's size. `just fuzz` searches for new inputs, and the test below mutates real messages.
 
 use std::net::SocketAddr;
+use std::task::Waker;
 
 use bytes::Bytes;
 
@@ -10,6 +11,7 @@ use crate::engine::presence::room_index::RoomIndex;
 use crate::engine::presence::room_watch;
 use crate::peers::handshake::{self, ServerIdentity};
 use crate::quic::tls::ClusterName;
+use crate::quic::trunk::mux::{Mux, Side};
 use crate::quic::wire::{
     self, FrameLimits, Header, MemberRecord, RoomChange, RoomRecord, SocketRecord, WatchChange, decode_body,
     decode_header, decode_keys,
@@ -27,6 +29,7 @@ const DECODERS: &[fn(&[u8])] = &[
     replay,
     #[cfg(all(feature = "events", feature = "status"))]
     crate::ingress::redis::decode,
+    trunk,
 ];
 
 /// Runs a decoder. The first byte chooses which one.
@@ -98,6 +101,25 @@ fn replay(bytes: &[u8]) {
 
 fn gossip(bytes: &[u8]) {
     let _ = crate::gossip::chitchat::transport::read(bytes, |_| true);
+}
+
+/// The records for either end of a trunk. The same bytes must also cross a trunk unchanged as the owner's data.
+fn trunk(bytes: &[u8]) {
+    let [mut dialer, mut owner] = [Side::Dialer, Side::Owner].map(Mux::new);
+    let Ok(id) = dialer.open() else { return };
+    for write in bytes.chunks(1000).chain(bytes.chunks(7)) {
+        assert!(owner.receive(&mut dialer.take_output()).is_ok());
+        let _ = owner.write(id, write, Waker::noop());
+        assert!(dialer.receive(&mut owner.take_output()).is_ok());
+        let mut read = Vec::new();
+        let _ = dialer.read(id, &mut read, Waker::noop());
+        assert_eq!(read, write);
+    }
+    for mut end in [dialer, owner] {
+        let _ = end.receive(&mut bytes.to_vec());
+        let _ = end.write(id, bytes, Waker::noop());
+        let _ = end.read(id, &mut Vec::new(), Waker::noop());
+    }
 }
 
 #[cfg(test)]
@@ -174,6 +196,9 @@ mod tests {
             b"\x05*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n$4\r\n\x93\x01\x80\x80\r\n".to_vec(),
             // A gossip message without a digest.
             vec![3, 0x53, 0xb0, 0, 0, 0, 0, 4, 0, b't', b'e', b's', b't'],
+            // The records of a trunk, from the owner and from the dialer.
+            vec![6, 2, 3, 0x81, 1, b'2', 3, 0, 3, 3, 4, 2, 6, 0, 7, 0, 0],
+            vec![6, 0, 1, 0, 2, b'h', b'i', 5, 0, 1, 6, 0, 7, 1, 0],
         ]
     }
 

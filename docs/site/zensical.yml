@@ -117,6 +117,7 @@ nav:
           - docs/design/membership.md
           - docs/design/links.md
           - docs/design/client-writes.md
+          - docs/design/forwarding.md
           - docs/design/rooms.md
           - docs/design/replay.md
       - Protocol: docs/protocol.md

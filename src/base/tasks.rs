@@ -3,9 +3,9 @@
 //! The compiler monomorphizes tokio's task code for each future type. Boxed futures share one type, so this crate compiles about a tenth
 //! faster.
 
+use std::future::poll_fn;
 use std::pin::Pin;
-
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -26,4 +26,18 @@ pub(crate) fn start(task: impl Future<Output = ()> + Send + 'static) {
     if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
         spawn(task);
     }
+}
+
+/// Continues after the other ready tasks. Unlike `yield_now`, this lets other threads take the task over, so a handler that blocks this
+/// thread does not stop it.
+pub(crate) async fn requeue() {
+    let mut is_queued = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut is_queued, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -59,14 +59,8 @@ pub(super) enum Message<'a, 'h> {
         #[serde(flatten)]
         change: WatchChange<'a>,
     },
-    /// Another server forwards a connection, which has this descriptor.
-    Connection {
-        socket: i32,
-        address: std::net::IpAddr,
-        port: u16,
-    },
     /// Another server forwards a connection, which the binding must accept by this number.
-    PipeConnection {
+    Connection {
         connection: u64,
         address: std::net::IpAddr,
         port: u16,
@@ -148,7 +142,7 @@ pub(super) enum Readiness {
     Writable,
 }
 
-/// The progress of a forwarded request. Bodies and WebSocket messages are the payload.
+/// The progress of a forwarded request. Bodies are the payload.
 #[derive(Serialize)]
 #[serde(tag = "step", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(super) enum Step<'a> {
@@ -164,14 +158,14 @@ pub(super) enum Step<'a> {
         status: u16,
         headers: Vec<(String, String)>,
     },
-    Message {
-        is_text: bool,
-    },
+    /// WebSocket messages wait for the binding.
+    Readable,
     Writable,
-    /// The binding has returned no credit for too long.
+    /// The binding has taken no messages for too long.
     Stalled,
     /// The other server has vanished without ending the WebSocket.
     Broken,
+    /// The payload has the WebSocket messages that the binding has not taken.
     Closed,
 }
 

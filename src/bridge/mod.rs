@@ -28,7 +28,7 @@ mod workers;
 #[cfg(unix)]
 pub use self::accept_queue::close_listener;
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
-pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session, take_requests};
+pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
 pub use self::forwarding::pipes::Pipe;
 pub use self::forwarding::polls::{UndecidedPoll, begin_polls, is_repeated_poll};

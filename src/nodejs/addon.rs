@@ -327,17 +327,6 @@ impl NativeNode {
         RequestOrigin { number, client, queue: Arc::clone(&self.host.queue) }
     }
 
-    /// Starts to accept connections that other servers forward. JavaScript gets a message with a socket descriptor for each.
-    #[napi]
-    pub fn take_requests(&self) -> Result<()> {
-        let _runtime = runtime()?.enter();
-        // A server that has stopped gets none.
-        if let Ok(node) = self.node() {
-            bridge::take_requests(&node, Arc::clone(&self.host.queue));
-        }
-        Ok(())
-    }
-
     /// The name of this server.
     #[napi]
     pub fn id(&self) -> Result<String> {
@@ -432,12 +421,12 @@ impl Detour {
     }
 
     /// Connects a client to its WebSocket. `early` holds the bytes that it sent after its request. Takes over the connection with this
-    /// descriptor, so JavaScript must close its own handle. Without a descriptor, returns the descriptor of a socket for the data.
+    /// descriptor, so JavaScript must close its own handle.
     #[napi]
-    pub fn connect(&mut self, connection: Option<i32>, early: BufferSlice<'_>) -> Result<Option<i32>> {
+    pub fn connect(&mut self, connection: i32, early: BufferSlice<'_>) -> Result<()> {
         let _runtime = runtime()?.enter();
-        let Some(forwarded) = &mut self.forwarded else { return Ok(None) };
-        forwarded.connect(connection.map(duplicate), early.to_vec()).map_err(failed)
+        let Some(forwarded) = &mut self.forwarded else { return Ok(()) };
+        forwarded.connect(duplicate(connection), early.to_vec()).map_err(failed)
     }
 
     /// Ends a WebSocket when its client has read the last messages.

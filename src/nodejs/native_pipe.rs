@@ -1,4 +1,4 @@
-//! N-API bindings for forwarding without socket descriptors: see [`bridge::Pipe`].
+//! N-API bindings for forwarded connections: see [`bridge::Pipe`].
 
 use std::sync::Arc;
 

@@ -101,7 +101,7 @@ pub(crate) async fn accept(
     let (mut send, reader, theirs) = received?;
     match theirs {
         Ok((theirs, extensions)) => {
-            if extensions.is_for_forwarding {
+            if extensions.is_for_forwarding && !extensions.has(extensions::Extension::Trunk) {
                 priority.gather();
             }
             let dialled = Dialled { by_us: false, nonce: theirs.nonce };

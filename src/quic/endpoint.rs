@@ -40,9 +40,9 @@ const REORDERING_THRESHOLD: u32 = 1_000;
 const DATAGRAM_BYTES: usize = 1 << 20;
 /// The maximum bytes of volatile messages and gossip in flight on a link. They bypass the frame stream.
 pub(crate) const SIDE_BYTES: u32 = 1 << 20;
-/// The receive window of one forwarded stream: the bytes that a peer may send before the client has read them.
+/// Without a trunk, the receive window of one forwarded stream: the bytes that a peer may send before the client has read them.
 const FORWARDED_STREAM_BYTES: u32 = 64 << 10;
-/// The connection receive window for forwarding: the maximum unread bytes that clients may send to this server through one peer.
+/// Without a trunk, the maximum unread bytes that clients may send to this server through one peer.
 pub(crate) const FORWARDING_WINDOW_BYTES: u32 = 256 << 20;
 /// The maximum number of concurrent forwarded streams to one peer. A WebSocket occupies one for its whole lifetime.
 pub(crate) const MAX_FORWARDED: u32 = 16_384;
@@ -134,7 +134,7 @@ impl QuicConfig {
         transport
     }
 
-    /// The transport settings for dialled forwarding connections. Each stream can fill only its own window, so backpressure from a slow
+    /// The transport settings for forwarding connections without a trunk. Each stream can fill only its own window, so backpressure from a slow
     /// client delays neither other clients nor links.
     fn forwarding_transport(&self, discovery: MtuDiscovery) -> TransportConfig {
         let mut transport = self.transport(discovery);
@@ -251,7 +251,7 @@ impl Endpoint {
         self.current.lock().0.clone()
     }
 
-    /// Dials a connection for session forwarding.
+    /// Dials a connection for session forwarding to a server before 0.7.0.
     pub(crate) fn dial_for_forwarding(
         &self,
         addr: SocketAddr,

@@ -12,4 +12,5 @@ pub(crate) mod own_address;
 mod release;
 pub(crate) mod stream;
 pub(crate) mod tls;
+pub(crate) mod trunk;
 pub(crate) mod wire;

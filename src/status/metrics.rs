@@ -22,6 +22,7 @@ const SERVER: &[Plain<Report>] = &[
     ("failure_domains", "Failure domains among this server and its linked peers", |r| r.failure_domains as f64),
     ("certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in seconds since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
     ("clients", "Clients connected to this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
+    ("forwarded_clients", "Clients whose WebSocket this server forwards to the owner of their session", |r| r.forwarded_clients as f64),
     ("rooms", "Rooms that have clients on this server", |r| r.own().map_or(0.0, |own| own.rooms as f64)),
     ("emitters", "Emitters linked to this server", |r| r.emitters as f64),
     ("outbox_limit_bytes", "Memory limit for all messages queued for other servers", |r| r.memory.limit as f64),

@@ -57,6 +57,9 @@ pub struct Report {
     pub links: Vec<LinkReport>,
     /// The number of emitters linked to this server.
     pub emitters: u64,
+    /// The clients whose WebSocket this server forwards to the owner of their session.
+    #[serde(default)]
+    pub forwarded_clients: u64,
     /// The state of each seed.
     pub seeds: Vec<SeedReport>,
     /// The memory used by queued and retained messages.
@@ -266,6 +269,7 @@ impl Report {
             members: reports,
             links: link_reports(router),
             emitters: get(&counters.emitters),
+            forwarded_clients: get(&counters.forwarded_clients),
             seeds: node.inner.discovery.seeds().into_iter().map(SeedReport::new).collect(),
             memory: MemoryReport {
                 used: router.budget.used() as u64,

@@ -1,14 +1,13 @@
 //! Accepts requests that other servers forward for sessions on this server.
 //!
-//! The binding gets each forwarded connection as an operating system socket, so all of Node.js's socket handling applies. A task splices the
-//! other end of that socket to the stream from the forwarding server. Where the binding cannot take sockets, it gets a [`Pipe`] instead.
+//! The binding gets each forwarded connection as a [`Pipe`], whose writes go straight to the trunk.
 
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio_util::either::Either;
 
 use super::pipes::Pipe;
-use super::sockets::pair;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::Queue;
@@ -42,30 +41,7 @@ pub fn is_elsewhere(node: &Node, id: &str) -> Option<bool> {
     owner.map(|owner| owner != forwarder.owner())
 }
 
-/// Queues a message for each forwarded connection, with a socket descriptor and the client's address. Must be called in the server's runtime.
-pub fn take_requests(node: &Node, queue: Arc<Queue>) {
-    node.forwarder().flushes.register(&queue);
-    let mut streams = node.forwarder().listen();
-    tasks::spawn(async move {
-        while let Some((stream, client)) = streams.recv().await {
-            match pair() {
-                Ok((near, far)) => {
-                    tasks::spawn(async move { _ = splice(stream, near).await });
-                    queue.put(
-                        &Message::Connection { socket: far, address: client.ip(), port: client.port() },
-                        &[],
-                    );
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "refused a request that another server forwarded");
-                    stream.refuse();
-                }
-            }
-        }
-    });
-}
-
-/// Holds forwarded connections until the binding accepts them. Their data stays within the QUIC flow control window meanwhile.
+/// Holds forwarded connections until the binding accepts them. Their data stays within the flow control window meanwhile.
 pub struct PipeListener {
     /// Weak, because a stream would keep the UDP socket of a stopped server open.
     unaccepted: Weak<Mutex<Unaccepted<Stream>>>,
@@ -85,18 +61,21 @@ impl PipeListener {
                     tracing::debug!("reset a forwarded connection, because too many wait for the event loop");
                     continue;
                 };
-                let message =
-                    Message::PipeConnection { connection, address: client.ip(), port: client.port() };
+                let message = Message::Connection { connection, address: client.ip(), port: client.port() };
                 queue.put(&message, &[]);
             }
         });
         listener
     }
 
-    /// Splices a connection to a new pipe, whose signals contain `number`. `None` if the server has stopped. Must be called in the server's
+    /// Makes a connection a pipe, whose signals contain `number`. `None` if the server has stopped. Must be called in the server's
     /// runtime.
     pub fn accept(&self, connection: u64, number: u64) -> Option<Pipe> {
-        let stream = self.unaccepted.upgrade()?.lock().streams.remove(&connection)?;
+        let mut stream = self.unaccepted.upgrade()?.lock().streams.remove(&connection)?;
+        stream.is_served = true;
+        if !stream.needs_task() {
+            return Some(Pipe::new(Either::Left(stream), number, &self.queue));
+        }
         let (near, pipe) = Pipe::pair(number, &self.queue);
         tasks::spawn(async move { _ = splice(stream, near).await });
         Some(pipe)

@@ -1,7 +1,7 @@
 //! Forwards client requests and WebSockets from Node.js to the server that owns their session.
 //!
 //! The binding receives responses as queue messages, one chunk at a time. For a WebSocket, a task splices the stream to the owner to the
-//! client's connection, so its data bypasses the binding. If the task cannot take over that connection, a socket pair or a pipe stands in.
+//! client's connection, so its data bypasses the binding. If the task cannot take over that connection, a pipe stands in.
 
 pub(super) mod accept;
 pub(super) mod exchanges;
@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use self::pipes::Pipe;
-use self::sockets::{Connection, Socket, open, pair};
+use self::sockets::{Connection, Socket, open};
 use super::messages::{Message, ResponsePart};
 use super::{Queue, Result};
 use crate::base::tasks;
@@ -79,24 +79,16 @@ impl ForwardedRequest {
     }
 
     /// Connects a client to its WebSocket, once the owner has responded. `early` holds the bytes that the client sent after its request.
-    /// Without a `connection`, returns the descriptor of a socket for the client's data.
     ///
     /// # Errors
     /// This process has too many open files. The binding also gets a message that the request has failed.
-    pub fn connect(
-        &mut self,
-        connection: Option<io::Result<Connection>>,
-        early: Vec<u8>,
-    ) -> io::Result<Option<i32>> {
+    pub fn connect(&mut self, connection: io::Result<Connection>, early: Vec<u8>) -> io::Result<()> {
         // If this function fails, `client_sender` is dropped, and the task notices that.
         let client_sender = self.client_sender.take();
-        let (socket, other) = match connection {
-            Some(connection) => (open(connection?)?, None),
-            None => pair().map(|(near, far)| (near, Some(far)))?,
-        };
+        let socket = open(connection?)?;
         // Fails if the WebSocket has ended.
         client_sender.map(|client_sender| client_sender.send((Either::Left(socket), early)));
-        Ok(other)
+        Ok(())
     }
 
     /// Like [`connect`](Self::connect), but returns a pipe for the client's data. Its signals contain `number`.
@@ -210,7 +202,7 @@ pub fn forward_upgrade(
             let forwarder = forwarder.ok_or("this server has stopped")?;
             let id = forwarder.ids.respell(&id).into_owned();
             let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
-            let (stream, response) = forwarder.upgrade(owner, origin.client, &request).await?;
+            let (stream, response) = Box::pin(forwarder.upgrade(owner, origin.client, &request)).await?;
             Ok::<_, String>((
                 stream,
                 response,
@@ -227,11 +219,11 @@ pub fn forward_upgrade(
                 };
                 let mut client = Closable::new(client, closing);
                 client.flush = Some(flush);
-                let begun = async {
-                    client.write_all(&response).await?;
-                    stream.write_all(&early).await
-                };
-                if begun.await.is_ok() && !splice(client, stream).await.unwrap_or(true) {
+                let has_begun = client.write_all(&response).await.is_ok();
+                // If the owner has closed already, the client still gets the rest of its response.
+                let _ = stream.write_all(&early).await;
+                drop((request, response, early));
+                if has_begun && !splice(client, stream).await.unwrap_or(true) {
                     count_stalled(&router);
                 }
                 origin.send(ResponsePart::Next { more: false }, &[]);

@@ -1,4 +1,4 @@
-//! In-memory connections between the forwarding tasks and a binding that cannot take socket descriptors, such as Node.js on Windows.
+//! The binding's end of a forwarded connection: on the owner, and on a forwarding server whose engine cannot take over the client's socket.
 //!
 //! The binding uses its end like a non-blocking socket. The queue only carries readiness signals, at most one for each direction of a
 //! pipe, so forwarded data cannot fill it.
@@ -8,16 +8,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
+use tokio_util::either::Either;
 
 use crate::bridge::Queue;
 use crate::bridge::messages::{Message, Readiness};
+use crate::engine::forwarding::Stream;
 
-/// The data that a pipe buffers in each direction. At the limit, the writer waits.
+/// The data that a pipe to a task buffers in each direction. At the limit, the writer waits.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The binding's end of a pipe. When it is dropped, the task reads the remaining data and then EOF, and its writes fail.
+/// The binding's end of a pipe. When it is dropped, the other end reads the remaining data and then EOF, and its writes fail.
 pub struct Pipe {
-    stream: DuplexStream,
+    stream: Either<Stream, DuplexStream>,
     readable: Waker,
     writable: Waker,
 }
@@ -26,11 +28,15 @@ impl Pipe {
     /// Returns the end for a task, and the end for the binding, whose signals contain `number`.
     pub(super) fn pair(number: u64, queue: &Arc<Queue>) -> (DuplexStream, Self) {
         let (near, stream) = duplex(BUFFER_BYTES);
-        let waker = |readiness| Waker::from(Arc::new(Signal { number, readiness, queue: Arc::clone(queue) }));
-        (near, Self { stream, readable: waker(Readiness::Readable), writable: waker(Readiness::Writable) })
+        (near, Self::new(Either::Right(stream), number, queue))
     }
 
-    /// Moves the available data into `memory`, and returns its length, or `None` at EOF. After each call before EOF, the binding must
+    pub(super) fn new(stream: Either<Stream, DuplexStream>, number: u64, queue: &Arc<Queue>) -> Self {
+        let waker = |readiness| Waker::from(Arc::new(Signal { number, readiness, queue: Arc::clone(queue) }));
+        Self { stream, readable: waker(Readiness::Readable), writable: waker(Readiness::Writable) }
+    }
+
+    /// Moves the available data into `memory`, and returns its length, or `None` at EOF or an error. After other calls, the binding must
     /// wait for the signal `readable`.
     pub fn read(&mut self, memory: &mut [u8]) -> Option<usize> {
         let mut context = Context::from_waker(&self.readable);
@@ -51,8 +57,8 @@ impl Pipe {
         }
     }
 
-    /// Writes as much as fits, and returns its length. If that is not all, the binding must wait for the signal `writable`. Once the task
-    /// has ended, data is discarded: the binding notices at EOF, after it has read the remaining data.
+    /// Writes as much as fits, and returns its length. If that is not all, the binding must wait for the signal `writable`. Once the other
+    /// end has closed, data is discarded: the binding notices at EOF, after it has read the remaining data.
     pub fn write(&mut self, data: &[u8]) -> usize {
         let mut context = Context::from_waker(&self.writable);
         let mut written = 0;
@@ -66,9 +72,9 @@ impl Pipe {
         written
     }
 
-    /// Half-closes the pipe: the task reads EOF after the data, and can still write.
+    /// Half-closes the pipe: the other end reads EOF after the data, and can still write.
     pub fn shut_down(&mut self) {
-        // An in-memory stream neither waits nor fails here.
+        // Neither kind of stream waits or fails here.
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }
 }

@@ -68,7 +68,7 @@ impl Flushes {
     }
 }
 
-/// The flush of one WebSocket that this server forwards.
+/// The flush of one WebSocket that this server forwards. Each such WebSocket has one, so it also counts as a forwarded client.
 pub(crate) struct Flush {
     forwarder: Weak<Forwarder>,
     owner: InstanceId,
@@ -76,8 +76,17 @@ pub(crate) struct Flush {
     is_pending: AtomicBool,
 }
 
+impl Drop for Flush {
+    fn drop(&mut self) {
+        if let Some(forwarder) = self.forwarder.upgrade() {
+            forwarder.router.counters.forwarded_clients.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
 impl Flush {
     pub(crate) fn new(forwarder: &Arc<Forwarder>, owner: InstanceId, id: String) -> Arc<Self> {
+        forwarder.router.counters.forwarded_clients.fetch_add(1, Ordering::Relaxed);
         Arc::new(Self { forwarder: Arc::downgrade(forwarder), owner, id, is_pending: false.into() })
     }
 

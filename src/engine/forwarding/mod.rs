@@ -1,12 +1,13 @@
-//! Session forwarding: proxies a client's requests to the server that owns its session, over QUIC streams between servers.
+//! Session forwarding: proxies a client's requests to the server that owns its session.
 //!
-//! Forwarding streams never use the link. The forwarding server dials a separate QUIC connection at the first request. So a slow client
-//! cannot fill the link's flow control window, and never delays frames or heartbeats. Both sides begin this connection with a Hello: see
-//! [`Extension::Forwarding`]. Only the dialler opens streams, which carry HTTP/1.1: each WebSocket has its own stream, while a session's
-//! other requests may share one.
+//! Forwarding never uses the link. The forwarding server dials a separate QUIC connection at the first request. So clients cannot fill the
+//! link's flow control window, and never delay frames or heartbeats. Both sides begin this connection with a Hello: see
+//! [`Extension::Forwarding`]. Only the dialler opens a [`Stream`], which is a channel of the connection's [`Trunk`] and carries HTTP/1.1:
+//! each WebSocket has its own stream, while a session's other requests may share one.
 
 #[cfg(feature = "status")]
 mod backlogs;
+mod carrier;
 pub(crate) mod flush;
 #[cfg(feature = "status")]
 pub(crate) mod layer;
@@ -22,6 +23,7 @@ mod requests;
 #[cfg(feature = "status")]
 mod running;
 pub(crate) mod session_id;
+mod splice;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -35,9 +37,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::carrier::Carrier;
 use self::flush::Flushes;
 use self::polls::DuplicatePollDetector;
 #[cfg(feature = "status")]
@@ -45,9 +47,9 @@ use self::pool::ConnectionPool;
 #[cfg(feature = "status")]
 pub(crate) use self::requests::CLOSE;
 use self::session_id::SessionIds;
-pub(crate) use self::stream::{Preamble, Stream};
 #[cfg(feature = "status")]
-pub(crate) use self::stream::{STALL_TIME, splice};
+pub(crate) use self::splice::{STALL_TIME, splice};
+pub(crate) use self::stream::{Preamble, Stream};
 use self::upgrades::Upgrades;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
@@ -55,8 +57,10 @@ use crate::engine::router::Router;
 use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
 use crate::peers::handshake::{self, Established, ServerIdentity};
-use crate::peers::peer::{LinkState, Peer, count};
+use crate::peers::peer::{ForwardingConnection, LinkState, Peer, count};
 use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
+use crate::quic::trunk::mux::Side;
+use crate::quic::trunk::{Channel, Trunk};
 use crate::quic::wire::extensions::Extension;
 
 /// The upper bound of [`Forwarder::open_timeout`], because the idle timeout can be turned off.
@@ -111,6 +115,9 @@ pub(crate) struct Forwarder {
     has_warned: AtomicBool,
     /// Whether the warning about a server without forwarding support was logged.
     has_warned_of_legacy: AtomicBool,
+    /// Makes this server treat all others as older than 0.7.0.
+    #[cfg(test)]
+    shuns_trunks: AtomicBool,
 }
 
 impl Forwarder {
@@ -137,6 +144,8 @@ impl Forwarder {
             pool: Arc::default(),
             has_warned,
             has_warned_of_legacy,
+            #[cfg(test)]
+            shuns_trunks: false.into(),
         })
     }
 
@@ -186,10 +195,13 @@ impl Forwarder {
     async fn try_open(&self, peer: &Arc<Peer>, preamble: Preamble) -> Result<Stream, ForwardError> {
         let permit =
             Arc::clone(&peer.forwarding_permits).try_acquire_owned().map_err(|_| ForwardError::Full)?;
-        let conn = self.connection(peer).await?;
+        let ForwardingConnection { conn, trunk } = self.connection(peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
-        let stream = conn.open_bi().await.map_err(|error| connection_error(&error))?;
-        Ok(Stream::begin(stream, preamble, permit).await.map_err(lost)?)
+        let carrier = match trunk {
+            Some(trunk) => Carrier::Channel(trunk.open().map_err(lost)?),
+            None => conn.open_bi().await.map_err(|error| connection_error(&error))?.into(),
+        };
+        Ok(Stream::begin(carrier, preamble, permit).await.map_err(lost)?)
     }
 
     /// Returns when a request has waited long enough for its stream. It measures active time, so a stall of this server does not count.
@@ -241,10 +253,10 @@ impl Forwarder {
 
     /// The forwarding connection to a peer, which is dialled on demand. Nothing of a request has been sent yet, so a dial is repeated
     /// until it succeeds, it fails permanently, or the caller gives up.
-    async fn connection(&self, peer: &Arc<Peer>) -> Result<Connection, ForwardError> {
+    async fn connection(&self, peer: &Arc<Peer>) -> Result<ForwardingConnection, ForwardError> {
         loop {
             let current = Arc::clone(&peer.for_forwarding).lock_owned().await;
-            if let Some(conn) = current.as_ref().filter(|conn| conn.close_reason().is_none()) {
+            if let Some(conn) = current.as_ref().filter(|it| it.conn.close_reason().is_none()) {
                 return Ok(conn.clone());
             }
             if let Ok(dialled) = self.dial(Arc::clone(peer), current).await {
@@ -258,12 +270,18 @@ impl Forwarder {
     fn dial(
         &self,
         peer: Arc<Peer>,
-        mut current: OwnedMutexGuard<Option<Connection>>,
-    ) -> oneshot::Receiver<Result<Connection, ForwardError>> {
+        mut current: OwnedMutexGuard<Option<ForwardingConnection>>,
+    ) -> oneshot::Receiver<Result<ForwardingConnection, ForwardError>> {
         // The link's remote address can be dialled even if the peer's address has changed since its start.
         let addr = peer.link().map_or(peer.advertise, |link| link.remote());
         let identity = (self.identity)();
-        let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name());
+        let has_trunk = self.has_trunk(peer.knows(Extension::Trunk));
+        let connecting = if has_trunk {
+            self.endpoint.quinn().connect(addr, &identity.cluster.server_name())
+        } else {
+            self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name())
+        };
+        let router = Arc::downgrade(&self.router);
         let limits = self.router.config.limits;
         let open_timeout = self.open_timeout();
         let (sender, receiver) = oneshot::channel();
@@ -274,7 +292,8 @@ impl Forwarder {
                 Ok(Established { conn, theirs, .. })
                     if (&theirs.id, theirs.incarnation) == (&peer.id, peer.incarnation) =>
                 {
-                    Ok(current.insert(conn).clone())
+                    let trunk = if has_trunk { open_trunk(&conn, router).await } else { None };
+                    Ok(current.insert(ForwardingConnection { conn, trunk }).clone())
                 }
                 Ok(Established { conn, .. }) => {
                     CloseCode::Stale.close(&conn, "another incarnation of the server was expected");
@@ -289,9 +308,11 @@ impl Forwarder {
             };
             drop(current);
             let _ = sender.send(dialled);
-            if peer.state() == LinkState::Gone {
-                // A shutdown cannot take the connection while it is locked, and its handle would keep the socket open.
-                peer.for_forwarding.lock().await.take();
+            // A shutdown cannot take the connection while it is locked, and its handle would keep the socket open.
+            if peer.state() == LinkState::Gone
+                && let Some(late) = peer.for_forwarding.lock().await.take()
+            {
+                CloseCode::Stale.close(&late.conn, "the server has gone");
             }
         });
         receiver
@@ -308,31 +329,44 @@ impl Forwarder {
 
     /// Accepts the streams of an incoming forwarding connection until it closes.
     pub(crate) async fn accept(&self, mut established: Established) {
+        let conn = established.conn.clone();
+        let has_trunk = self.has_trunk(established.extensions.has(Extension::Trunk));
         // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
-        established.conn.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_FORWARDED + 1));
-        established.conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
+        conn.set_max_concurrent_bi_streams(VarInt::from_u32(if has_trunk { 2 } else { MAX_FORWARDED + 1 }));
+        conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
         if established.welcome(&(self.identity)()).await.is_err() || established.send.finish().is_err() {
             return;
         }
-        let (mut left, mut streams) = (self.has_left.subscribe(), JoinSet::new());
-        loop {
-            tokio::select! {
-                stream = established.conn.accept_bi() => match stream {
-                    Ok(stream) => {
-                        let server = established.conn.remote_address();
-                        let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
-                        let dispatched = dispatch(stream, server, self.acceptors(), polls, flushes);
-                        streams.spawn(timeout(DISPATCH_TIMEOUT, dispatched));
-                    }
-                    Err(_) => return,
-                },
-                Some(_) = streams.join_next() => {}
-                _ = left.wait_for(|left| *left) => {
-                    CloseCode::Left.close(&established.conn, "the server leaves");
-                    return;
+        let serve = |carrier| {
+            let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
+            let dispatched = dispatch(carrier, conn.remote_address(), self.acceptors(), polls, flushes);
+            tasks::spawn(async { _ = timeout(DISPATCH_TIMEOUT, dispatched).await });
+        };
+        let serve_all = async {
+            while let Ok(stream) = conn.accept_bi().await {
+                if has_trunk {
+                    let router = Arc::downgrade(&self.router);
+                    let accept = |channel| serve(Carrier::Channel(channel));
+                    return run_trunk(Trunk::new(Side::Owner), conn.clone(), stream, router, accept).await;
                 }
+                serve(stream.into());
             }
+        };
+        let mut left = self.has_left.subscribe();
+        tokio::select! {
+            biased;
+            _ = left.wait_for(|left| *left) => CloseCode::Left.close(&conn, "the server leaves"),
+            () = serve_all => {}
         }
+    }
+
+    /// Whether a forwarding connection has a trunk.
+    fn has_trunk(&self, has_extension: bool) -> bool {
+        #[cfg(test)]
+        if self.shuns_trunks.load(Ordering::Relaxed) {
+            return false;
+        }
+        has_extension
     }
 
     fn acceptors(&self) -> Vec<Acceptor> {
@@ -352,16 +386,44 @@ impl Forwarder {
     }
 }
 
+/// Starts the dialler's end of a trunk. `None` if the connection has closed.
+async fn open_trunk(conn: &Connection, router: Weak<Router>) -> Option<Arc<Trunk>> {
+    let trunk = Trunk::new(Side::Dialer);
+    tasks::spawn(run_trunk(Arc::clone(&trunk), conn.clone(), conn.open_bi().await.ok()?, router, drop));
+    Some(trunk)
+}
+
+/// Closes the connection when its trunk ends, so that the next request dials again.
+async fn run_trunk(
+    trunk: Arc<Trunk>,
+    conn: Connection,
+    (send, recv): (SendStream, RecvStream),
+    router: Weak<Router>,
+    accept: impl FnMut(Channel),
+) {
+    let Err(violation) = trunk.run(send, recv, accept).await else {
+        return CloseCode::Stale.close(&conn, "the trunk has ended");
+    };
+    CloseCode::Violation.close(&conn, violation.0);
+    if let Some(router) = router.upgrade() {
+        count(&router.counters.violations, 1);
+        tracing::warn!(
+            node = %router.id, addr = %conn.remote_address(), %violation,
+            "another server broke the forwarding protocol: the clients between the two reconnect"
+        );
+    }
+}
+
 /// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed
 /// is shutting down, and only resets it.
 async fn dispatch(
-    stream: (SendStream, RecvStream),
+    carrier: Carrier,
     server: SocketAddr,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
     flushes: Arc<Flushes>,
 ) {
-    let Ok((stream, Preamble { client, is_flush, .. })) = Stream::accept(stream, &polls).await else {
+    let Ok((stream, Preamble { client, is_flush, .. })) = Stream::accept(carrier, &polls).await else {
         return;
     };
     if is_flush {

@@ -16,6 +16,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::carrier::is_refusal;
 use super::polls::{SessionKey, is_unique};
 use super::pool::PoolKey;
 use super::receipts::Receipt;
@@ -140,7 +141,7 @@ impl Forwarder {
     ) -> Result<(Stream, Vec<u8>), String> {
         let preamble = Preamble { client, ..Preamble::default() };
         let mut stream = self.open(owner, preamble).await.map_err(|error| error.to_string())?;
-        let mut response = Vec::with_capacity(4096);
+        let mut response = Vec::with_capacity(1024);
         let exchange = async {
             stream.write_all(request).await?;
             stream.read_buf(&mut response).await
@@ -162,7 +163,7 @@ impl Forwarder {
     fn unanswered(&self, cause: Option<&io::Error>) {
         static WARNED: Once = Once::new();
         self.failed();
-        if cause.is_some_and(Stream::is_refusal) {
+        if cause.is_some_and(is_refusal) {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "another server refuses requests of its clients that this server forwards: see its log for the reason. \

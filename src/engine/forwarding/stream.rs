@@ -1,28 +1,21 @@
-//! A QUIC stream between two servers that carries one client connection, and the splicing of two connections with a stall timeout.
+//! A client connection between two servers: its preamble, and the receipt of a poll.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use quinn::{ReadError, RecvStream, VarInt, WriteError};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
+use super::carrier::Carrier;
 use super::polls::{DuplicatePollDetector, Progress, SessionKey};
+use super::splice::STALL_TIME;
 use crate::base::tasks;
-use crate::quic::stream::OutStream;
 
-/// After one direction of a connection has closed, how long the other direction may take to close.
-const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one side of a connection may stall without reading. Longer than a client may take for a ping by default (45 s), so that its
-/// session has ended by then. Without this limit, the connection would keep its stream and its memory.
-pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
-/// The error code of a refused stream. One that is merely cut, as by a server that shuts down, has the code 0.
-const REFUSED: VarInt = VarInt::from_u32(1);
 /// In the preamble, a session key follows this byte.
 const HAS_RECEIPT: u8 = 1;
 /// In the place of that byte, this one marks a [flush](super::flush).
@@ -31,22 +24,15 @@ const IS_FLUSH: u8 = 2;
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    send: OutStream,
     /// `None` only while the stream is dropped.
-    recv: Option<Incoming>,
+    carrier: Option<Carrier>,
+    /// Set on the owner if the end of the incoming data is the receipt for a poll's response.
+    poll: Option<watch::Sender<Progress>>,
     /// Set when an HTTP server uses the stream. Such a server closes a connection by dropping it, and written data must still be sent, as
     /// with TCP.
     pub(crate) is_served: bool,
     /// Counts against the stream limit for the other server. `None` on the accepting server.
     _permit: Option<OwnedSemaphorePermit>,
-}
-
-/// The receiving half of a stream.
-#[derive(Debug)]
-struct Incoming {
-    stream: RecvStream,
-    /// Set on the owner if the end of this half is the receipt for a poll's response.
-    poll: Option<watch::Sender<Progress>>,
 }
 
 /// What a stream begins with. `docs/protocol.md` has the format.
@@ -92,187 +78,121 @@ impl Preamble {
 impl Stream {
     /// Begins a stream by sending its preamble.
     pub(super) async fn begin(
-        halves: (quinn::SendStream, RecvStream),
+        carrier: Carrier,
         preamble: Preamble,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        let mut stream = Self::new(halves, Some(permit));
+        let mut stream = Self::new(carrier, Some(permit));
         AsyncWriteExt::write_all(&mut stream, &preamble.encode()).await?;
         Ok(stream)
     }
 
     /// Reads the preamble of an incoming stream.
     pub(super) async fn accept(
-        halves: (quinn::SendStream, RecvStream),
+        carrier: Carrier,
         polls: &DuplicatePollDetector,
     ) -> io::Result<(Self, Preamble)> {
-        let mut stream = Self::new(halves, None);
+        let mut stream = Self::new(carrier, None);
         let length = stream.read_u8().await?;
         let mut bytes = vec![0; usize::from(length)];
         AsyncReadExt::read_exact(&mut stream, &mut bytes).await?;
         let preamble = Preamble::decode(&bytes);
-        stream.incoming().poll = preamble.receipt.map(|session| polls.expect_receipt(session));
+        stream.poll = preamble.receipt.map(|session| polls.expect_receipt(session));
         Ok((stream, preamble))
     }
 
-    fn new((send, stream): (quinn::SendStream, RecvStream), permit: Option<OwnedSemaphorePermit>) -> Self {
-        let recv = Some(Incoming { stream, poll: None });
-        Self { send: send.into(), recv, is_served: false, _permit: permit }
+    fn new(carrier: Carrier, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self { carrier: Some(carrier), poll: None, is_served: false, _permit: permit }
     }
 
-    fn incoming(&mut self) -> &mut Incoming {
-        self.recv.as_mut().expect("only `drop` takes it")
+    fn carrier(&mut self) -> &mut Carrier {
+        self.carrier.as_mut().expect("only the end of the stream takes it")
+    }
+
+    /// Whether a task has to drive the stream, instead of a binding that may be blocked. A receipt has a deadline, and a QUIC stream keeps
+    /// the socket of a stopped server open.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn needs_task(&self) -> bool {
+        self.poll.is_some() || matches!(self.carrier, Some(Carrier::Legacy(..)))
     }
 
     /// Tells the forwarding server that this server cannot serve the stream. The caller logs why.
-    pub(crate) fn refuse(mut self) {
-        // Both fail if the other server has already closed the stream.
-        let _ = self.incoming().stream.stop(REFUSED);
-        let _ = self.send.reset(REFUSED);
-    }
-
-    /// Whether a read or write has failed because the other server [refused](Self::refuse) the stream.
-    pub(super) fn is_refusal(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|cause| {
-            cause.downcast_ref() == Some(&ReadError::Reset(REFUSED))
-                || cause.downcast_ref() == Some(&WriteError::Stopped(REFUSED))
-        })
+    pub(super) fn refuse(mut self) {
+        if let Some(carrier) = self.carrier.take() {
+            carrier.refuse();
+        }
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
+        let Some(mut carrier) = self.carrier.take() else { return };
         if self.is_served {
-            let _ = self.send.finish();
+            carrier.finish();
         }
         // An HTTP server may close the connection right after its response, before the receipt can have arrived.
-        if let Some(mut incoming) = self.recv.take().filter(Incoming::awaits_receipt)
+        let mut poll = self.poll.take().filter(|poll| *poll.borrow() == Progress::Responded);
+        if poll.is_some()
             && let Ok(runtime) = Handle::try_current()
         {
-            tasks::spawn_on(&runtime, async move { _ = timeout(STALL_TIME, incoming.read(&mut [0])).await });
+            let receipt =
+                poll_fn(move |cx| poll_read(&mut carrier, &mut poll, cx, &mut ReadBuf::new(&mut [0])));
+            tasks::spawn_on(&runtime, async { _ = timeout(STALL_TIME, receipt).await });
         }
     }
 }
 
-impl Incoming {
-    fn awaits_receipt(&self) -> bool {
-        self.poll.as_ref().is_some_and(|poll| *poll.borrow() == Progress::Responded)
+/// Reads, and reports the end of the data as the receipt for `poll`.
+fn poll_read(
+    carrier: &mut Carrier,
+    poll: &mut Option<watch::Sender<Progress>>,
+    cx: &mut Context<'_>,
+    buf: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let capacity = buf.remaining();
+    let result = ready!(carrier.poll_read(cx, buf));
+    // Nothing was read at the end of the stream, or after an error.
+    if capacity > 0
+        && buf.remaining() == capacity
+        && let Some(poll) = poll.take()
+        && result.is_ok()
+    {
+        poll.send_replace(Progress::Confirmed);
     }
-}
-
-impl AsyncRead for Incoming {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let capacity = buf.remaining();
-        let result = ready!(AsyncRead::poll_read(Pin::new(&mut self.stream), cx, buf));
-        // Nothing was read at the end of the stream, or after an error.
-        if capacity > 0
-            && buf.remaining() == capacity
-            && let Some(poll) = self.poll.take()
-            && result.is_ok()
-        {
-            poll.send_replace(Progress::Confirmed);
-        }
-        Poll::Ready(result)
-    }
+    Poll::Ready(result)
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(self.incoming()).poll_read(cx, buf)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { carrier, poll, .. } = self.get_mut();
+        poll_read(carrier.as_mut().ok_or(io::ErrorKind::NotConnected)?, poll, cx, buf)
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if let Some(poll) = &self.incoming().poll {
+        if let Some(poll) = &self.poll {
             poll.send_replace(Progress::Responded);
         }
-        AsyncWrite::poll_write(Pin::new(&mut *self.send), cx, buf)
+        self.carrier().poll_write(cx, buf)
     }
 
-    /// Does nothing, because QUIC sends written data at once.
+    /// Does nothing, because written data is sent without a further call.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.send.finish().map_err(io::Error::from))
+        self.carrier().finish();
+        Poll::Ready(Ok(()))
     }
-}
-
-/// Copies data in both directions between client and server until one of them closes. Returns false if one has stalled for [`STALL_TIME`].
-///
-/// # Errors
-/// One of the connections has broken.
-pub(crate) async fn splice(
-    client: impl AsyncRead + AsyncWrite,
-    server: impl AsyncRead + AsyncWrite,
-) -> io::Result<bool> {
-    let (mut from_client, mut to_client) = split(client);
-    let (mut from_server, mut to_server) = split(server);
-    let up = copy(&mut from_client, &mut to_server);
-    let down = copy(&mut from_server, &mut to_client);
-    tokio::pin!(up, down);
-    // The other side gets a deadline, because a client that has vanished does not end its side.
-    tokio::select! {
-        is_eof = &mut up => {
-            if is_eof? {
-                let _ = timeout(HALF_CLOSE_TIMEOUT, down).await;
-                return Ok(true);
-            }
-        }
-        is_eof = &mut down => {
-            if is_eof? {
-                let _ = timeout(HALF_CLOSE_TIMEOUT, up).await;
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
-}
-
-/// Copies until EOF. Returns false if the receiver stalls.
-async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<bool> {
-    let mut bytes = vec![0; 8192];
-    let end = loop {
-        match from.read(&mut bytes).await {
-            Ok(0) => break Ok(true),
-            Ok(length) => match timeout(STALL_TIME, to.write_all(&bytes[..length])).await {
-                Ok(written) => written?,
-                Err(_) => break Ok(false),
-            },
-            Err(error) => break Err(error),
-        }
-    };
-    // Data already written is delivered, even if the connection breaks right afterwards.
-    to.shutdown().await?;
-    end
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::duplex;
-    use tokio::time::Instant;
-
+    use super::super::carrier::REFUSED;
     use super::*;
     use crate::quic::wire::recorded::Recording;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_nothing_loses_its_connection() {
-        let ((client, _stalled), (mut session, server)) = (duplex(64), duplex(64));
-        tokio::spawn(async move { while session.write_all(&[0; 64]).await.is_ok() {} });
-        let begin = Instant::now();
-        assert!(!splice(client, server).await.unwrap());
-        assert_eq!(begin.elapsed(), STALL_TIME);
-    }
 
     #[test]
     fn a_preamble_names_the_client_and_the_session_of_a_receipt() {

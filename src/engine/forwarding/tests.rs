@@ -13,7 +13,7 @@ use crate::tests::simulation::{server, server_since, simulate};
 
 #[test]
 fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
-    simulate(async |_, [a, b]| {
+    with_both_carriers(async |[a, b]| {
         let owner = a.forwarder().owner();
         let client: Option<SocketAddr> = Some("[2001:db8::7]:65535".parse().unwrap());
         let mut streams = a.forwarder().listen();
@@ -86,12 +86,12 @@ fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
 
 #[test]
 fn a_stream_that_is_cut_does_not_count_as_refused() {
-    simulate(async |_, [a, b]| {
+    with_both_carriers(async |[a, b]| {
         let open = async || b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
         let is_refused = async |mut stream: Stream| {
             let read = stream.read_u8().await.unwrap_err();
             let write = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
-            [read, write].map(|error| Stream::is_refusal(&error))
+            [read, write].map(|error| carrier::is_refusal(&error))
         };
         assert_eq!(is_refused(open().await).await, [true; 2], "there has never been a listener");
 
@@ -136,7 +136,7 @@ fn a_stream_dials_the_address_of_the_link() {
 /// 100 clients that do not read are sent more than all flow control windows of a link can hold.
 #[test]
 fn slow_clients_block_neither_the_link_nor_other_clients() {
-    simulate(async |_, [a, b]| {
+    with_both_carriers(async |[a, b]| {
         let (owner, mut streams) = (a.forwarder().owner(), a.forwarder().listen());
         let mut slow = Vec::new();
         for _ in 0..100 {
@@ -165,6 +165,51 @@ fn slow_clients_block_neither_the_link_nor_other_clients() {
         let _client = on_b;
         on_a.0.to("lobby").emit(vec![b' '; 5_000_000]).unwrap();
         timeout(Duration::from_secs(10), messages.recv()).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn a_broadcast_to_forwarded_clients_crosses_a_lossy_network_about_once() {
+    simulate(async |network, [a, b]| {
+        let mut streams = a.forwarder().listen();
+        let mut clients = Vec::new();
+        for _ in 0..100 {
+            let near = b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
+            clients.push((near, streams.recv().await.unwrap().0));
+        }
+        let packets = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&packets);
+        network.set_rule(move |write| {
+            let mut seen = seen.lock();
+            seen.push(write.contents.len());
+            (seen.len() % 10 > 0).then_some(LATENCY)
+        });
+        for number in 0..20 {
+            let (message, mut received) = ([number; 5000], [0; 5000]);
+            for (_, far) in &mut clients {
+                far.write_all(&message).await.unwrap();
+            }
+            for (near, _) in &mut clients {
+                near.read_exact(&mut received).await.unwrap();
+                assert_eq!(received, message);
+            }
+        }
+        let bytes: usize = packets.lock().iter().sum();
+        assert!(bytes < 2 * 20 * 5000, "{bytes}");
+    });
+}
+
+#[test]
+fn the_clients_of_a_broken_trunk_fail_and_the_next_request_dials_again() {
+    simulate(async |_, [a, b]| {
+        let mut streams = a.forwarder().listen();
+        let mut near = b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
+        let (mut far, _) = streams.recv().await.unwrap();
+        drop(streams);
+        let peer = &b.engine().router.peers()[0];
+        CloseCode::Silent.close(&peer.for_forwarding.lock().await.as_ref().unwrap().conn, "");
+        assert!(near.read_u8().await.is_err() && far.read_u8().await.is_err());
+        request(&b, &a).await.unwrap();
     });
 }
 
@@ -322,7 +367,7 @@ impl Flushable for Mutex<Vec<String>> {
 
 #[test]
 fn a_flush_is_repeated_until_its_end_or_its_limit() {
-    simulate(async |_, [a, b]| {
+    with_both_carriers(async |[a, b]| {
         let requests = Arc::<Mutex<Vec<String>>>::default();
         a.forwarder().flushes.register(&requests);
         let [answered, ignored, dropped, _long] = ["answered", "ignored", "dropped", &"x".repeat(20_000)]
@@ -355,6 +400,18 @@ fn a_flush_does_not_wait_for_an_owner_that_has_gone() {
         sleep(LATENCY).await;
         assert!(!flush.is_pending());
     });
+}
+
+/// Runs a test with a trunk, and as between servers before 0.7.0.
+fn with_both_carriers(test: impl AsyncFn([Node; 2])) {
+    for shuns_trunks in [false, true] {
+        simulate(async |_, nodes: [Node; 2]| {
+            nodes
+                .iter()
+                .for_each(|node| node.forwarder().shuns_trunks.store(shuns_trunks, Ordering::Relaxed));
+            test(nodes).await;
+        });
+    }
 }
 
 /// Opens a stream, and waits until the owner has accepted it.

@@ -50,6 +50,8 @@ pub(crate) struct Counters {
     pub(crate) forwarded: AtomicU64,
     /// Client requests that could not be forwarded.
     pub(crate) forwarding_failures: AtomicU64,
+    /// The open WebSockets that this server forwards.
+    pub(crate) forwarded_clients: AtomicU64,
     /// Commands from Redis emitters that were executed, and commands that were refused.
     pub(crate) commands: AtomicU64,
     pub(crate) commands_refused: AtomicU64,

@@ -56,7 +56,7 @@ pub(super) fn end_forwarding(peer: Arc<Peer>, code: CloseCode) {
     peer.is_forwarding_ended.store(true, Ordering::Relaxed);
     actix::spawn(async move {
         if let Some(for_forwarding) = peer.for_forwarding.lock().await.take() {
-            code.close(&for_forwarding, "the server has gone");
+            code.close(&for_forwarding.conn, "the server has gone");
         }
     });
 }

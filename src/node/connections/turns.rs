@@ -5,7 +5,6 @@
 //! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once. Nor does it wait
 //! while its queue may fill up, because `socket.emit` would then fail.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -107,7 +106,7 @@ impl Serving {
     async fn run(mut self, writers: usize) {
         while let Some(grants) = self.0.as_ref().and_then(|line| line.next(writers)) {
             drop(grants);
-            requeue().await;
+            tasks::requeue().await;
         }
         self.0 = None;
     }
@@ -119,21 +118,9 @@ impl Drop for Serving {
     }
 }
 
-/// Unlike `yield_now`, this lets other threads take the task over, so a handler that blocks this thread does not stop the line.
-async fn requeue() {
-    let mut is_queued = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut is_queued, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
     use std::task::Waker;
 
     use super::*;

@@ -105,6 +105,7 @@ fn summary() -> Summary {
         rooms: 3,
         metrics: ServerMetrics {
             uptime_ms: 4,
+            forwarded_clients: None,
             emits_per_second: 5.5,
             delivered_per_second: 6.0,
             backlog_frames: 7,

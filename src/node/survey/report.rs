@@ -159,6 +159,9 @@ pub struct ServerMetrics {
     pub memory_limit_bytes: u64,
     /// The resident memory of its process. `None` on systems other than Linux.
     pub resident_bytes: Option<u64>,
+    /// The clients whose WebSocket it forwards to the owner of their session. `None` if it is older than 0.7.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forwarded_clients: Option<u64>,
 }
 
 /// A link that is not up, as the server at one end sees it.

@@ -186,6 +186,7 @@ impl Node {
             memory_bytes: router.budget.used() as u64,
             memory_limit_bytes: router.budget.limit as u64,
             resident_bytes: resident_bytes(),
+            forwarded_clients: Some(router.counters.forwarded_clients.load(Ordering::Relaxed)),
             ..ServerMetrics::default()
         };
         let mut slowest: Option<(String, u64)> = None;

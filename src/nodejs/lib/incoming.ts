@@ -52,7 +52,7 @@ interface IncomingHost {
   readonly receivers: ReadonlyMap<number, Receiver>;
   /** The pending requests, by id. */
   readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
-  readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "acceptPipe" | "flush"> | undefined;
+  readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "flush"> | undefined;
   readonly displacement: Displacement;
   readonly writes: Pick<Writes, "holdsRemote" | "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
@@ -111,6 +111,10 @@ export class Incoming {
       }
       return;
     }
+    if (head.type === "pipe") {
+      // It runs no code of the application, so the held batches can go on growing.
+      return node.anyServer?.pipes.signal(head.pipe, head.readiness);
+    }
     node.writes.interruptReading();
     // `bridge/messages.rs` defines the types.
     switch (head.type) {
@@ -131,13 +135,9 @@ export class Incoming {
       case "detour":
         return node.anyServer?.forwarder.pending.get(head.detour)?.(head, payload);
       case "connection":
-        return node.anyServer?.accept(head.socket, head.address, head.port);
-      case "pipeConnection":
-        return node.anyServer?.acceptPipe(head.connection, head.address, head.port);
+        return node.anyServer?.accept(head.connection, head.address, head.port);
       case "flush":
         return node.anyServer?.flush(head.session);
-      case "pipe":
-        return node.anyServer?.pipes.signal(head.pipe, head.readiness);
       case "seeds":
         return node.lookUpSeeds();
       case "overflow":

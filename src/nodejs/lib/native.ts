@@ -48,7 +48,7 @@ export interface NativeWatch {
 
 export interface NativeDetour {
   more(): void;
-  connect(connection: number | undefined, early: Buffer): number | null;
+  connect(connection: number, early: Buffer): void;
   hangUp(): void;
   end(): void;
 }
@@ -82,7 +82,6 @@ export interface NativeNode {
   /** `head` has the method, the address, and names and values of headers, in JSON. */
   ask(number: number, id: string, address: string, port: number, head: string, body: Buffer): NativeDetour;
   askUpgrade(number: number, id: string, address: string, port: number, request: Buffer): NativeDetour;
-  takeRequests(): void;
   listenWithPipes(): NativePipeListener | null;
   connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;

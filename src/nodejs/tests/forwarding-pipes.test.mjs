@@ -4,6 +4,7 @@ import "./fixtures/without-descriptors.mjs";
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
 import { once } from "node:events";
+import { Socket } from "node:net";
 import { after, before, describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { PipeSocket } from "../dist/forwarding/pipes.js";
@@ -136,6 +137,18 @@ describe("two servers", { timeout: 200_000 }, () => {
       await ended();
     });
   }
+
+  test("a forwarded connection is a net.Socket, with byte counts and a timeout", async (t) => {
+    const { client, socket, ownerWs } = await upgraded(t);
+    const connection = ownerWs._socket;
+    const { bytesRead, bytesWritten } = connection;
+    socket.on("echo", (text, ack) => ack(text));
+    await client.emitWithAck("echo", "x".repeat(1000));
+    assert.ok(connection instanceof Socket);
+    assert.deepEqual([connection.readyState, connection.pending], ["open", false]);
+    assert.ok(connection.bytesRead > bytesRead + 1000 && connection.bytesWritten > bytesWritten + 1000);
+    await once(connection.setTimeout(1), "timeout");
+  });
 
   test("a connection keeps the process alive only during a request", async () => {
     const { pipes, server } = home.node.anyServer;

@@ -23,6 +23,7 @@ use crate::peers::inbox::Inbox;
 use crate::peers::outbox::{Gap, Next, Outbox};
 use crate::peers::reorder::ReorderBuffer;
 use crate::quic::endpoint::MAX_FORWARDED;
+use crate::quic::trunk::Trunk;
 use crate::quic::wire::extensions::{Extension, Extensions};
 use crate::quic::wire::{Frame, Kind, Resume};
 
@@ -87,7 +88,7 @@ pub(crate) struct Peer {
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
     /// The connection that forwards client requests whose sessions are on the peer. It is dialled on the first request.
-    pub(crate) for_forwarding: Arc<tokio::sync::Mutex<Option<quinn::Connection>>>,
+    pub(crate) for_forwarding: Arc<tokio::sync::Mutex<Option<ForwardingConnection>>>,
     /// Limits the number of streams on this connection.
     pub(crate) forwarding_permits: Arc<Semaphore>,
     /// Whether the peer has crashed or gone since its last link came up, so that no request waits for this connection.
@@ -137,6 +138,14 @@ pub(crate) struct Taken {
     pub(crate) start: Option<(Seq, Gap)>,
     /// The latest time at which one of the frames was queued. None if no frame was taken.
     pub(crate) last_ms: Option<u64>,
+}
+
+/// A connection that this server has dialled to forward client requests.
+#[derive(Debug, Clone)]
+pub(crate) struct ForwardingConnection {
+    pub(crate) conn: quinn::Connection,
+    /// `None` if the peer is older than 0.7.0.
+    pub(crate) trunk: Option<Arc<Trunk>>,
 }
 
 impl Peer {

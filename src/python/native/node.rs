@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
+use pyo3::types::PyBytes;
 use roomcast::bridge::{
     self, ClientRequest, Clients, Exchanges, Headers, Host, Launch, Options, Queue, Role, ServerEvents,
     SessionBacklog,
@@ -270,15 +270,16 @@ impl Node {
         self.exchanges().map(|all| all.confirm(exchange))
     }
 
-    fn send(&self, exchange: u64, message: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(match message.cast::<PyString>() {
-            Ok(text) => self.exchanges()?.send(exchange, text.to_str()?),
-            Err(_) => self.exchanges()?.send(exchange, message.extract::<Vec<u8>>()?),
-        })
+    fn send(&self, exchange: u64, frames: &[u8]) -> PyResult<bool> {
+        self.exchanges().map(|all| all.send(exchange, Bytes::copy_from_slice(frames)))
     }
 
-    fn credit(&self, exchange: u64, bytes: usize) -> PyResult<()> {
-        self.exchanges().map(|all| all.credit(exchange, bytes))
+    fn receive<'py>(&self, py: Python<'py>, exchange: u64) -> PyResult<Bound<'py, PyBytes>> {
+        self.exchanges().map(|all| PyBytes::new(py, &all.receive(exchange)))
+    }
+
+    fn resume(&self, exchange: u64) -> PyResult<()> {
+        self.exchanges().map(|all| all.resume(exchange))
     }
 
     fn hang_up(&self, exchange: u64) -> PyResult<()> {

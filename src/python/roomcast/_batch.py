@@ -2,7 +2,7 @@
 
 import struct
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 # Whether it is text, and its payload.
@@ -10,6 +10,7 @@ Message = tuple[bool, bytes]
 PING: Message = (True, b"2")
 # A shorter batch is compressed for each client, because it needs the earlier messages to get small.
 SHARED_DEFLATE_MESSAGES = 8
+_PING_FRAME = b"\x81\x012"
 _TEXT = 0x81
 _BINARY = 0x82
 _COMPRESSED = 0x40
@@ -24,21 +25,29 @@ class Deflate(NamedTuple):
 
 
 class Batch:
-    __slots__ = ("_deflated", "_plain", "charged", "deliveries", "messages", "pings")
+    """It is made from messages, or from their uncompressed frames."""
 
-    def __init__(self, messages: Sequence[Message], charged: int = 0, deliveries: int = 0) -> None:
-        self.messages = messages
+    __slots__ = ("_deflated", "_messages", "_plain", "charged", "deliveries", "pings")
+
+    def __init__(
+        self, content: list[Message] | bytes, charged: int = 0, deliveries: int = 0
+    ) -> None:
+        self._plain, self._messages = (content, []) if isinstance(content, bytes) else (b"", content)
         # Its share of each recipient's backlog.
         self.charged = charged
         self.deliveries = deliveries
-        self.pings = messages.count(PING)
-        self._plain = b""
+        self.pings = self.messages.count(PING) if self._messages or _PING_FRAME in self._plain else 0
         self._deflated: dict[tuple[int, int], bytes] = {}
+
+    @property
+    def messages(self) -> list[Message]:
+        self._messages = self._messages or list(unframed(self._plain))
+        return self._messages
 
     def encode(self, deflate: Deflate | None) -> bytes:
         """The result must be the next data on the connection, because its context has changed."""
         if deflate is None:
-            self._plain = self._plain or _framed(self.messages, 0)
+            self._plain = self._plain or framed(self._messages)
             return self._plain
         if deflate.context is None:
             return self._shared(deflate.window_bits, zlib.Z_FULL_FLUSH)
@@ -62,10 +71,10 @@ class Batch:
             (is_text, (context.compress(payload) + context.flush(flush))[:-4])
             for is_text, payload in self.messages
         ]
-        return _framed(messages, _COMPRESSED)
+        return framed(messages, _COMPRESSED)
 
 
-def _framed(messages: Iterable[Message], flags: int) -> bytes:
+def framed(messages: Iterable[Message], flags: int = 0) -> bytes:
     parts: list[bytes] = []
     for is_text, payload in messages:
         kind = flags | (_TEXT if is_text else _BINARY)
@@ -78,3 +87,15 @@ def _framed(messages: Iterable[Message], flags: int) -> bytes:
             head = struct.pack("!BBQ", kind, 127, size)
         parts += (head, payload)
     return b"".join(parts)
+
+
+def unframed(frames: bytes) -> Iterator[Message]:
+    """The inverse of `framed`."""
+    end = 0
+    while end < len(frames):
+        is_text, size, start = frames[end] == _TEXT, frames[end + 1], end + 2
+        if size >= 126:
+            start += 2 if size == 126 else 8
+            size = int.from_bytes(frames[end + 2 : start], "big")
+        end = start + size
+        yield is_text, frames[start:end]

@@ -8,13 +8,13 @@ import io
 import itertools
 import types
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from http.client import responses
 from typing import Any
 from urllib.parse import parse_qsl, quote
 
 from . import _messages
-from ._batch import Batch, Message
+from ._batch import Batch, Message, framed, unframed
 from ._connection import Connection
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Headers, Internals
@@ -46,15 +46,19 @@ class Exchange(Wire):
         self.changed = Condition(node.runtime)
         self._native = node.native
         self._internals = internals
-        self._inbox: deque[Message] = deque()
-        self._uncredited: int | None = None
+        # The frames that have left the engine, and the rest of the batch before them.
+        self._inbox: deque[bytes] = deque()
+        self._batch: Iterator[Message] | None = None
+        # Set while the reader waits, if batches may bypass it.
+        self._take_all: Callable[[bytes], bool] | None = None
         self._is_writable = True
 
     def on_step(self, header: _messages.Step, payload: bytes) -> None:
-        if header["step"] == "message":
-            self._inbox.append((header["isText"], payload))
-            if len(self._inbox) > 1:
-                return  # the first one has woken the reader
+        if header["step"] == "readable":
+            frames = self._native.receive(self.number)
+            if frames and self._take_all and self._take_all(frames):
+                return self._native.resume(self.number)
+            self._inbox.append(frames)
         elif header["step"] == "response":
             self.response = (header, payload)
         elif header["step"] == "writable":
@@ -64,6 +68,7 @@ class Exchange(Wire):
         elif header["step"] == "stalled" and self.connection:
             self.connection.abort()
         else:
+            self._inbox.append(payload)
             self.is_closed = True
             if self.on_abandoned:
                 self.on_abandoned()
@@ -90,37 +95,33 @@ class Exchange(Wire):
         if self.is_closed:
             raise ConnectionError("the WebSocket has closed")
         self._is_writable = False
-        if not self._native.send(self.number, message):
+        frame = framed([(True, message.encode()) if isinstance(message, str) else (False, message)])
+        if not self._native.send(self.number, frame):
             await self.changed.wait_for(lambda: self._is_writable or self.is_closed)
         self._is_writable = True
 
     def write(self, batch: Batch) -> bool:
         if self.is_closed or not self._is_writable:
             return False
-        for is_text, payload in batch.messages:
-            message = payload.decode() if is_text else payload
-            self._is_writable = self._native.send(self.number, message)
+        self._is_writable = self._native.send(self.number, batch.encode(None))
         return True
 
-    async def wait(
-        self, take_all: Callable[[tuple[Message, ...]], bool] | None = None
-    ) -> str | bytes | None:
-        """Returns the next message. Until it refuses, `take_all` gets all that have arrived."""
-        if self._uncredited is not None:
-            self._native.credit(self.number, self._uncredited)
-            self._uncredited = None
+    async def wait(self, take_all: Callable[[bytes], bool] | None = None) -> str | bytes | None:
+        """Returns the next message. Until it refuses, `take_all` gets whole batches instead."""
         while True:
-            if not self._inbox:
+            if self._batch:
+                for is_text, payload in self._batch:
+                    return payload.decode() if is_text else payload
+                self._batch = None
+                self._native.resume(self.number)
+            self._take_all = take_all
+            try:
                 await self.changed.wait_for(lambda: self._inbox or self.is_closed)
+            finally:
+                self._take_all = None
             if not self._inbox:
                 return None
-            if not (take_all and take_all(messages := tuple(self._inbox))):
-                break
-            for _ in messages:
-                self._native.credit(self.number, len(self._inbox.popleft()[1]))
-        is_text, payload = self._inbox.popleft()
-        self._uncredited = len(payload)
-        return payload.decode() if is_text else payload
+            self._batch = unframed(self._inbox.popleft())
 
     def confirm(self) -> None:
         self._native.confirm(self.number)
@@ -237,23 +238,24 @@ class Forwarding:
     async def _relay(self, client: Any, owner: Exchange) -> list[bytes]:
         is_writing = True
         writes = self._sessions.writes
-        loop = self._node.runtime.current_loop()
         singles = itertools.count()
         has_wire = False
 
-        def write_all(messages: tuple[Message, ...]) -> bool:
-            # The engine's window limits their size, unless there is only one.
-            if len(messages[0][1]) > BATCH_BYTES:
-                return False
-            is_written = connection.write(writes.forwarded_batch_of(messages), loop)
-            connection.drain()
-            return is_written
+        def write_all(frames: bytes) -> bool:
+            # Only a large message makes a batch exceed the engine's window by that much.
+            return len(frames) <= 2 * BATCH_BYTES and connection.write(
+                writes.forwarded_batch_of(frames), self._node.runtime.current_loop()
+            )
 
         async def next_single() -> str | bytes | None:
             nonlocal has_wire
             if next(singles) == 1:
                 has_wire = writes.is_batching and connection.find_wire()
-            return await owner.wait(write_all if has_wire else None)
+            message = await owner.wait(write_all if has_wire else None)
+            if message is None:
+                self._sessions.linger(connection)
+            connection.drain()
+            return message
 
         async def copy(wait: Function, send: Function) -> None:
             # Each web server has its own exceptions for a closed connection.

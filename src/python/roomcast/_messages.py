@@ -100,15 +100,9 @@ class HttpResponse(TypedDict):
     headers: list[tuple[str, str]]
 
 
-class WebSocketMessage(TypedDict):
-    exchange: int
-    step: Literal["message"]
-    isText: bool
-
-
 class ExchangeState(TypedDict):
     exchange: int
-    step: Literal["writable", "stalled", "broken", "closed"]
+    step: Literal["readable", "writable", "stalled", "broken", "closed"]
 
 
-Step = HttpRequest | HttpResponse | WebSocketMessage | ExchangeState
+Step = HttpRequest | HttpResponse | ExchangeState

@@ -11,7 +11,7 @@ import time
 from collections.abc import Hashable
 from typing import TYPE_CHECKING
 
-from ._batch import Batch, Message
+from ._batch import Batch
 from ._codec import Frame
 from ._node import Node
 from ._runtime import TICK_SECONDS
@@ -126,9 +126,9 @@ class Writes:
             deliveries += frame.is_delivery
         return self._share(frames, Batch(messages, charged, deliveries))
 
-    def forwarded_batch_of(self, messages: tuple[Message, ...]) -> Batch:
+    def forwarded_batch_of(self, frames: bytes) -> Batch:
         """The owner of the session has charged and counted these."""
-        return self._batches.get(messages) or self._share(messages, Batch(messages))
+        return self._batches.get(frames) or self._share(frames, Batch(frames))
 
     def _share(self, key: Hashable, batch: Batch) -> Batch:
         if len(self._batches) >= SHARED_BATCHES:

@@ -24,18 +24,19 @@ SECRET = "5f" * 32
 needs_rust = pytest.mark.skipif("RETURNS" not in os.environ, reason="the Rust example `returns` in RETURNS")
 
 
-def start_servers(*names, **variables):
+def start_servers(*names, others=0, **variables):
+    """`others` is the number of running servers that these will find."""
     first = free_port(len(names))
     env = {"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": f"127.0.0.1:{first}-{first + len(names) - 1}", "ROOMS": 1, "PAUSE_US": 10**6}
     env |= {"ROOMCAST_HTTP": "127.0.0.1:0", "ROOMCAST_ADMIN": "127.0.0.1:0", **variables}
     servers = [
-        Process(*SERVERS[name][1], env={**env, "ROOMCAST_ID": SERVERS[name][0], "ROOMCAST_LISTEN": f"127.0.0.1:{first + number}"})
+        Process(*SERVERS[name][1], env={"ROOMCAST_ID": SERVERS[name][0], "ROOMCAST_LISTEN": f"127.0.0.1:{first + number}", **env})
         for number, name in enumerate(names)
     ]
     for server in servers:
         server.wait_for("ready http=")
         server.address, server.admin = re.search(r"ready http=(\S+) admin=(\S+)", server.output).groups()
-    until(lambda: all(metrics(server).count('state="up"} 1') == len(names) - 1 for server in servers))
+    until(lambda: all(metrics(server).count('state="up"} 1') == len(names) - 1 + others for server in servers))
     return servers
 
 

@@ -49,6 +49,8 @@ pub(crate) enum Extension {
     FailureDomain = 17,
     /// The server [flushes](crate::engine::forwarding::flush) a session whose WebSocket another server is about to end.
     SessionFlush = 18,
+    /// A forwarding connection between two such servers has one stream after its handshake, which is a [trunk](crate::quic::trunk).
+    Trunk = 19,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -102,6 +104,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::Witness, b""),
         (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
         (Extension::SessionFlush, b""),
+        (Extension::Trunk, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

@@ -40,6 +40,7 @@ mod presence;
 #[cfg(test)]
 pub(crate) mod recorded;
 mod response;
+pub(crate) mod trunk;
 
 use bincode::config::Configuration;
 use bytes::{BufMut, Bytes};

@@ -28,7 +28,11 @@ class ServerTable {
         number: true,
         cell: (server) => [
           number(server.clients),
-          count(server.rooms, "room") + (server.metrics || !isRunning(server) ? "" : ", last known"),
+          count(server.rooms, "room") +
+            (server.metrics || !isRunning(server) ? "" : ", last known") +
+            (server.metrics?.forwarded_clients
+              ? `, forwards ${number(server.metrics.forwarded_clients)}`
+              : ""),
         ],
       },
       metricColumn("Out / in", (metrics) => [

@@ -67,7 +67,7 @@ function showTiles({ servers, links, outcomes, now }) {
       linkNote || "in the cluster",
       down > 0,
     ],
-    ["Clients", number(clientsOf(reachable)), coverage || "on all servers"],
+    ["Clients", number(clientsOf(reachable)), coverage || forwardedNote(reachable) || "on all servers"],
     ["Rooms", number(sum(reachable.map((server) => server.rooms))), coverage || "sum over servers"],
     [
       "Backlog",
@@ -95,3 +95,15 @@ function showTiles({ servers, links, outcomes, now }) {
 /** @param {number} rate */
 const compact = (rate) =>
   rate < 1000 ? perSecond(rate) : rate.toLocaleString("en", { notation: "compact" });
+
+/**
+ * Servers before 0.7.0 do not report their forwarded clients.
+ *
+ * @param {Server[]} servers
+ * @returns {string}
+ */
+function forwardedNote(servers) {
+  const counts = servers.map((server) => server.metrics?.forwarded_clients);
+  const known = sum(counts.map((forwarded) => forwarded ?? 0));
+  return known ? `${counts.includes(undefined) ? "at least " : ""}${number(known)} forwarded` : "";
+}

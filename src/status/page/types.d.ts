@@ -61,6 +61,7 @@ interface ServerReport {
 }
 
 interface ServerMetrics {
+  forwarded_clients?: number;
   uptime_ms: number;
   emits_per_second: number;
   delivered_per_second: number;

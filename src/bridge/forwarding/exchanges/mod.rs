@@ -1,7 +1,11 @@
 //! Forwarding for a binding that has no access to its web server's sockets. HTTP and WebSocket end here on both servers, so the binding
 //! sees only requests, responses and WebSocket messages.
 //!
-//! Each forwarded request is an *exchange* with a number. Both directions of a WebSocket have credit-based flow control.
+//! Each forwarded request is an *exchange* with a number. The messages of a WebSocket pass to and from the binding in batches of
+//! [`frames`], with flow control in both directions.
+
+mod frames;
+mod mailbox;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,13 +25,14 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error as FrameError, Message as Frame};
 
+use self::mailbox::Mailbox;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::messages::{Message, Step};
@@ -41,8 +46,8 @@ use crate::node::connections::catch_up::{CatchUp, PERIOD};
 use crate::node::connections::hang_up::hang_up_timeout;
 
 /// How much of a WebSocket's data may wait for the binding, and as much for the other server. One message may be larger.
-const WINDOW_BYTES: u32 = 64 << 10;
-/// What a message takes of the window beside its data.
+const WINDOW_BYTES: usize = 64 << 10;
+/// What a batch from the binding takes of the window beside its data.
 const OVERHEAD_BYTES: usize = 256;
 /// The limit for a response or a message to a client, which its owner has already held in memory.
 const MAX_DOWNLOAD_BYTES: usize = 1 << 30;
@@ -76,7 +81,7 @@ pub struct Exchanges {
 
 enum FromBinding {
     Response(u16, Headers, Bytes),
-    Message(Frame),
+    Frames(Bytes),
     Written,
 }
 
@@ -86,7 +91,7 @@ struct Handle {
 }
 
 struct Windows {
-    to_binding: Semaphore,
+    to_binding: Mailbox,
     unsent_bytes: AtomicUsize,
     /// Notified by [`Exchanges::hang_up`].
     hang_up: Notify,
@@ -150,7 +155,7 @@ impl Exchanges {
                 }
             };
             let response = tokio::select! {
-                response = forwarder.forward(owner, id, from.client, request) => response,
+                response = Box::pin(forwarder.forward(owner, id, from.client, request)) => response,
                 () = abandoned => return,
             };
             drop(forwarder);
@@ -163,7 +168,7 @@ impl Exchanges {
                 Step::Response { status: response.status().as_u16(), headers: listed(response.headers()) };
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 exchange.tell(head, &[]);
-                exchange.relay(inbox, hyper::upgrade::on(&mut response), Role::Client).await;
+                exchange.relay(inbox, hyper::upgrade::on(response), Role::Client).await;
                 return;
             }
             let receipt = Receipt::take(&mut response);
@@ -193,20 +198,24 @@ impl Exchanges {
         }
     }
 
-    /// Sends a WebSocket message. If it returns false, the binding must wait for the step `writable` or `closed` before the next one.
-    pub fn send(&self, number: u64, message: impl Into<Frame>) -> bool {
-        let frame = message.into();
+    /// Sends WebSocket messages. If it returns false, the binding must wait for the step `writable` or `closed` before the next ones.
+    pub fn send(&self, number: u64, frames: Bytes) -> bool {
         let open = self.open.lock();
         let Some(handle) = open.get(&number) else { return false };
-        let bytes = frame.len() + OVERHEAD_BYTES;
+        let bytes = frames.len() + OVERHEAD_BYTES;
         let unsent = handle.windows.unsent_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
-        handle.sender.send(FromBinding::Message(frame)).is_ok() && unsent < WINDOW_BYTES as usize
+        handle.sender.send(FromBinding::Frames(frames)).is_ok() && unsent < WINDOW_BYTES
     }
 
-    /// The binding has passed on a WebSocket message of this length.
-    pub fn credit(&self, number: u64, bytes: usize) {
-        if let Some(handle) = self.open.lock().get(&number) {
-            handle.windows.to_binding.add_permits(permits(bytes) as usize);
+    /// Takes all waiting WebSocket messages, after the step `readable`. The binding must then call [`resume`](Self::resume).
+    pub fn receive(&self, number: u64) -> Vec<u8> {
+        self.open.lock().get(&number).map(|handle| handle.windows.to_binding.take()).unwrap_or_default()
+    }
+
+    /// The binding has passed on the messages that it took.
+    pub fn resume(&self, number: u64) {
+        if self.open.lock().get(&number).is_some_and(|handle| handle.windows.to_binding.resume()) {
+            self.queue.put(&Message::Exchange { exchange: number, step: Step::Readable }, &[]);
         }
     }
 
@@ -228,7 +237,7 @@ impl Exchanges {
         let number = self.last.fetch_add(1, Ordering::Relaxed);
         let (sender, inbox) = mpsc::unbounded_channel();
         let windows = Arc::new(Windows {
-            to_binding: Semaphore::new(WINDOW_BYTES as usize),
+            to_binding: Mailbox::default(),
             unsent_bytes: AtomicUsize::new(0),
             hang_up: Notify::new(),
         });
@@ -298,9 +307,12 @@ impl Exchange {
         } else {
             MAX_DOWNLOAD_BYTES
         });
-        // The default read buffer has 128 KiB, and is zeroed before each read.
-        let config =
-            WebSocketConfig::default().read_buffer_size(4096).max_message_size(limit).max_frame_size(limit);
+        // By default, each connection would retain 128 KiB in each direction.
+        let config = WebSocketConfig::default()
+            .read_buffer_size(4096)
+            .write_buffer_size(4096)
+            .max_message_size(limit)
+            .max_frame_size(limit);
         let (mut sink, mut source) =
             WebSocketStream::from_raw_socket(TokioIo::new(connection), role, Some(config)).await.split();
         let received_bytes = AtomicUsize::new(0);
@@ -318,23 +330,30 @@ impl Exchange {
                 {
                     flush.end();
                 }
-                if (frame.is_text() || frame.is_binary()) && self.reserve(permits(frame.len())).await? {
+                if frame.is_text() || frame.is_binary() {
+                    self.wait_for_binding(WINDOW_BYTES - 1).await?;
                     received_bytes.fetch_add(frame.len(), Ordering::Relaxed);
-                    self.tell(Step::Message { is_text: frame.is_text() }, &frame.into_data());
+                    if self.windows.to_binding.push(frame) {
+                        self.tell(Step::Readable, &[]);
+                    }
                 }
             };
-            self.reserve(WINDOW_BYTES).await?;
+            self.wait_for_binding(0).await?;
             is_broken.then(|| self.tell(Step::Broken, &[]))
         };
         let send = async {
-            while let Some(FromBinding::Message(frame)) = inbox.recv().await {
-                let bytes = frame.len() + OVERHEAD_BYTES;
-                let write =
-                    async { if inbox.is_empty() { sink.send(frame).await } else { sink.feed(frame).await } };
+            while let Some(FromBinding::Frames(frames)) = inbox.recv().await {
+                let bytes = frames.len() + OVERHEAD_BYTES;
+                let write = async {
+                    for frame in frames::split(frames) {
+                        sink.feed(frame).await?;
+                    }
+                    if inbox.is_empty() { sink.flush().await } else { Ok(()) }
+                };
                 // After an error, the other direction ends too, once it has passed on the last messages.
                 let _ = timeout(STALL_TIME, write).await.ok()?;
                 let unsent = self.windows.unsent_bytes.fetch_sub(bytes, Ordering::AcqRel);
-                if (unsent - bytes + 1..=unsent).contains(&(WINDOW_BYTES as usize)) {
+                if (unsent - bytes + 1..=unsent).contains(&WINDOW_BYTES) {
                     self.tell(Step::Writable, &[]);
                 }
             }
@@ -368,38 +387,40 @@ impl Exchange {
         received_bytes.store(0, Ordering::Relaxed);
         loop {
             sleep(PERIOD).await;
-            let is_blocked = self.windows.to_binding.available_permits() < WINDOW_BYTES as usize / 2;
+            let is_blocked = self.windows.to_binding.bytes() > WINDOW_BYTES / 2;
             let awaits_owner = self.flush.as_ref().is_some_and(|(flush, _)| flush.is_pending());
             if catch_up.is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked || awaits_owner) {
                 break;
             }
         }
-        self.all.end(self.number);
         // The owner may take long to close its side.
-        self.tell(Step::Closed, &[]);
+        self.close();
         std::future::pending().await
     }
 
-    /// Waits for credit from the binding. Returns false if it has ended the exchange, and `None` if it stalls.
-    async fn reserve(&self, bytes: u32) -> Option<bool> {
-        let Ok(credit) = timeout(STALL_TIME, self.windows.to_binding.acquire_many(bytes)).await else {
-            count_stalled(&self.all.router);
-            self.tell(Step::Stalled, &[]);
-            return None;
-        };
-        Some(credit.map(|credit| credit.forget()).is_ok())
+    /// Waits until the binding has at most `bytes` to pass on, or has ended the exchange. Returns `None` if it stalls.
+    async fn wait_for_binding(&self, bytes: usize) -> Option<()> {
+        let mailbox = &self.windows.to_binding;
+        while mailbox.bytes() > bytes {
+            if timeout(STALL_TIME, mailbox.shrunk.notified()).await.is_err() {
+                count_stalled(&self.all.router);
+                self.tell(Step::Stalled, &[]);
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    fn close(&self) {
+        self.all.end(self.number);
+        self.tell(Step::Closed, &self.windows.to_binding.take());
     }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        self.all.end(self.number);
-        self.tell(Step::Closed, &[]);
+        self.close();
     }
-}
-
-fn permits(bytes: usize) -> u32 {
-    (bytes + OVERHEAD_BYTES).min(WINDOW_BYTES as usize) as u32
 }
 
 /// Leaves out the headers that are not valid in HTTP/1.1.

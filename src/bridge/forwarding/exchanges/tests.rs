@@ -13,7 +13,7 @@ const MAX_UPLOAD_BYTES: usize = 16 << 10;
 /// The number of the first exchange.
 const FIRST: u64 = 0;
 /// Four such messages fill a window.
-const QUARTER_BYTES: usize = WINDOW_BYTES as usize / 4 - OVERHEAD_BYTES;
+const QUARTER_BYTES: usize = WINDOW_BYTES / 4 - 4;
 
 #[tokio::test(start_paused = true)]
 async fn a_response_reaches_the_other_server_without_invalid_headers() {
@@ -49,18 +49,20 @@ async fn an_abandoned_request_is_closed() {
     assert_eq!(steps(&owner).await, ["request"]);
     drop(stream);
     assert_eq!(steps(&owner).await, ["closed"]);
-    assert!(!owner.send(FIRST, "late"));
+    assert!(!owner.send(FIRST, framed(b"late".into())));
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_wait_for_credit_and_a_binding_without_any_is_stalled() {
+async fn a_binding_takes_a_window_of_messages_at_a_time_or_is_stalled() {
     let (owner, mut websocket) = upgrade().await;
-    for _ in 0..6 {
+    for _ in 0..9 {
         websocket.send(Frame::binary(vec![0; QUARTER_BYTES])).await.unwrap();
     }
-    assert_eq!(steps(&owner).await, ["message"; 4]);
-    owner.credit(FIRST, QUARTER_BYTES);
-    assert_eq!(steps(&owner).await, ["message"]);
+    assert_eq!(steps(&owner).await, ["readable"]);
+    assert!(owner.receive(FIRST) == framed(vec![0; QUARTER_BYTES]).repeat(4));
+    assert!(steps(&owner).await.is_empty() && owner.receive(FIRST).is_empty());
+    owner.resume(FIRST);
+    assert_eq!(steps(&owner).await, ["readable"]);
     sleep(STALL_TIME).await;
     assert_eq!(steps(&owner).await, ["stalled", "closed"]);
 }
@@ -68,12 +70,12 @@ async fn messages_wait_for_credit_and_a_binding_without_any_is_stalled() {
 #[tokio::test(start_paused = true)]
 async fn a_full_window_becomes_writable_and_an_end_follows_the_last_message() {
     let (owner, mut websocket) = upgrade().await;
-    let has_room = [1, 2, 3, 4].map(|byte| owner.send(FIRST, vec![byte; QUARTER_BYTES]));
+    let has_room = [1, 2, 3, 4].map(|byte| owner.send(FIRST, framed(vec![byte; QUARTER_BYTES])));
     assert_eq!(has_room, [true, true, true, false]);
     assert_eq!(steps(&owner).await, ["writable"]);
-    owner.send(FIRST, vec![5]);
+    owner.send(FIRST, [framed(vec![5]), framed(vec![6])].concat().into());
     owner.end(FIRST);
-    for byte in 1..=5 {
+    for byte in 1..=6 {
         assert_eq!(websocket.next().await.unwrap().unwrap().into_data()[0], byte);
     }
     assert!(websocket.next().await.unwrap().is_err(), "no close frame");
@@ -100,6 +102,12 @@ async fn upgrade() -> (Arc<Exchanges>, WebSocketStream<DuplexStream>) {
     };
     let (handshake, ()) = tokio::join!(tokio_tungstenite::client_async("ws://owner/", stream), accept);
     (owner, handshake.unwrap().0)
+}
+
+fn framed(data: Vec<u8>) -> Bytes {
+    let mut frames = Vec::new();
+    frames::append(Frame::binary(data), &mut frames);
+    frames.into()
 }
 
 fn post(bytes: usize) -> Vec<u8> {

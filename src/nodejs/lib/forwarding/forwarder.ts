@@ -3,7 +3,6 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
-import type { Duplex } from "node:stream";
 import { CONFIRM_MS } from "../shutdown/hang-up";
 import type { NodeSocket } from "../internals/types";
 import type { NativeDetour, NativeNode } from "../native";
@@ -192,9 +191,11 @@ export class Forwarder {
     socket.setTimeout?.(0);
     socket.setNoDelay?.();
     const early: Buffer = socket.read() ?? Buffer.alloc(0);
-    const upstream: Duplex | undefined = platform.hasDescriptors
-      ? connectDescriptor(socket, native, early, leave)
-      : this.pipes.open((number) => this.native.connectPipe(native, number, early));
+    const handle = findHandle(socket);
+    if (handle) {
+      return handOver(socket, handle, () => native.connect(handle.fd, early), leave);
+    }
+    const upstream = this.pipes.open((number) => this.native.connectPipe(native, number, early));
     if (!upstream) {
       return;
     }
@@ -227,28 +228,22 @@ function claim(socket: Connection): void {
   }
 }
 
-/** Hands a client connection to the engine. If the engine cannot take it over, returns a socket for its data. */
-function connectDescriptor(
+/** Hands a client connection to the engine. To the HTTP server and the application, the socket stays open as long as the WebSocket. */
+function handOver(
   socket: Connection,
-  native: NativeDetour,
-  early: Buffer,
+  handle: { close(): void },
+  connect: () => void,
   leave: () => void,
-): Socket | undefined {
-  const handle = findHandle(socket);
-  let upstreamFd: number | null;
+): void {
   try {
-    upstreamFd = native.connect(handle?.fd, early);
+    connect();
   } catch {
     // This process has too many open files. The engine reports the request as failed.
-    return undefined;
+    return;
   }
-  if (handle) {
-    // The engine now owns the connection. To the HTTP server and the application, the socket stays open as long as the WebSocket.
-    handle.close();
-    // Node.js calls `_final` when the application ends the socket.
-    Object.assign(socket, { _handle: null, _final: leave });
-  }
-  return upstreamFd === null ? undefined : openSocket(upstreamFd);
+  handle.close();
+  // Node.js calls `_final` when the application ends the socket.
+  Object.assign(socket, { _handle: null, _final: leave });
 }
 
 /** Ends the connection of a client once it has stopped reading. */
@@ -267,12 +262,6 @@ export function endWhenIdle(socket: Connection): void {
  */
 function findHandle(socket: any): { fd: number; close(): void } | undefined {
   const { _handle: handle, encrypted, writableLength } = socket;
-  // In Deno, `fd` is another number.
-  const isPlain =
-    socket instanceof Socket && !encrypted && writableLength === 0 && !("deno" in process.versions);
+  const isPlain = socket instanceof Socket && !encrypted && writableLength === 0 && platform.hasDescriptors;
   return isPlain && handle?.fd >= 0 ? handle : undefined;
-}
-
-export function openSocket(fd: number): Socket {
-  return new Socket({ fd, readable: true, writable: true });
 }

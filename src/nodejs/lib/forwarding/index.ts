@@ -3,16 +3,15 @@
 // forwarded, and `forwarder.ts` sends them.
 
 import { type IncomingMessage, type Server, createServer } from "node:http";
-import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import type { Engine, Server as SocketIoServer } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeNode, NativePipeListener } from "../native";
 import { NOOP } from "../shutdown/hang-up";
 import { type Handlers, sessionId } from "./engine-io";
-import { Forwarder, openSocket } from "./forwarder";
+import { Forwarder } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
-import { type PipeSocket, Pipes, platform } from "./pipes";
+import { type PipeSocket, Pipes } from "./pipes";
 import { warnSticky } from "./sticky-warning";
 
 export { forwardsOf, endUpgrades } from "./interceptor";
@@ -88,12 +87,7 @@ export class AnyServer implements InterceptorHost {
   }
 
   /** Accepts a connection that another server forwards, with the address of the client. */
-  accept(fd: number, remoteAddress: string, remotePort: number): void {
-    this.serve(openSocket(fd), remoteAddress, remotePort);
-  }
-
-  /** Like `accept`, for a connection that waits in the engine. */
-  acceptPipe(connection: number, remoteAddress: string, remotePort: number): void {
+  accept(connection: number, remoteAddress: string, remotePort: number): void {
     const socket = this.pipes.open((number) => this.pipeListener?.accept(connection, number));
     if (socket) {
       this.serve(socket, remoteAddress, remotePort);
@@ -134,20 +128,12 @@ export class AnyServer implements InterceptorHost {
     }
   }
 
-  private serve(socket: Socket | PipeSocket, remoteAddress: string, remotePort: number): void {
+  private serve(socket: PipeSocket, remoteAddress: string, remotePort: number): void {
     const client = { remoteAddress, remotePort, remoteFamily: remoteAddress.includes(":") ? "IPv6" : "IPv4" };
     Object.entries(client).forEach(([name, value]) => Object.defineProperty(socket, name, { value }));
     // The other server pools this connection for its next request. While idle, it does not keep this process alive.
     socket.unref();
     this.server.emit("connection", socket);
-  }
-
-  private listen(): void {
-    if (platform.hasDescriptors) {
-      this.native.takeRequests();
-    } else {
-      this.pipeListener = this.native.listenWithPipes();
-    }
   }
 
   private findHandlers(req: IncomingMessage): Handlers {
@@ -178,7 +164,7 @@ export class AnyServer implements InterceptorHost {
       warnSticky(engine, "upgrades to WebTransport");
     }
     if (!this.fallback) {
-      this.listen();
+      this.pipeListener = this.native.listenWithPipes();
     }
     this.fallback = interceptors.get(engine) ?? new EngineIoInterceptor(engine, this, httpServer);
     this.fallback.anyServer = this;

@@ -1,18 +1,23 @@
-// Forwarded connections without socket descriptors: streams over in-memory pipes to the engine. `bridge/forwarding/pipes.rs` is the other half.
+// Forwarded connections as sockets without a descriptor, over in-memory pipes to the engine. `bridge/forwarding/pipes.rs` is the other half.
 
-import { Duplex } from "node:stream";
+import { Socket } from "node:net";
 import type { NativePipe } from "../native";
 import { clearInterval, setImmediate, setInterval } from "../timers";
 
-/** On Windows, Node.js neither opens the descriptor of a socket nor reveals one. Tests turn `hasDescriptors` off to use pipes elsewhere. */
-export const platform = { hasDescriptors: process.platform !== "win32" };
+/** Whether the engine can take over a client's socket. On Windows and in Deno, its descriptor is hidden. Tests turn this off. */
+export const platform = { hasDescriptors: process.platform !== "win32" && !("deno" in process.versions) };
 
 export type Readiness = "readable" | "writable";
 
-/** The memory for all reads. It holds the whole buffer of a pipe. */
+/** The memory for all reads. */
 const memory = Buffer.alloc(64 << 10);
 /** The interval of the timer that only keeps the process alive, in milliseconds. */
 const KEEP_ALIVE_MS = 3_600_000;
+
+interface Chunk {
+  chunk: Buffer | string;
+  encoding: BufferEncoding;
+}
 
 /** What a socket reports to its node. */
 interface PipeHost {
@@ -76,15 +81,41 @@ export class Pipes {
   }
 }
 
-/** A pipe as a stream with backpressure. Like a `net.Socket`, it ends its own direction at EOF. */
-export class PipeSocket extends Duplex {
+/** A pipe as a `net.Socket`, which applications expect in a request. It has backpressure, and ends its own direction at EOF. */
+export class PipeSocket extends Socket {
+  /** Restarts the timer of `setTimeout`. */
+  declare private readonly _unrefTimer?: () => void;
+  private readBytes = 0;
+  private writtenBytes = 0;
   /** Whether the pipe may be read: at first, and once after each signal. */
   private isPipeReadable = true;
   /** Whether the stream waits for data. */
   private wantsData = false;
   /** The rest of a write that waits for room in the pipe. */
-  private unwritten: { data: Buffer; done: () => void } | undefined;
+  private unwritten: { buffers: Buffer[]; done: () => void } | undefined;
   private isReferenced = true;
+
+  static {
+    // `net.Socket` reads these from its handle.
+    Object.defineProperties(this.prototype, {
+      pending: { value: false },
+      bytesRead: {
+        get(this: PipeSocket): number {
+          return this.readBytes;
+        },
+      },
+      bytesWritten: {
+        get(this: PipeSocket): number {
+          return this.writtenBytes;
+        },
+      },
+      bufferSize: {
+        get(this: PipeSocket): number {
+          return this.writableLength;
+        },
+      },
+    });
+  }
 
   constructor(
     private readonly native: NativePipe,
@@ -93,34 +124,28 @@ export class PipeSocket extends Duplex {
     super({ allowHalfOpen: false });
   }
 
-  ref(): this {
+  override ref(): this {
     this.isReferenced = true;
     this.reportActivity();
     return this;
   }
 
-  unref(): this {
+  override unref(): this {
     this.isReferenced = false;
     this.reportActivity();
     return this;
   }
 
-  /** Never times out: the engine ends a connection that stalls. */
-  setTimeout(): this {
-    return this;
-  }
-
-  setNoDelay(): this {
-    return this;
-  }
-
-  setKeepAlive(): this {
-    return this;
-  }
-
-  /** Empty, as for a Unix socket. */
-  address(): object {
-    return {};
+  /** Writes past the stream, which costs more than the write itself. Returns false, and writes nothing, unless the stream is idle. */
+  writeShared(data: Buffer): boolean {
+    if (this.writableLength > 0 || this.writableCorked > 0 || !this.writable) {
+      return false;
+    }
+    const rest = this.send(data);
+    if (rest) {
+      this.write(rest);
+    }
+    return true;
   }
 
   onReady(readiness: Readiness): void {
@@ -128,7 +153,7 @@ export class PipeSocket extends Duplex {
       this.isPipeReadable = true;
       this.readPipe();
     } else if (this.unwritten) {
-      this.writePipe(this.unwritten.data, this.unwritten.done);
+      this.writePipe(this.unwritten.buffers, this.unwritten.done);
     }
   }
 
@@ -138,8 +163,12 @@ export class PipeSocket extends Duplex {
     this.readPipe();
   }
 
-  override _write(chunk: Buffer, _encoding: string, done: () => void): void {
-    this.writePipe(chunk, done);
+  override _write(chunk: Buffer | string, encoding: BufferEncoding, done: () => void): void {
+    this.writePipe([toBuffer({ chunk, encoding })], done);
+  }
+
+  override _writev(chunks: Chunk[], done: () => void): void {
+    this.writePipe(chunks.map(toBuffer).reverse(), done);
   }
 
   override _final(done: () => void): void {
@@ -147,12 +176,12 @@ export class PipeSocket extends Duplex {
     done();
   }
 
-  override _destroy(error: Error | null, done: (error: Error | null) => void): void {
+  override _destroy(error: Error | null, done: (error?: Error | null) => void): void {
     this.native.close();
     this.host.forget();
     // A closed pipe discards the rest, which completes the write.
     this.onReady("writable");
-    done(error);
+    super._destroy(error, done);
   }
 
   private readPipe(): void {
@@ -165,6 +194,8 @@ export class PipeSocket extends Duplex {
       return;
     }
     this.wantsData = false;
+    this.readBytes += length ?? 0;
+    this._unrefTimer?.();
     if (length === null) {
       this.push(null);
       // So that `end` is emitted even if nothing consumes the stream.
@@ -175,13 +206,29 @@ export class PipeSocket extends Duplex {
     this.reportActivity();
   }
 
-  private writePipe(data: Buffer, done: () => void): void {
-    const length = this.native.write(data);
-    this.unwritten = length < data.length ? { data: data.subarray(length), done } : undefined;
+  /** The last buffer is written first. They are not joined, because a lagging client would then hold a copy of shared ones. */
+  private writePipe(buffers: Buffer[], done: () => void): void {
+    this.unwritten = undefined;
+    for (let buffer = buffers.pop(); buffer; buffer = buffers.pop()) {
+      const rest = this.send(buffer);
+      if (rest) {
+        buffers.push(rest);
+        this.unwritten = { buffers, done };
+        break;
+      }
+    }
     this.reportActivity();
     if (!this.unwritten) {
       done();
     }
+  }
+
+  /** Returns the part that does not fit. */
+  private send(data: Buffer): Buffer | undefined {
+    const length = this.native.write(data);
+    this.writtenBytes += length;
+    this._unrefTimer?.();
+    return length < data.length ? data.subarray(length) : undefined;
   }
 
   /** Like an OS socket, it keeps the process alive only while it waits to read or to write. */
@@ -190,4 +237,8 @@ export class PipeSocket extends Duplex {
       this.isReferenced && !this.destroyed && (this.wantsData || this.unwritten !== undefined),
     );
   }
+}
+
+function toBuffer({ chunk, encoding }: Chunk): Buffer {
+  return typeof chunk === "string" ? Buffer.from(chunk, encoding) : chunk;
 }
