@@ -351,6 +351,16 @@ def test_an_event_loop_without_requests_outlasts_its_disconnect_handlers(witness
     assert complaints(server) == []
 
 
+@pytest.mark.parametrize("name", slow("uvicorn", "hypercorn-embedded", "aiohttp", "tornado", "daphne"))
+def test_disconnect_handlers_finish_after_a_signal_that_arrives_during_an_event(witness, name):
+    server = start_joined(name, "handler", {"FAREWELL_SECONDS": 2})
+    [listener] = js_clients(witness.url)
+    [client] = js_clients(server.url, transports=["polling"])
+    client.emit("interrupt", signal.SIGINT)
+    server.wait()
+    until(lambda: listener.received("farewell") == [client.sid], lambda: listener.events)
+
+
 @pytest.mark.slow
 def test_the_on_shutdown_handlers_of_aiohttp_run_once_and_reach_its_clients():
     server = start("aiohttp", workers=1, env={"GOODBYE": 1})

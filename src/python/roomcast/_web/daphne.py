@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 from typing import Any
 
@@ -25,7 +26,11 @@ class Daphne(WebServer):
 
         # The reactor runs on until the result fires.
         def on_shutdown(server: Any) -> Any:
-            ending = asyncio.ensure_future(_end_connections(server, ports))
+            # A signal passes on the context that it has interrupted. In that of a request, the
+            # shutdown would count as a handler's, and not wait for the clients.
+            ending = contextvars.Context().run(
+                lambda: asyncio.ensure_future(_end_connections(server, ports))
+            )
             deferred = loaded("twisted.internet.defer", "Deferred").fromFuture(ending)
             return deferred.addBoth(lambda _: kill_all(server))
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import time
 
 import roomcast
@@ -24,6 +25,10 @@ def create(async_mode):
         if seconds := os.environ.get("FAREWELL_SECONDS"):
             await asyncio.sleep(float(seconds))
             await sio.emit("farewell", sid)
+
+    @sio.event
+    async def interrupt(_, number):
+        signal.raise_signal(number)
 
     @sio.event
     async def describe(sid):
