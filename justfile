@@ -60,7 +60,7 @@ test:
 test-integration:
     cluster-tests/scripts/test-integration.sh
 
-# Runs the slow tests in real time; `just test-slow python` for one of rust, nodejs and python.
+# Runs the slow tests in real time; `just test-slow python` for one of rust, nodejs, python and web.
 test-slow *LANGUAGES:
     cluster-tests/scripts/test-slow.sh "$@"
 

@@ -28,6 +28,9 @@ done
 PYTHON_RELEASES=("0_6_0=e4572fec" "0_5_0=236a18a" "0_4_0=1898295")
 RELEASES=("${PYTHON_RELEASES[@]}" "0_3_0=d7dbae1" "0_2_0=a758daa" "0_1_1=7396061" "0_1_0=82a755f")
 
+# The Python tests that go through all web servers. They take as long as all others, so the full run has a part for them.
+WEB_FILES=(test_{forwarding,proxies,shutdown,web_servers}.py)
+
 # A test runner handles Ctrl-C itself, and the shell would then go on with the next one.
 trap 'exit 130' INT
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `test-released-suites.sh [COMMIT|newest|all [node|python [FILE]...]]` runs a release's own tests against today's packages, unchanged and with the slow
 # ones. The default is the newest release, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
+# For Python, the FILE `web` stands for the tests of the web servers, and `others` for the rest without the mixed clusters.
 # Only `TEST_NIGHTLY=1` plays all seeds of the release, and its mixed clusters with still older ones.
 set -euo pipefail
 export ROOMCAST_SLOW=1
@@ -51,6 +52,11 @@ entries() {
 run_language() {
     local commit=$1 language=$2 files=() file
     shift 2
+    # shellcheck disable=SC2046 # One word for each file.
+    case $* in
+    web) set -- "${WEB_FILES[@]}" ;;
+    others) set -- $(printf '%s\n' "$TEST_TREE"/src/python/tests/test_*.py | grep -vFf <(printf '%s\n' "${WEB_FILES[@]}" test_mixed_releases.py)) ;;
+    esac
     for file; do
         if [ "$language" = node ]; then files+=("$(basename "$file" .test.mjs).test.mjs"); else files+=("$(basename "${file%%::*}")"); fi
     done

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# `test-slow.sh [rust|nodejs|python]...` runs the slow tests in real time, without the quick ones and without the mixed clusters of
-# `test-released.sh`. The default is all languages.
+# `test-slow.sh [rust|nodejs|python|web]...` runs the slow tests in real time, without the quick ones and without the mixed clusters of
+# `test-released.sh`. `web` has the tests of Python's web servers. The default is all four.
 set -euo pipefail
 export ROOMCAST_SLOW=1
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 
-[ $# -gt 0 ] || set -- rust nodejs python
+[ $# -gt 0 ] || set -- rust nodejs python web
 status=0
 for language; do
     case $language in
@@ -15,11 +15,13 @@ for language; do
         cargo test --workspace --no-fail-fast --test real_time --test sources -- --ignored --skip _0_ || status=1
         ;;
     nodejs) "$SCRIPTS/test-node.sh" --only-slow || status=1 ;;
-    python)
-        TEST_RELEASES='' "$SCRIPTS/test-python.sh" --numprocesses=3 --dist=loadfile -m slow --ignore=test_mixed_releases.py || status=1
+    python | web)
+        files=(--ignore=test_mixed_releases.py "${WEB_FILES[@]/#/--ignore=}")
+        [ "$language" = python ] || files=("${WEB_FILES[@]}")
+        TEST_RELEASES='' "$SCRIPTS/test-python.sh" --numprocesses=3 --dist=loadfile -m slow "${files[@]}" || status=1
         ;;
     *)
-        echo "there is no language $language; expected rust, nodejs or python" >&2
+        echo "there is no language $language; expected rust, nodejs, python or web" >&2
         exit 2
         ;;
     esac
