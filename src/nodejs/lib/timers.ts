@@ -1,6 +1,7 @@
 // The real timers. Test runners replace the global ones and discard their callbacks, which would stop a server for good: most of its work is
 // scheduled once, when a queue is no longer empty. The engine runs in real time in any case.
 
+import { Writable } from "node:stream";
 import timers from "node:timers";
 
 export { performance } from "node:perf_hooks";
@@ -15,6 +16,12 @@ export const setTimeout = real("setTimeout");
 export const clearTimeout = real("clearTimeout");
 export const setInterval = real("setInterval");
 export const clearInterval = real("clearInterval");
+
+/** Jest may have replaced it already, but only in its copy of `process`. A stream defers its callbacks with the original. */
+export const nextTick: (callback: () => void) => void =
+  "clock" in process.nextTick
+    ? (callback) => new Writable({ write: (_data, _encoding, done) => done() }).write("tick", callback)
+    : process.nextTick;
 
 /** Without `ref`, the wait does not keep the process running. */
 export function sleep(ms: number, { ref = true } = {}): Promise<void> {

@@ -11,9 +11,10 @@ import { Adapter } from "socket.io-adapter";
 import { Server as Oldest } from "socket.io-oldest";
 import { RecentJoins } from "../dist/joins.js";
 import { VOLATILE } from "../dist/serving.js";
+import { prepareHangUp } from "../dist/shutdown/hang-up.js";
 import { Activity } from "../dist/writes/activity.js";
 import { BATCH_BYTES } from "../dist/writes/batch.js";
-import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, streamOf } from "./batches.mjs";
+import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, readTogether, streamOf } from "./batches.mjs";
 import {
   listen,
   metrics,
@@ -64,6 +65,28 @@ async function metric(status, name) {
       .split("\n")
       .find((line) => line.startsWith(`roomcast_${name} `))
       ?.split(" ")[1],
+  );
+}
+
+/** Records the buffers that a stream is given past `ws`, which always passes a callback. */
+function directWrites(t, socket) {
+  const { mock } = t.mock.method(streamOf(socket), "write");
+  return () => mock.calls.map((call) => call.arguments).flatMap((args) => (args.length === 1 && args[0].includes("said") ? args : []));
+}
+
+async function startTlsRoom() {
+  // A pre-shared key needs no certificate.
+  const psk = Buffer.alloc(16, 1);
+  const tls = { ciphers: "PSK", maxVersion: "TLSv1.2" };
+  const server = await startServer([], { http: createServer({ ...tls, pskCallback: () => psk }) });
+  const agent = new Agent({
+    ...tls,
+    pskCallback: () => ({ psk, identity: "test" }),
+    checkServerIdentity: () => undefined,
+  });
+  return startRoom(
+    { ...server, url: server.url.replace("http", "https") },
+    { agent },
   );
 }
 
@@ -177,19 +200,7 @@ test("closing the transport or its WebSocket writes the held batch first", async
 });
 
 test("over TLS, a written batch drops no volatile message, and a stalled client gets none", async (t) => {
-  // A pre-shared key needs no certificate.
-  const psk = Buffer.alloc(16, 1);
-  const tls = { ciphers: "PSK", maxVersion: "TLSv1.2" };
-  const server = await startServer([], { http: createServer({ ...tls, pskCallback: () => psk }) });
-  const agent = new Agent({
-    ...tls,
-    pskCallback: () => ({ psk, identity: "test" }),
-    checkServerIdentity: () => undefined,
-  });
-  const { io, socket, got, warmUp } = await startRoom(
-    { ...server, url: server.url.replace("http", "https") },
-    { agent },
-  );
+  const { io, socket, got, warmUp } = await startTlsRoom();
   stopClock(t);
   await warmUp();
   await until("all is written", () => socket.conn.writeBuffer.length + streamOf(socket).writableLength === 0);
@@ -401,6 +412,200 @@ test("a replay client gets a ping within every 64 KiB of batches", async () => {
   await until("all have arrived", () => count === 300);
   assert.equal(paths.batched, 292 * MEMBERS);
   assert.ok(Math.max(...stretches) <= 64 << 10, String(stretches));
+});
+
+for (const [name, keepMissed] of [["plain", false], ["replay", true]]) {
+  test(`idle ${name} clients get the same buffer directly, from quiet and busy rooms`, async (t) => {
+    const server = await startServer([], { roomcast: { keepMissed } });
+    const { io, room, members, warmUp } = await startRoom(server, { auth: REPLAY_AUTH });
+    stopClock(t);
+    const writes = members.map(({ socket }) => directWrites(t, socket));
+    await nextTurn();
+    io.to("quiet").emit("said", "text");
+    await nextTick();
+    io.to("quiet").emit("said", Buffer.alloc(1));
+    await nextTick();
+    readTogether(range(2).map((number) => ({ nsp: io.sockets, rooms: ["quiet"], event: ["said", number] })));
+    await warmUp();
+    room.emit("said", "held");
+    // The end of the turn would race the positions of the replay.
+    server.node.writes.stopBatching();
+    for (const written of writes) {
+      assert.equal(written().length, 4);
+      written().forEach((buffer, index) => assert.equal(buffer, writes[0]()[index]));
+    }
+  });
+}
+
+test("without batchWrites, engine.io writes every broadcast", async (t) => {
+  const { room, socket, got } = await startRoom(await startServer([], { roomcast: { batchWrites: false } }));
+  const written = directWrites(t, socket);
+  room.emit("said", 0);
+  await receives(got, [0]);
+  assert.deepEqual(written(), []);
+});
+
+test("direct writes have the drain events, send callbacks and volatile drops of engine.io", async () => {
+  const play = async (batchWrites) => {
+    const { io, room, socket, got } = await startRoom(await startServer([], { roomcast: { batchWrites } }));
+    const { conn } = socket;
+    const log = [];
+    const note = (name) => () => log.push([name, conn.transport.writable, conn.writeBuffer.length]);
+    await nextTurn();
+    conn.on("drain", note("connection"));
+    conn.transport.on("drain", note("transport"));
+    io.engine.on("drain", (drained) => drained === conn && note("engine")());
+    for (const first of [0, 10]) {
+      // The second time, the stream does not take the write.
+      if (first > 0) streamOf(socket).cork();
+      room.volatile.emit("said", first);
+      room.volatile.emit("said", "dropped");
+      socket.volatile.emit("said", "dropped");
+      room.emit("said", first + 1);
+      const sent = new Promise((resolve) => conn.write(`2["said",${first + 2}]`, {}, () => resolve(note("callback")())));
+      note("emitted")();
+      await nextTick();
+      note("next tick")();
+      streamOf(socket).uncork();
+      await sent;
+    }
+    const events = [...log];
+    await receives(got, [0, 1, 2, 10, 11, 12]);
+    return events;
+  };
+  assert.deepEqual(await play(true), await play(false));
+});
+
+for (const [name, start] of [["TCP", startRoom], ["TLS", startTlsRoom]]) {
+  test(`over ${name}, held batches stay out of writeBuffer`, async (t) => {
+    const { room, socket, got, warmUp } = await start();
+    stopClock(t);
+    await warmUp();
+    await nextTurn();
+    await until("all is written", () => socket.conn.transport.writable && streamOf(socket).writableLength === 0);
+    for (const number of range(30)) {
+      room.emit("said", number, "x".repeat(1500));
+      assert.equal(socket.conn.writeBuffer.length, 0);
+      await nextTick();
+    }
+    await receives(got, range(30));
+  });
+
+  test(`over ${name}, a client that stops reading fills writeBuffer, and then gets all but the volatile messages`, async () => {
+    const { room, client, socket, got, members } = await start();
+    members.slice(1).forEach((member) => member.socket.join("others"));
+    const target = room.except("others");
+    const { ws } = client.io.engine.transport;
+    ws.pause();
+    let count = 0;
+    while (socket.conn.writeBuffer.length < 16) {
+      assert.ok(count < 10_000, "the kernel cannot have taken so much");
+      target.emit("said", count++, "x".repeat(10_000));
+      await nextTurn();
+    }
+    target.volatile.emit("said", "dropped");
+    target.emit("said", count++);
+    ws.resume();
+    await receives(got, range(count));
+  });
+}
+
+test("held batches that the stream does not take count toward the backlog limit", async (t) => {
+  const { node, room, members, warmUp } = await startRoom(await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }));
+  stopClock(t);
+  const status = node.serveStatus("127.0.0.1:0");
+  await warmUp();
+  members.forEach(({ socket }) => streamOf(socket).cork());
+  range(200).forEach(() => room.emit("said", "x".repeat(9000)));
+  await until("all are evicted", async () => (await metric(status, "slow_clients_total")) === MEMBERS);
+});
+
+test("a failed direct write is a transport error", async () => {
+  const { room, socket } = await startRoom();
+  await nextTurn();
+  const disconnected = once(socket, "disconnect");
+  streamOf(socket).destroy();
+  room.emit("said");
+  assert.equal((await disconnected)[0], "transport error");
+});
+
+test("a held batch precedes any other packet, also if the application removes listeners", async (t) => {
+  const { room, members, warmUp } = await startRoom();
+  stopClock(t);
+  await warmUp();
+  room.emit("said", 0);
+  const [direct, raw, removed, replaced] = members.map(({ socket }) => socket);
+  removed.conn.removeAllListeners("packetCreate");
+  const created = t.mock.fn();
+  replaced.conn.removeAllListeners("packetCreate").on("packetCreate", created);
+  room.emit("said", 1);
+  assert.equal(created.mock.callCount(), 1);
+  raw.conn.send('2["said",2]');
+  [direct, removed, replaced].forEach((socket) => socket.emit("said", 2));
+  room.emit("said", 3);
+  for (const { got } of members) await receives(got, range(4));
+});
+
+test("a hang-up by the transport writes the held batch first", async (t) => {
+  const { room, client, socket, got, warmUp } = await startRoom();
+  stopClock(t);
+  const written = directWrites(t, socket);
+  await warmUp();
+  room.emit("said", "last");
+  prepareHangUp(socket.conn);
+  socket.conn.onClose("transport close");
+  assert.equal(written().length, 1);
+  await until("the client has gone", () => client.disconnected);
+  assert.deepEqual(got, [["last"]]);
+});
+
+test("a stream with writeShared gets buffers through it, until it refuses one", async (t) => {
+  const { room, socket, got, warmUp } = await startRoom();
+  stopClock(t);
+  const stream = streamOf(socket);
+  const write = stream.write.bind(stream);
+  const written = directWrites(t, socket);
+  stream.writeShared = (data) => {
+    const isTaken = !data.includes('"said",2');
+    if (isTaken) write(data);
+    return isTaken;
+  };
+  room.emit("said", 0);
+  await warmUp();
+  [1, 2, 3].forEach((number) => room.emit("said", number, "x".repeat(1500)));
+  await receives(got, range(4));
+  assert.equal(written().length, 2);
+});
+
+test("observers and wrappers of ws see the broadcasts of a quiet room", async (t) => {
+  const { room, members } = await startRoom();
+  await nextTurn();
+  const conns = members.map(({ socket }) => socket.conn);
+  const created = t.mock.fn();
+  conns[0].on("packetCreate", created);
+  const spies = [
+    created,
+    t.mock.method(conns[1], "write"),
+    t.mock.method(conns[2].transport.socket, "send"),
+    t.mock.method(conns[3].transport.socket._sender, "sendFrame"),
+  ];
+  room.emit("said", 0, Buffer.alloc(1));
+  spies.forEach(({ mock }, index) => assert.ok(mock.callCount() > 0, `observer ${index}`));
+  for (const { got } of members) await receives(got, [0]);
+});
+
+test("a fake process.nextTick leaves no transport busy", async (t) => {
+  const { io, socket, got } = await startRoom();
+  const stream = streamOf(socket);
+  const shared = [];
+  stream.writeShared = (data) => shared.push(data) > 0;
+  await nextTurn();
+  const { mock } = t.mock.method(process, "nextTick", () => {});
+  io.local.to(socket.id).emit("said", 0);
+  mock.restore();
+  stream.write(shared[0]);
+  socket.emit("said", 1);
+  await receives(got, [0, 1]);
 });
 
 test("the candidates for a late join include every one, in rooms of any size", () => {

@@ -2,7 +2,7 @@
 // unknown counts as an observer, which only costs speed.
 
 import type { Packet } from "../writes/batch";
-import type { Client, Connection } from "./types";
+import type { Client, Connection, Stream } from "./types";
 
 const OPEN = 1;
 const PRE_ENCODED: Packet = { type: "message", options: { wsPreEncodedFrame: [] } };
@@ -18,6 +18,8 @@ const isOriginalWrite = recognizer("this.sendPacket(");
 const isOriginalSendPacket = recognizer("this.packetsFn.push(");
 const isOriginalFlush = recognizer("this.sentCallbackFn.push");
 const isOriginalSend = recognizer("this._canSendPreEncodedFrame(");
+const isOriginalSendFrame = recognizer("this._socket.write(");
+export const isOriginalWebSocketSend = recognizer("this._sender.send(");
 
 /** Declares that one more `flush` listener of an engine.io server accepts batches. */
 export function allowFlushListener(engine: object): void {
@@ -30,12 +32,18 @@ export function takesFrames(conn: Connection): boolean {
   return (
     transport._canSendPreEncodedFrame?.(PRE_ENCODED) === true &&
     transport.socket?._sender?._socket !== undefined &&
-    (!transport.socket._socket?.encrypted || transport._onSentLast !== undefined) &&
     transport.supportsBinary === true &&
     conn.protocol === 4 &&
     conn.readyState === "open" &&
     isWebSocketOpen(conn)
   );
+}
+
+/** The stream of a connection that takes frames, if it is idle, and `ws` would only pass them on. */
+export function directStreamOf(conn: Connection): Stream | undefined {
+  const { writable, socket } = conn.transport;
+  const isIdle = writable && conn.writeBuffer.length === 0 && isWebSocketOpen(conn);
+  return isIdle && isOriginalSendFrame(socket?._sender?.sendFrame) ? socket?._sender?._socket : undefined;
 }
 
 export function isWebSocketOpen({ transport }: Connection): boolean {

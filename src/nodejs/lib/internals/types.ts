@@ -93,13 +93,13 @@ export interface Private {
     socket?: WebSocket;
     send?(packets: unknown[]): void;
     doClose?(onClosed?: () => void): void;
-    /** Since engine.io 6.6, which also has the event `ready`. */
-    _onSentLast?: unknown;
+    /** Completes a write. Since engine.io 6.6, which also has the event `ready`. */
+    _onSentLast?(): void;
     _canSendPreEncodedFrame?(packet: Packet): boolean;
   };
   WebSocket: {
     _socket?: Stream | null;
-    _sender?: { _socket?: Stream };
+    _sender?: { _socket?: Stream; sendFrame?: unknown };
   };
 }
 
@@ -222,11 +222,15 @@ export interface AcceptedWebSocket {
 
 // The private members of Node.js are not checked. Deno and Bun lack some of them, so each use has a fallback.
 
-/** The TCP or TLS connection of a WebSocket. */
+/** The TCP or TLS connection of a WebSocket, or the stream of a forwarded one. */
 export interface Stream extends NodeSocket {
   encrypted?: boolean;
+  writable: boolean;
   writableLength?: number;
   writableCorked?: number;
+  write(data: Buffer): unknown;
+  /** Takes all of a buffer that other clients get too, in order and without a callback. Returns false if it has taken nothing. */
+  writeShared?(data: Buffer): boolean;
   cork?(): void;
   uncork(): void;
   end?(): unknown;

@@ -10,7 +10,7 @@ const SUSTAINED_BURSTS = 2;
 /** In a long turn, a local broadcast ends a hold of this age. It must far exceed the time to write to all members, or each write causes the next. */
 const HOLD_MS = 1000;
 
-/** A broadcast goes as ordinary packets, as a batch that is written at once, or as one that waits for the end of the turn. */
+/** A broadcast goes by itself, as a batch that is written at once, or as one that waits for the end of the turn. */
 export type Pace = "single" | "prompt" | "held";
 
 export class Activity {

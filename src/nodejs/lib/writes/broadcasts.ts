@@ -1,7 +1,7 @@
-// Delivers the broadcasts of one namespace to its local clients: in batches if the room is busy, and otherwise through Socket.IO.
+// Delivers the broadcasts of one namespace to its local clients: in batches if the room is busy, and otherwise one by one.
 
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
-import { isOriginalApply, isOriginalBroadcast, isOriginalExcept } from "../internals/batching";
+import { isOriginalApply, isOriginalBroadcast, isOriginalExcept, isOriginalWebSocketSend } from "../internals/batching";
 import type { Socket } from "../internals/types";
 import { performance } from "../timers";
 import { Activity, type Pace } from "./activity";
@@ -37,7 +37,7 @@ interface PacketOptions {
 interface Encoded {
   parts: Part[];
   options: PacketOptions;
-  /** Missing if it cannot be batched. */
+  /** Missing if it has to go as ordinary packets. */
   message: Message | undefined;
 }
 
@@ -105,10 +105,10 @@ export class Broadcasts {
     const { run } = writes;
     const busy = this.choosePath(opts);
     if (!busy) {
-      return this.from("local", () => Adapter.prototype.broadcast.call(this.adapter, packet, opts));
+      return this.from("local", () => this.sendSingle(packet, opts));
     }
     packet.nsp = this.adapter.nsp.name;
-    const encoded = this.encode(packet, opts, busy);
+    const encoded = this.encode(packet, opts);
     const { message } = encoded;
     let isRun = busy.source === "remote" && this.isWholeRoom(opts);
     // Visiting the members takes over a third of the CPU time in the large room of `just bench-busy-rooms`.
@@ -136,8 +136,35 @@ export class Broadcasts {
         busy
           ? this.forEach(opts, busy, visit as Visitor)
           : this.from("local", () => this.adapter["apply"](opts, visit)),
-      writer: (packet) => this.writer(this.encode(packet, opts, busy), busy),
+      writer: (packet) => {
+        const encoded = this.encode(packet, opts);
+        return busy ? this.writer(encoded, busy) : (socket) => this.writeSingle(encoded, socket);
+      },
     };
+  }
+
+  private sendSingle(packet: { nsp: string }, opts: BroadcastOptions): void {
+    if (!this.sharesFrames()) {
+      return Adapter.prototype.broadcast.call(this.adapter, packet, opts);
+    }
+    packet.nsp = this.adapter.nsp.name;
+    const encoded = this.encode(packet, opts);
+    this.apply(opts, (socket) => {
+      socket.notifyOutgoingListeners?.(packet);
+      this.writeSingle(encoded, socket);
+    });
+  }
+
+  private writeSingle({ parts, options, message }: Encoded, { client }: Socket): void {
+    const { transport } = client.conn;
+    const isShared =
+      message &&
+      (!options.volatile || transport.writable) &&
+      // engine.io passes binary messages through this method.
+      (options.wsPreEncodedFrame || isOriginalWebSocketSend(transport.socket?.send));
+    if (!isShared || !this.writes.outletOf(client).send(message)) {
+      client.writeToEngine(parts, options);
+    }
   }
 
   /** A broadcast to several rooms counts for the largest. */
@@ -154,7 +181,7 @@ export class Broadcasts {
     if (!largest || recipients < MIN_RECIPIENTS) {
       return undefined;
     }
-    const canBatch = writes.isBatching && !this.members.isVisiting && this.isAdapterOriginal();
+    const canBatch = !this.members.isVisiting && this.sharesFrames();
     const pace = canBatch ? this.record(largest, source) : "single";
     if (pace !== "held" && source === "local") {
       this.host.beforeFanOut(recipients);
@@ -167,10 +194,11 @@ export class Broadcasts {
     return { ids: largest, source, isPrompt: pace === "prompt" };
   }
 
-  /** Batches bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
-  private isAdapterOriginal(): boolean {
+  /** Shared frames bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
+  private sharesFrames(): boolean {
     const { adapter } = this;
     return (
+      this.writes.isBatching &&
       adapter["apply"] === this.apply &&
       adapter["_encode"] === this.host.encode &&
       isOriginalApply(this.select) &&
@@ -210,24 +238,19 @@ export class Broadcasts {
     return rooms.size <= 1 && ![...except].some((room) => this.adapter.rooms.has(room));
   }
 
-  private encode(packet: object, { flags }: BroadcastOptions, busy: Busy | undefined): Encoded {
+  private encode(packet: object, { flags }: BroadcastOptions): Encoded {
     const options: PacketOptions = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
     const parts: Part[] = this.adapter["_encode"](packet, options);
-    return { parts, options, message: busy && Message.of(parts, options.wsPreEncodedFrame?.[0]) };
+    const message = this.sharesFrames() ? Message.of(parts, options.wsPreEncodedFrame?.[0]) : undefined;
+    return { parts, options, message };
   }
 
   /** The function returns whether the message went into a batch. */
   private writer(
     { parts, options, message }: Encoded,
-    busy: Busy | undefined,
+    busy: Busy,
   ): (socket: Socket, outlet?: Outlet) => boolean {
     const { writes } = this;
-    if (!busy) {
-      return (socket) => {
-        socket.client.writeToEngine(parts, options);
-        return false;
-      };
-    }
     let isFanningOut = busy.isPrompt;
     return (socket, outlet) => {
       if (options.volatile && !writes.admitVolatile(socket.client.conn)) {
@@ -236,7 +259,7 @@ export class Broadcasts {
       if (message && outlet?.append(message)) {
         writes.count(1, 0);
         if (busy.isPrompt) {
-          outlet.conn.flush();
+          outlet.flush();
         }
         return true;
       }

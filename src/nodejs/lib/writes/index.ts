@@ -4,7 +4,7 @@
 // - Other messages from the cluster are corked until reading ends.
 // - The packets of one flush go with one write.
 //
-// `broadcasts.ts` chooses the path of each broadcast. `docs/design/client-writes.md` has the model.
+// `broadcasts.ts` chooses the path of each broadcast, and `direct.ts` writes to idle connections. `docs/design/client-writes.md` has the model.
 
 import type { EventEmitter } from "node:events";
 import { clientsOf } from "../shutdown/connections";
@@ -12,6 +12,7 @@ import { allowFlushListener } from "../internals/batching";
 import type { Client, Connection, Stream } from "../internals/types";
 import { setImmediate, setTimeout } from "../timers";
 import type { Message } from "./batch";
+import { DirectWriter } from "./direct";
 import type { Ids } from "./members";
 import { Outlet } from "./outlet";
 
@@ -42,6 +43,7 @@ export class Writes {
   holdsRemote = false;
   /** Lasts while only further messages to that room are read, so that no code of the application runs in between. */
   run: Run | undefined;
+  readonly direct: DirectWriter;
   private isTurnWatched = false;
   private readonly engines = new WeakSet<object>();
   private readonly outlets = new WeakMap<Connection, Outlet>();
@@ -58,7 +60,9 @@ export class Writes {
   constructor(
     private readonly host: WritesHost,
     public isBatching: boolean,
-  ) {}
+  ) {
+    this.direct = new DirectWriter(host.callUser);
+  }
 
   /** Serves the clients of an engine.io server. */
   watch(engine: EventEmitter | undefined): void {
@@ -75,8 +79,10 @@ export class Writes {
 
   /** The sockets of all namespaces on a connection have the same one. */
   outletOf(client: Client): Outlet {
-    const outlet = this.outlets.get(client.conn) ?? new Outlet(this, client);
-    this.outlets.set(client.conn, outlet);
+    let outlet = this.outlets.get(client.conn);
+    if (!outlet) {
+      this.outlets.set(client.conn, (outlet = new Outlet(this, client)));
+    }
     return outlet;
   }
 
@@ -139,7 +145,7 @@ export class Writes {
     return true;
   }
 
-  /** Makes engine.io queue the packets for a connection until `uncork`. */
+  /** Makes the packets for a connection wait until `uncork`. */
   cork(conn: Connection): void {
     const { transport } = conn;
     this.run = undefined;
@@ -161,7 +167,7 @@ export class Writes {
     this.run = undefined;
     for (const conn of corked) {
       conn.transport.writable = true;
-      this.host.callUser(() => conn.flush());
+      this.host.callUser(() => (this.outlets.get(conn) ?? conn).flush());
     }
   }
 

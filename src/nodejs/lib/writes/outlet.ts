@@ -1,31 +1,34 @@
-// Puts batches into the write buffer of one connection. Order, backpressure and closing stay with engine.io.
+// Holds the batches of one connection, and writes them. On the wire, they follow engine.io's `writeBuffer`, and precede every later packet.
 
-import { isObserved, isWebSocketOpen, takesFrames } from "../internals/batching";
+import { directStreamOf, isObserved, isWebSocketOpen, takesFrames } from "../internals/batching";
 import type { Client, Connection } from "../internals/types";
 import { type Pings, pingsOf } from "../replay/heartbeats";
 import { BATCH_BYTES, Batch, type Message, type Packet } from "./batch";
+import type { DirectWriter } from "./direct";
 import { textFrame } from "./frames";
-import { TlsFlusher } from "./tls";
 
 const PING: Packet = { type: "ping", options: { wsPreEncodedFrame: [textFrame("2")] } };
 
 interface OutletHost {
   readonly turn: number;
+  readonly direct: DirectWriter;
   /** Calls `release` by the end of the turn. */
   hold(outlet: Outlet): void;
 }
 
 export class Outlet {
   readonly conn: Connection;
+  /** The packets that wait for this server. Applications take the length of `writeBuffer` for the number that wait for the client. */
+  private held: Packet[] | undefined;
   /** The newest batch. It grows only in its own turn, so that clients that fall behind at different times share their later batches. */
   private batch: Batch | undefined;
   private turn = 0;
   /** `conn.write` when that batch began. */
   private write: unknown;
   private pings: Pings | undefined;
-  private tls: TlsFlusher | undefined;
-  private isHeld = false;
-  private isHooked = false;
+  private awaitsRelease = false;
+  /** `removed` if the application has removed the listener that keeps the order. */
+  private hooks: "none" | "installed" | "removed" = "none";
 
   constructor(
     private readonly host: OutletHost,
@@ -34,23 +37,36 @@ export class Outlet {
     this.conn = client.conn;
   }
 
-  /** Queues a message without writing it. Returns false if the connection needs ordinary packets. */
+  /** Queues a message of a busy room without writing it. Returns false if the connection needs ordinary packets. */
   append(message: Message): boolean {
-    const { batch, conn } = this;
-    const queue = conn.writeBuffer;
-    const last = queue.length - 1;
-    if (
-      last >= 0 &&
-      queue[last] === batch &&
-      this.turn === this.host.turn &&
-      conn.write === this.write &&
-      message.fits(batch)
-    ) {
-      queue[last] = this.batch = message.after(batch);
-    } else if (!this.begin(message)) {
+    if (!this.grow(message)) {
+      if (!this.takesBatches()) {
+        return false;
+      }
+      this.hook();
+      this.begin(message);
+    }
+    if (!this.awaitsRelease) {
+      this.awaitsRelease = true;
+      this.host.hold(this);
+    }
+    return true;
+  }
+
+  /** Writes a message of a quiet room, or holds it while the transport is corked. Returns false if the connection is busy or needs ordinary packets. */
+  send(message: Message): boolean {
+    const { writable } = this.conn.transport;
+    if (writable === false || !this.takesBatches()) {
       return false;
     }
-    this.pings?.count(message.bytes);
+    if (!this.grow(message)) {
+      this.begin(message);
+    }
+    if (writable) {
+      this.flush();
+    } else {
+      this.hook();
+    }
     return true;
   }
 
@@ -58,55 +74,117 @@ export class Outlet {
     return this.pings !== undefined;
   }
 
-  /** Writes the queue, unless the transport is busy. engine.io then writes it when the transport is ready. */
-  release(): void {
+  /** Writes all that waits, unless the transport is busy. engine.io then writes it when the transport is ready. */
+  flush(): void {
+    const { conn, held } = this;
+    if (!held) {
+      return conn.flush();
+    }
     this.batch = undefined;
-    this.isHeld = false;
+    const stream = directStreamOf(conn);
+    if (stream) {
+      this.held = undefined;
+      return this.host.direct.write(conn, stream, held);
+    }
+    this.handOver();
     // Nothing may follow a close frame.
-    if (isWebSocketOpen(this.conn)) {
-      (this.tls ?? this.conn).flush();
+    if (isWebSocketOpen(conn)) {
+      conn.flush();
     }
   }
 
-  /** Replaces the queued batches with ordinary packets, for a new observer. */
+  /** Ends the hold, at the end of the turn or before a close. */
+  release(): void {
+    this.batch = undefined;
+    this.awaitsRelease = false;
+    if (this.held || isWebSocketOpen(this.conn)) {
+      this.flush();
+    }
+  }
+
+  /** Replaces the held and queued batches with ordinary packets, for a new observer. */
   unpack(): void {
+    this.handOver();
     const queue = this.conn.writeBuffer;
     const packets = queue.splice(0).flatMap((packet) => (packet instanceof Batch ? packet.unpack() : packet));
     packets.forEach((packet) => queue.push(packet));
   }
 
-  private begin(message: Message): boolean {
-    const { conn } = this;
-    this.pings ??= pingsOf(conn);
-    if (!takesFrames(conn) || isObserved(this.client, this.pings ? 1 : 0)) {
+  private takesBatches(): boolean {
+    const { conn, hooks } = this;
+    if (hooks === "removed" || !takesFrames(conn)) {
       return false;
     }
-    if (!this.isHooked) {
-      this.hook();
+    this.pings ??= pingsOf(conn);
+    return !isObserved(this.client, (this.pings ? 1 : 0) + (hooks === "installed" ? 1 : 0));
+  }
+
+  /** Appends to the newest batch, if that is still the last packet. */
+  private grow(message: Message): boolean {
+    const { batch, conn } = this;
+    if (!batch || this.turn !== this.host.turn || conn.write !== this.write || !message.fits(batch)) {
+      return false;
     }
-    // Only between batches, because each client needs its pings at other positions.
-    if (this.pings?.takeDue(BATCH_BYTES)) {
-      conn.writeBuffer.push(PING);
+    const queue = this.held ?? conn.writeBuffer;
+    const last = queue.length - 1;
+    if (last < 0 || queue[last] !== batch) {
+      return false;
     }
-    conn.writeBuffer.push((this.batch = message.alone));
-    this.turn = this.host.turn;
-    this.write = conn.write;
-    if (!this.isHeld) {
-      this.isHeld = true;
-      this.host.hold(this);
-    }
+    queue[last] = this.batch = message.after(batch);
+    this.pings?.count(message.bytes);
     return true;
   }
 
+  private begin(message: Message): void {
+    // Only between batches, because each client needs its pings at other positions.
+    if (this.pings?.takeDue(BATCH_BYTES)) {
+      this.push(PING);
+    }
+    this.push((this.batch = message.alone));
+    this.pings?.count(message.bytes);
+    this.turn = this.host.turn;
+    this.write = this.conn.write;
+  }
+
+  private push(packet: Packet): void {
+    if (this.held) {
+      this.held.push(packet);
+    } else if (this.conn.transport.writable === false) {
+      this.conn.writeBuffer.push(packet);
+    } else {
+      this.held = [packet];
+    }
+  }
+
+  /** Leaves the held packets to engine.io's next flush. */
+  private handOver(): void {
+    if (this.held) {
+      this.held.forEach((packet) => this.conn.writeBuffer.push(packet));
+      this.held = this.batch = undefined;
+    }
+  }
+
   private hook(): void {
+    if (this.hooks !== "none") {
+      return;
+    }
+    this.hooks = "installed";
     const { conn } = this;
-    this.isHooked = true;
-    this.tls = TlsFlusher.of(conn);
     // `close(true)` discards the queue, and `close()` would take effect later than without batches.
     this.releaseBefore(conn, "close");
+    // A hang-up ends the transport without closing its WebSocket.
+    this.releaseBefore(conn.transport, "close");
     // Applications close the WebSocket itself to send a close code.
     this.releaseBefore(conn.transport.socket!, "close");
     this.releaseBefore(conn.transport.socket!, "terminate");
+    const beforePacket = (): void => this.handOver();
+    conn.on("packetCreate", beforePacket);
+    conn.on("removeListener", (_, listener) => {
+      if (listener === beforePacket) {
+        this.hooks = "removed";
+        this.handOver();
+      }
+    });
     conn.on("newListener", (event) => (event === "packetCreate" || event === "flush") && this.unpack());
   }
 
@@ -114,7 +192,7 @@ export class Outlet {
     const method: unknown = Reflect.get(target, name);
     if (typeof method === "function") {
       Reflect.set(target, name, (...args: unknown[]): unknown => {
-        if (this.isHeld) {
+        if (this.held || this.awaitsRelease) {
           this.release();
         }
         return method.apply(target, args);
