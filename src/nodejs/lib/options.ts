@@ -128,7 +128,8 @@ export interface RoomcastOptions {
   anyServer?: boolean | undefined;
   /**
    * Whether the broadcasts that a busy room gets in one turn of the event loop reach each WebSocket client with one write, from a shared buffer.
-   * Clients receive the same messages in the same order. Quiet rooms and `socket.emit` are never delayed.
+   * Clients receive the same messages in the same order. Quiet rooms and `socket.emit` are never delayed. In any room, it also lets
+   * broadcasts bypass engine.io if a connection is idle.
    * @default true
    */
   batchWrites?: boolean | undefined;

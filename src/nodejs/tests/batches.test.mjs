@@ -71,7 +71,10 @@ async function metric(status, name) {
 /** Records the buffers that a stream is given past `ws`, which always passes a callback. */
 function directWrites(t, socket) {
   const { mock } = t.mock.method(streamOf(socket), "write");
-  return () => mock.calls.map((call) => call.arguments).flatMap((args) => (args.length === 1 && args[0].includes("said") ? args : []));
+  return () =>
+    mock.calls
+      .map((call) => call.arguments)
+      .flatMap((args) => (args.length === 1 && args[0].includes("said") ? args : []));
 }
 
 async function startTlsRoom() {
@@ -84,10 +87,7 @@ async function startTlsRoom() {
     pskCallback: () => ({ psk, identity: "test" }),
     checkServerIdentity: () => undefined,
   });
-  return startRoom(
-    { ...server, url: server.url.replace("http", "https") },
-    { agent },
-  );
+  return startRoom({ ...server, url: server.url.replace("http", "https") }, { agent });
 }
 
 /** A pause of the process then neither makes a room quiet nor ends a hold. */
@@ -414,7 +414,10 @@ test("a replay client gets a ping within every 64 KiB of batches", async () => {
   assert.ok(Math.max(...stretches) <= 64 << 10, String(stretches));
 });
 
-for (const [name, keepMissed] of [["plain", false], ["replay", true]]) {
+for (const [name, keepMissed] of [
+  ["plain", false],
+  ["replay", true],
+]) {
   test(`idle ${name} clients get the same buffer directly, from quiet and busy rooms`, async (t) => {
     const server = await startServer([], { roomcast: { keepMissed } });
     const { io, room, members, warmUp } = await startRoom(server, { auth: REPLAY_AUTH });
@@ -436,6 +439,24 @@ for (const [name, keepMissed] of [["plain", false], ["replay", true]]) {
     }
   });
 }
+
+test("a large quiet room follows joins, leaves and exceptions, also in a nested broadcast", async () => {
+  const server = await startRoom();
+  const { io, room, members, paths } = server;
+  for (let count = 0; count < 32; count++) (await startClient(server)).socket.join("room");
+  const [leaves, returns, excepted, listens] = members.map(({ socket }) => socket);
+  room.emit("said", 0);
+  [leaves, returns].forEach((socket) => socket.leave("room"));
+  await nextTick();
+  deliverRemote(io.sockets, ["room"], ["said", 1]);
+  returns.join("room");
+  listens.onAnyOutgoing((_, said) => said === 2 && room.emit("said", "nested"));
+  excepted.to(["room", returns.id]).emit("said", 2);
+  io.emit("said", "end");
+  const expected = [[0], [0, "nested", 2], [0, 1, "nested"], [0, 1, "nested", 2]];
+  for (const [index, { got }] of members.entries()) await receives(got, [...expected[index], "end"]);
+  assert.deepEqual(paths, { batched: 0, single: 36 + 34 + 35 + 34 + 36 });
+});
 
 test("without batchWrites, engine.io writes every broadcast", async (t) => {
   const { room, socket, got } = await startRoom(await startServer([], { roomcast: { batchWrites: false } }));
@@ -462,7 +483,9 @@ test("direct writes have the drain events, send callbacks and volatile drops of 
       room.volatile.emit("said", "dropped");
       socket.volatile.emit("said", "dropped");
       room.emit("said", first + 1);
-      const sent = new Promise((resolve) => conn.write(`2["said",${first + 2}]`, {}, () => resolve(note("callback")())));
+      const sent = new Promise((resolve) =>
+        conn.write(`2["said",${first + 2}]`, {}, () => resolve(note("callback")())),
+      );
       note("emitted")();
       await nextTick();
       note("next tick")();
@@ -476,13 +499,19 @@ test("direct writes have the drain events, send callbacks and volatile drops of 
   assert.deepEqual(await play(true), await play(false));
 });
 
-for (const [name, start] of [["TCP", startRoom], ["TLS", startTlsRoom]]) {
+for (const [name, start] of [
+  ["TCP", startRoom],
+  ["TLS", startTlsRoom],
+]) {
   test(`over ${name}, held batches stay out of writeBuffer`, async (t) => {
     const { room, socket, got, warmUp } = await start();
     stopClock(t);
     await warmUp();
     await nextTurn();
-    await until("all is written", () => socket.conn.transport.writable && streamOf(socket).writableLength === 0);
+    await until(
+      "all is written",
+      () => socket.conn.transport.writable && streamOf(socket).writableLength === 0,
+    );
     for (const number of range(30)) {
       room.emit("said", number, "x".repeat(1500));
       assert.equal(socket.conn.writeBuffer.length, 0);
@@ -511,7 +540,9 @@ for (const [name, start] of [["TCP", startRoom], ["TLS", startTlsRoom]]) {
 }
 
 test("held batches that the stream does not take count toward the backlog limit", async (t) => {
-  const { node, room, members, warmUp } = await startRoom(await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }));
+  const { node, room, members, warmUp } = await startRoom(
+    await startServer([], { roomcast: { clientMemoryBytes: 1 << 20 } }),
+  );
   stopClock(t);
   const status = node.serveStatus("127.0.0.1:0");
   await warmUp();

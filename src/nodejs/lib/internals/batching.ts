@@ -50,9 +50,9 @@ export function isWebSocketOpen({ transport }: Connection): boolean {
   return transport.socket?.readyState === OPEN;
 }
 
-export function isObserved({ conn, writeToEngine }: Client, ownPacketListeners: number): boolean {
+/** The caller checks the listeners of `packetCreate`, some of which are its own. */
+export function isObserved({ conn, writeToEngine }: Client): boolean {
   return (
-    conn.listenerCount("packetCreate") !== ownPacketListeners ||
     conn.listenerCount("flush") > 0 ||
     conn.server.listenerCount("flush") !== ownListeners.get(conn.server) ||
     !isOriginalWriteToEngine(writeToEngine) ||

@@ -1,7 +1,12 @@
 // Delivers the broadcasts of one namespace to its local clients: in batches if the room is busy, and otherwise one by one.
 
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
-import { isOriginalApply, isOriginalBroadcast, isOriginalExcept, isOriginalWebSocketSend } from "../internals/batching";
+import {
+  isOriginalApply,
+  isOriginalBroadcast,
+  isOriginalExcept,
+  isOriginalWebSocketSend,
+} from "../internals/batching";
 import type { Socket } from "../internals/types";
 import { performance } from "../timers";
 import { Activity, type Pace } from "./activity";
@@ -13,11 +18,13 @@ import type { Outlet } from "./outlet";
 
 /** Fewer local recipients share too little. Such selections, like the sockets of one user, are never delayed. */
 const MIN_RECIPIENTS = 4;
+/** A quiet room of this size keeps its mirror, which saves a tenth of the cost of a delivery. In smaller ones, its memory would weigh more. */
+const LARGE_ROOM = 32;
 
 /** Where a broadcast comes from. The options of a remote one have no volatile flag, because Socket.IO would drop it for a corked client. */
 export type Source = "local" | "remote" | "remote volatile";
 
-/** Only the recipients in a busy room come with an outlet. */
+/** Only the recipients in a busy or large room come with an outlet. */
 export type Visitor<S = Socket> = (socket: S, outlet?: Outlet) => void;
 
 /** One broadcast, whose recipients may get different packets. */
@@ -87,7 +94,7 @@ export class Broadcasts {
     if (!source) {
       return this.select.call(this.adapter, opts, action);
     }
-    this.select.call(this.adapter, opts, (socket) => {
+    const visit: Visitor = (socket, outlet) => {
       if (source === "remote volatile" && !writes.wasReady(socket.client.conn)) {
         return;
       }
@@ -95,8 +102,14 @@ export class Broadcasts {
         writes.cork(socket.client.conn);
       }
       writes.count(0, opts.flags?.volatile && !socket.client.conn.transport.writable ? 0 : 1);
-      action(socket);
-    });
+      action(socket, outlet);
+    };
+    const ids = this.largestOf(opts);
+    if (ids && ids.size >= LARGE_ROOM && !this.members.isVisiting && this.sharesFrames()) {
+      this.members.forEach(opts, ids, visit);
+    } else {
+      this.select.call(this.adapter, opts, visit);
+    }
   };
 
   /** Replaces `Adapter.broadcast`. */
@@ -138,7 +151,9 @@ export class Broadcasts {
           : this.from("local", () => this.adapter["apply"](opts, visit)),
       writer: (packet) => {
         const encoded = this.encode(packet, opts);
-        return busy ? this.writer(encoded, busy) : (socket) => this.writeSingle(encoded, socket);
+        return busy
+          ? this.writer(encoded, busy)
+          : (socket, outlet) => this.writeSingle(encoded, socket, outlet);
       },
     };
   }
@@ -149,36 +164,34 @@ export class Broadcasts {
     }
     packet.nsp = this.adapter.nsp.name;
     const encoded = this.encode(packet, opts);
-    this.apply(opts, (socket) => {
+    this.apply(opts, (socket, outlet) => {
       socket.notifyOutgoingListeners?.(packet);
-      this.writeSingle(encoded, socket);
+      this.writeSingle(encoded, socket, outlet);
     });
   }
 
-  private writeSingle({ parts, options, message }: Encoded, { client }: Socket): void {
+  private writeSingle({ parts, options, message }: Encoded, { client }: Socket, outlet?: Outlet): void {
     const { transport } = client.conn;
     const isShared =
       message &&
       (!options.volatile || transport.writable) &&
       // engine.io passes binary messages through this method.
       (options.wsPreEncodedFrame || isOriginalWebSocketSend(transport.socket?.send));
-    if (!isShared || !this.writes.outletOf(client).send(message)) {
+    if (!isShared || !(outlet ?? this.writes.outletOf(client)).send(message)) {
       client.writeToEngine(parts, options);
     }
   }
 
   /** A broadcast to several rooms counts for the largest. */
-  private choosePath({ rooms }: BroadcastOptions): Busy | undefined {
+  private choosePath(opts: BroadcastOptions): Busy | undefined {
     const { adapter, writes, source = "local" } = this;
     writes.run = undefined;
-    let largest: Ids | undefined = rooms.size === 0 ? adapter.sids : undefined;
-    let recipients = largest?.size ?? 0;
-    for (const room of rooms) {
-      const ids = adapter.rooms.get(room);
-      recipients += ids?.size ?? 0;
-      largest = ids && ids.size > (largest?.size ?? 0) ? ids : largest;
+    let recipients = opts.rooms.size === 0 ? adapter.sids.size : 0;
+    for (const room of opts.rooms) {
+      recipients += adapter.rooms.get(room)?.size ?? 0;
     }
-    if (!largest || recipients < MIN_RECIPIENTS) {
+    const largest = recipients >= MIN_RECIPIENTS && this.largestOf(opts);
+    if (!largest) {
       return undefined;
     }
     const canBatch = !this.members.isVisiting && this.sharesFrames();
@@ -192,6 +205,15 @@ export class Broadcasts {
     this.source = undefined;
     writes.holdsRemote ||= source !== "local";
     return { ids: largest, source, isPrompt: pace === "prompt" };
+  }
+
+  private largestOf({ rooms }: BroadcastOptions): Ids | undefined {
+    let largest: Ids | undefined = rooms.size === 0 ? this.adapter.sids : undefined;
+    for (const room of rooms) {
+      const ids = this.adapter.rooms.get(room);
+      largest = ids && ids.size > (largest?.size ?? 0) ? ids : largest;
+    }
+    return largest;
   }
 
   /** Shared frames bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
@@ -214,7 +236,7 @@ export class Broadcasts {
     }
     this.writes.watchTurn();
     const pace = activity.next(this.writes.turn, performance.now(), source === "local");
-    if (pace === "single") {
+    if (pace === "single" && ids.size < LARGE_ROOM) {
       this.members.forget(ids);
     }
     return pace;

@@ -1,5 +1,5 @@
-// Writes shared frames to the stream of an idle WebSocket, past engine.io and `ws`, whose work is a third of the cost of a delivery. The connection
-// goes through the same states and `drain` events as in a flush of engine.io.
+// Writes shared frames to the stream of an idle WebSocket, past engine.io and `ws`. The connection goes through
+// the same states and `drain` events as in a flush of engine.io.
 
 import type { Connection, Stream, Transport } from "../internals/types";
 import { nextTick } from "../timers";
@@ -9,8 +9,8 @@ import type { Packet } from "./batch";
 const BARRIER: Packet = { type: "noop", options: { wsPreEncodedFrame: [Buffer.alloc(0)] } };
 
 export class DirectWriter {
-  /** The transports whose writes were taken whole in this tick. */
-  private written: Transport[] = [];
+  /** The connections whose writes were taken whole in this tick. */
+  private written: Connection[] = [];
 
   /** `callUser` runs code that can call listeners of the application. */
   constructor(private readonly callUser: (code: () => void) => void) {}
@@ -23,7 +23,7 @@ export class DirectWriter {
       // Only roomcast listens. The backlog limit tracks the connection from here on.
       server.emit("flush", conn, packets);
       transport.send?.([BARRIER]);
-    } else if (this.written.push(transport) === 1) {
+    } else if (this.written.push(conn) === 1) {
       nextTick(() => this.complete());
     }
     conn.emit("drain");
@@ -31,11 +31,20 @@ export class DirectWriter {
   }
 
   /** Makes the transports ready, in place of a callback for each write. */
-  complete(): void {
+  private complete(): void {
     const { written } = this;
     this.written = [];
-    for (const transport of written) {
-      this.callUser(() => makeReady(transport));
+    for (const { transport, writeBuffer } of written) {
+      // engine.io has one listener of each event. With an empty queue they do nothing, for a twentieth of the cost of a delivery.
+      if (
+        writeBuffer.length === 0 &&
+        transport.listenerCount("drain") === 1 &&
+        transport.listenerCount("ready") === 1
+      ) {
+        transport.writable = true;
+      } else {
+        this.callUser(makeReady.bind(undefined, transport));
+      }
     }
   }
 }

@@ -1,5 +1,5 @@
-// Visits the recipients of a broadcast like `Adapter.apply`, without its four hash lookups for each. A busy room has a mirror of its members, which
-// follows joins and leaves, also those that a listener makes during the visit.
+// Visits the recipients of a broadcast like `Adapter.apply`, without its four hash lookups for each. A busy or large room has a mirror of its
+// members, which follows joins and leaves, also those that a listener makes during the visit.
 
 import type { Adapter, BroadcastOptions } from "socket.io-adapter";
 import type { Client, Socket } from "../internals/types";
@@ -42,15 +42,15 @@ export class Members {
     this.byId.delete(id);
   }
 
-  /** Frees the mirror of a room that is quiet. */
+  /** Frees the mirror of a room that is small and quiet. */
   forget(ids: Ids): void {
     this.mirrors.delete(ids);
   }
 
-  /** `busy` is the selected room that gets a mirror. */
+  /** `mirrored` is the selected room that gets a mirror. */
   forEach(
     { rooms, except }: BroadcastOptions,
-    busy: Ids,
+    mirrored: Ids,
     action: (socket: Socket, outlet: Outlet) => void,
   ): void {
     const { adapter } = this;
@@ -59,12 +59,12 @@ export class Members {
     this.isVisiting = true;
     try {
       if (rooms.size === 0) {
-        this.visitMirror(busy, action);
+        this.visitMirror(mirrored, action);
       }
       for (const room of rooms) {
         const ids = adapter.rooms.get(room);
-        if (ids === busy) {
-          this.visitMirror(busy, action);
+        if (ids === mirrored) {
+          this.visitMirror(mirrored, action);
         } else {
           ids?.forEach((id) => this.visit(this.member(id), action));
         }

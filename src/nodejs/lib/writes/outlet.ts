@@ -115,8 +115,11 @@ export class Outlet {
     if (hooks === "removed" || !takesFrames(conn)) {
       return false;
     }
-    this.pings ??= pingsOf(conn);
-    return !isObserved(this.client, (this.pings ? 1 : 0) + (hooks === "installed" ? 1 : 0));
+    const listeners = conn.listenerCount("packetCreate") - (hooks === "installed" ? 1 : 0);
+    if (listeners > 0) {
+      this.pings ??= pingsOf(conn);
+    }
+    return listeners === (this.pings ? 1 : 0) && !isObserved(this.client);
   }
 
   /** Appends to the newest batch, if that is still the last packet. */
