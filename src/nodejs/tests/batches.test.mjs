@@ -458,6 +458,20 @@ test("a large quiet room follows joins, leaves and exceptions, also in a nested 
   assert.deepEqual(paths, { batched: 0, single: 36 + 34 + 35 + 34 + 36 });
 });
 
+test("a replay client gets a ping within every 64 KiB of direct writes", async () => {
+  const { io, client, socket } = await startRoom(await startServer([], { roomcast: { keepMissed: true } }), {
+    auth: REPLAY_AUTH,
+  });
+  let packets = "";
+  client.io.engine.on("packet", ({ type, data }) => (packets += type === "ping" ? "|" : data));
+  for (const said of [...Array(30).fill("x".repeat(9000)), "the end"]) {
+    io.to(socket.id).emit("said", said);
+    await nextTurn();
+  }
+  await until("all have arrived", () => packets.includes("the end"));
+  assert.ok(packets.split("|").every(({ length }) => length <= 64 << 10));
+});
+
 test("without batchWrites, engine.io writes every broadcast", async (t) => {
   const { room, socket, got } = await startRoom(await startServer([], { roomcast: { batchWrites: false } }));
   const written = directWrites(t, socket);

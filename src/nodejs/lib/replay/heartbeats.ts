@@ -18,8 +18,13 @@ export class Pings {
   }
 
   /** Whether the caller has to queue a ping now, if it cannot do so within the next `aheadBytes`. */
+  isDue(aheadBytes: number): boolean {
+    return this.bytes + aheadBytes >= PING_EVERY_BYTES;
+  }
+
+  /** The same, and restarts the count if so. */
   takeDue(aheadBytes = 0): boolean {
-    const isDue = this.bytes + aheadBytes >= PING_EVERY_BYTES;
+    const isDue = this.isDue(aheadBytes);
     this.bytes = isDue ? 0 : this.bytes;
     return isDue;
   }

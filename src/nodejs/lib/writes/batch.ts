@@ -78,12 +78,15 @@ export class Message {
   readonly bytes: number;
   /** The batch with only this message. */
   readonly alone: Batch;
+  /** That batch as a whole write. */
+  readonly packets: readonly Packet[];
   private readonly number = ++lastMessage;
   private readonly results: Batch[] = [];
 
   private constructor(private readonly frames: Buffer) {
     this.bytes = frames.length;
     this.alone = new Batch(undefined, frames, this.bytes > JOINED_BYTES ? 0 : BATCH_BYTES - this.bytes);
+    this.packets = [this.alone];
   }
 
   /** Returns nothing if the parts are too large, or of a type that only the transport knows. `frames` are theirs, if they are at hand. */

@@ -278,11 +278,8 @@ export class Broadcasts {
       if (options.volatile && !writes.admitVolatile(socket.client.conn)) {
         return false;
       }
-      if (message && outlet?.append(message)) {
+      if (message && outlet && ((busy.isPrompt && outlet.send(message)) || outlet.append(message))) {
         writes.count(1, 0);
-        if (busy.isPrompt) {
-          outlet.flush();
-        }
         return true;
       }
       if (busy.source !== "local") {

@@ -16,7 +16,7 @@ export class DirectWriter {
   constructor(private readonly callUser: (code: () => void) => void) {}
 
   /** The connection must be idle and unobserved, and each packet pre-encoded in one buffer. */
-  write(conn: Connection, stream: Stream, packets: Packet[]): void {
+  write(conn: Connection, stream: Stream, packets: readonly Packet[]): void {
     const { transport, server } = conn;
     transport.writable = false;
     if (!writeFrames(stream, packets)) {
@@ -50,7 +50,7 @@ export class DirectWriter {
 }
 
 /** Returns whether the kernel, or the forwarding stream, has taken all bytes. */
-function writeFrames(stream: Stream, packets: Packet[]): boolean {
+function writeFrames(stream: Stream, packets: readonly Packet[]): boolean {
   let next = 0;
   while (next < packets.length && stream.writeShared?.(framesOf(packets[next]))) {
     next += 1;

@@ -53,11 +53,17 @@ export class Outlet {
     return true;
   }
 
-  /** Writes a message of a quiet room, or holds it while the transport is corked. Returns false if the connection is busy or needs ordinary packets. */
+  /** Writes a message at once, or holds it while the transport is corked. Returns false if the connection is busy or needs ordinary packets. */
   send(message: Message): boolean {
     const { writable } = this.conn.transport;
     if (writable === false || !this.takesBatches()) {
       return false;
+    }
+    const stream = this.held || this.pings?.isDue(BATCH_BYTES) ? undefined : directStreamOf(this.conn);
+    if (stream) {
+      this.pings?.count(message.bytes);
+      this.host.direct.write(this.conn, stream, message.packets);
+      return true;
     }
     if (!this.grow(message)) {
       this.begin(message);
