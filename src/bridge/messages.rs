@@ -65,11 +65,6 @@ pub(super) enum Message<'a, 'h> {
         address: std::net::IpAddr,
         port: u16,
     },
-    /// The binding can continue to read from a pipe, or to write to it.
-    Pipe {
-        pipe: u64,
-        readiness: Readiness,
-    },
     /// A part of the response to a forwarded request.
     Detour {
         detour: u32,
@@ -133,13 +128,6 @@ pub(super) enum Ack {
     Own(u64),
     /// A request of another server.
     Request(u64),
-}
-
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) enum Readiness {
-    Readable,
-    Writable,
 }
 
 /// The progress of a forwarded request. Bodies are the payload.

@@ -58,6 +58,8 @@ struct Waiting {
     is_awake: bool,
     /// Pending event loop probes. [`Queue::take`] completes them by dropping the senders.
     probes: Vec<oneshot::Sender<()>>,
+    /// See [`Queue::take_ready_pipes`].
+    ready_pipes: Vec<u64>,
 }
 
 /// Lasts from a drop until the binding has taken half of the records before it. Their space is freed only then, so a binding that is
@@ -121,6 +123,18 @@ impl Queue {
     /// Makes the next [`take`](Self::take) begin a batch, which includes the rest of an interrupted one.
     pub fn begin_batch(&self) {
         self.state.lock().pieces_left = 0;
+    }
+
+    /// The numbers of the [pipes](super::Pipe) that can continue to read or to write. They bypass the messages, so that a backlog of
+    /// broadcasts does not stall forwarded clients. They share the wake-up, so call this after each [`take`](Self::take).
+    pub fn take_ready_pipes(&self) -> Vec<u64> {
+        std::mem::take(&mut self.state.lock().ready_pipes)
+    }
+
+    pub(super) fn signal_pipe(&self, number: u64) {
+        let mut waiting = self.state.lock();
+        waiting.ready_pipes.push(number);
+        wake(waiting);
     }
 
     /// The number of the current overflow. The binding has taken nothing that was queued since it began.

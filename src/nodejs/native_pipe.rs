@@ -21,6 +21,12 @@ impl NativeNode {
         Ok(Some(NativePipeListener { listener }))
     }
 
+    /// The numbers of the pipes that can continue to read or to write.
+    #[napi]
+    pub fn take_ready_pipes(&self) -> Vec<f64> {
+        self.host.queue.take_ready_pipes().into_iter().map(|number| number as f64).collect()
+    }
+
     /// Connects a client to its WebSocket through a pipe, whose signals contain `number`. `early` holds the bytes that the client sent
     /// after its request. `None` if the forwarding was aborted.
     #[napi]

@@ -11,7 +11,6 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio_util::either::Either;
 
 use crate::bridge::Queue;
-use crate::bridge::messages::{Message, Readiness};
 use crate::engine::forwarding::Stream;
 
 /// The data that a pipe to a task buffers in each direction. At the limit, the writer waits.
@@ -20,8 +19,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The binding's end of a pipe. When it is dropped, the other end reads the remaining data and then EOF, and its writes fail.
 pub struct Pipe {
     stream: Either<Stream, DuplexStream>,
-    readable: Waker,
-    writable: Waker,
+    signal: Waker,
 }
 
 impl Pipe {
@@ -32,14 +30,13 @@ impl Pipe {
     }
 
     pub(super) fn new(stream: Either<Stream, DuplexStream>, number: u64, queue: &Arc<Queue>) -> Self {
-        let waker = |readiness| Waker::from(Arc::new(Signal { number, readiness, queue: Arc::clone(queue) }));
-        Self { stream, readable: waker(Readiness::Readable), writable: waker(Readiness::Writable) }
+        Self { stream, signal: Arc::new(Signal { number, queue: Arc::clone(queue) }).into() }
     }
 
     /// Moves the available data into `memory`, and returns its length, or `None` at EOF or an error. After other calls, the binding must
-    /// wait for the signal `readable`.
+    /// wait for a signal.
     pub fn read(&mut self, memory: &mut [u8]) -> Option<usize> {
-        let mut context = Context::from_waker(&self.readable);
+        let mut context = Context::from_waker(&self.signal);
         let mut buffer = ReadBuf::new(memory);
         loop {
             let length = buffer.filled().len();
@@ -51,16 +48,16 @@ impl Pipe {
             }
             if buffer.filled().len() == length {
                 // Either `memory` is full, or EOF follows the data.
-                self.readable.wake_by_ref();
+                self.signal.wake_by_ref();
                 return Some(length);
             }
         }
     }
 
-    /// Writes as much as fits, and returns its length. If that is not all, the binding must wait for the signal `writable`. Once the other
+    /// Writes as much as fits, and returns its length. If that is not all, the binding must wait for a signal. Once the other
     /// end has closed, data is discarded: the binding notices at EOF, after it has read the remaining data.
     pub fn write(&mut self, data: &[u8]) -> usize {
-        let mut context = Context::from_waker(&self.writable);
+        let mut context = Context::from_waker(&self.signal);
         let mut written = 0;
         while written < data.len() {
             match Pin::new(&mut self.stream).poll_write(&mut context, &data[written..]) {
@@ -81,36 +78,29 @@ impl Pipe {
 
 struct Signal {
     number: u64,
-    readiness: Readiness,
     queue: Arc<Queue>,
 }
 
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
-        self.queue.put(&Message::Pipe { pipe: self.number, readiness: self.readiness }, &[]);
+        self.queue.signal_pipe(self.number);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use serde_json::{Value, json};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::bridge::queue::tests::headers;
 
-    const NONE: [Value; 0] = [];
+    const NONE: [u64; 0] = [];
 
     /// The queue has no room for any message that can be dropped.
     fn open() -> (DuplexStream, Pipe, Arc<Queue>) {
         let queue = Queue::new(0, || ());
         let (near, pipe) = Pipe::pair(7, &queue);
         (near, pipe, queue)
-    }
-
-    fn signal(readiness: &str) -> [Value; 1] {
-        [json!({ "type": "pipe", "pipe": 7, "readiness": readiness })]
     }
 
     #[test]
@@ -122,29 +112,29 @@ mod tests {
             near.write_all(b"a").now_or_never().unwrap().unwrap();
         }
         assert!(near.write_all(b"b").now_or_never().is_none());
-        assert_eq!(headers(&queue), signal("readable"));
+        assert_eq!(queue.take_ready_pipes(), [7]);
 
         assert_eq!(pipe.read(&mut memory), Some(BUFFER_BYTES - 1));
-        assert_eq!(headers(&queue), signal("readable"));
+        assert_eq!(queue.take_ready_pipes(), [7]);
         near.write_all(b"b").now_or_never().unwrap().unwrap();
         assert_eq!(pipe.read(&mut memory), Some(2));
         assert_eq!(&memory[..2], b"ab");
-        assert_eq!(headers(&queue), NONE);
+        assert_eq!(queue.take_ready_pipes(), NONE);
     }
 
     #[test]
     fn a_binding_waits_for_a_task_that_does_not_read() {
         let (mut near, mut pipe, queue) = open();
         assert_eq!(pipe.write(&vec![1; BUFFER_BYTES + 5]), BUFFER_BYTES);
-        assert_eq!(headers(&queue), NONE);
+        assert_eq!(queue.take_ready_pipes(), NONE);
         for _ in 0..3 {
             assert_eq!(near.read_u8().now_or_never().unwrap().unwrap(), 1);
         }
-        assert_eq!(headers(&queue), signal("writable"));
+        assert_eq!(queue.take_ready_pipes(), [7]);
         assert_eq!(pipe.write(&[2; 5]), 3);
 
         drop(near);
-        assert_eq!(headers(&queue), signal("writable"));
+        assert_eq!(queue.take_ready_pipes(), [7]);
         assert_eq!(pipe.write(&[2; 2]), 2, "it is discarded");
     }
 
@@ -161,7 +151,7 @@ mod tests {
         drop(near);
         let mut memory = [0; 16];
         assert_eq!(pipe.read(&mut memory), Some(8));
-        assert_eq!(headers(&queue), signal("readable"));
+        assert_eq!(queue.take_ready_pipes(), [7]);
         assert_eq!(pipe.read(&mut memory), None);
     }
 

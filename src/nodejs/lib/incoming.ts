@@ -71,7 +71,12 @@ export class Incoming {
 
   /** Reads the queued records. After the deadline `end`, it continues in the next turn of the event loop. */
   read(native: NativeNode, end = performance.now() + TURN_MS): void {
-    if (!this.readBatch(native, end)) {
+    const pipes = this.node.anyServer?.pipes;
+    // First too, so that the events of forwarded clients join the batches of this turn.
+    pipes?.serveReady(native);
+    const isComplete = this.readBatch(native, end);
+    pipes?.serveReady(native);
+    if (!isComplete) {
       setImmediate(() => this.read(native));
     }
     this.node.writes.endReading();
@@ -110,10 +115,6 @@ export class Incoming {
           );
       }
       return;
-    }
-    if (head.type === "pipe") {
-      // It runs no code of the application, so the held batches can go on growing.
-      return node.anyServer?.pipes.signal(head.pipe, head.readiness);
     }
     node.writes.interruptReading();
     // `bridge/messages.rs` defines the types.

@@ -82,6 +82,7 @@ export interface NativeNode {
   /** `head` has the method, the address, and names and values of headers, in JSON. */
   ask(number: number, id: string, address: string, port: number, head: string, body: Buffer): NativeDetour;
   askUpgrade(number: number, id: string, address: string, port: number, request: Buffer): NativeDetour;
+  takeReadyPipes(): number[];
   listenWithPipes(): NativePipeListener | null;
   connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;
   take(memory: Buffer): number;

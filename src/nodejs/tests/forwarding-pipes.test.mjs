@@ -148,6 +148,33 @@ describe("two servers", { timeout: 200_000 }, () => {
     assert.deepEqual([connection.readyState, connection.pending], ["open", false]);
     assert.ok(connection.bytesRead > bytesRead + 1000 && connection.bytesWritten > bytesWritten + 1000);
     await once(connection.setTimeout(1), "timeout");
+    assert.deepEqual(await once(connection.destroy(), "close"), [false]);
+  });
+
+  test("a wrapper of a forwarded connection's write sees broadcasts", async (t) => {
+    const [{ client, ownerWs }] = await Promise.all([1, 2, 3, 4].map(() => upgraded(t)));
+    const write = t.mock.method(ownerWs._socket, "write");
+    home.io.emit("news");
+    await once(client, "news");
+    assert.match(write.mock.calls.map((call) => call.arguments[0]).join(), /news/);
+  });
+
+  test("a forwarded client does not wait for its owner's backlog of messages from other servers", async (t) => {
+    const { client, socket } = await upgraded(t);
+    const [events, large] = [3000, "x".repeat(600_000)];
+    let handled = 0;
+    let isSlow = true;
+    home.io.on("work", () => {
+      handled += 1;
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, isSlow ? 20 : 0);
+    });
+    socket.on("echo", (text, ack) => ack(text));
+    Array.from({ length: events }, () => other.io.serverSideEmit("work"));
+    await until("the backlog has begun", () => handled > 10);
+    assert.equal(await client.emitWithAck("echo", large), large);
+    isSlow = false;
+    assert.ok(handled < events);
+    await until("the backlog has ended", () => handled === events);
   });
 
   test("a connection keeps the process alive only during a request", async () => {

@@ -13,6 +13,12 @@ use crate::quic::wire::trunk::{ChannelId, HISTORY_BYTES, PIECE_BYTES, Record, WI
 
 /// At this size the index is cleared, and pieces are sent again.
 const MAX_INDEXED: usize = 28 << 10;
+/// Bounds the work for data that consists of tiny frames, or only looks so. After the first pieces of a write, they must have this average
+/// size, or else the rest counts as one frame.
+const MIN_AVERAGE_BYTES: usize = 16;
+const FIRST_PIECES: usize = 16;
+/// A write up to this size may be a header, whose payload follows in the next write.
+const HEADER_BYTES: usize = 10;
 
 /// The owner's history, and its index.
 #[derive(Debug, Default)]
@@ -48,8 +54,14 @@ impl Sharing {
         }
         let mut rest = data;
         let mut run = self.history.end()..self.history.end();
+        let mut pieces = 0;
         while !rest.is_empty() {
-            let frame = if *frame_left > 0 { *frame_left } else { frame_length(rest).unwrap_or(rest.len()) };
+            pieces += 1;
+            let frame = match *frame_left {
+                0 if pieces > FIRST_PIECES + (data.len() - rest.len()) / MIN_AVERAGE_BYTES => rest.len(),
+                0 => frame_length(rest).unwrap_or(rest.len()),
+                left => left,
+            };
             let mut piece = &rest[..frame.min(PIECE_BYTES).min(rest.len())];
             if data.len() - rest.len() + piece.len() > allowance.credit {
                 break;
@@ -67,8 +79,12 @@ impl Sharing {
             }
             run.end += piece.len() as u64;
             rest = &rest[piece.len()..];
-            // Data that only looks like a header has no effect on later writes.
-            *frame_left = if rest.is_empty() { 0 } else { frame - piece.len() };
+            // Data that only looks like a header has no lasting effect.
+            *frame_left = if rest.is_empty() && data.len() > HEADER_BYTES {
+                0
+            } else {
+                frame.saturating_sub(piece.len())
+            };
             if out.len() >= allowance.output_end {
                 break;
             }

@@ -236,6 +236,20 @@ fn a_large_message_crosses_once_and_a_stalled_channel_delays_no_other() {
 }
 
 #[test]
+fn a_payload_that_looks_like_small_frames_crosses_once() {
+    let header = &frame(0, 60_000)[..4];
+    for (header, payload) in [(header, frame(0, 18).repeat(3000)), (&[], [0xc8, 0].repeat(30_000))] {
+        let mut pair = Pair::with_channels(20);
+        for id in 0..20 {
+            pair.write(OWNER, id, header);
+            pair.write(OWNER, id, &payload);
+        }
+        assert!(pair.send(OWNER) < payload.len() + 4096);
+        assert!(pair.read(DIALER, 19).unwrap() == [header, &payload].concat());
+    }
+}
+
+#[test]
 fn an_idle_trunk_forgets_its_history() {
     let (mut pair, message) = (Pair::with_channels(1), frame(0, 1000));
     let crossed = [(); 3].map(|()| {

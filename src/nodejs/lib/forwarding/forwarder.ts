@@ -203,7 +203,7 @@ export class Forwarder {
     socket.off("close", leave);
     upstream.on("error", () => {});
     socket.pipe(upstream).pipe(socket, { end: false });
-    socket.on("close", () => upstream.destroy());
+    socket.on("close", () => upstream.unpipe(socket).resume().end());
     upstream.on("close", () => socket.end(() => socket.destroy()));
   }
 

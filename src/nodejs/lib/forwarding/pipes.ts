@@ -1,16 +1,15 @@
 // Forwarded connections as sockets without a descriptor, over in-memory pipes to the engine. `bridge/forwarding/pipes.rs` is the other half.
 
 import { Socket } from "node:net";
-import type { NativePipe } from "../native";
+import { Writable } from "node:stream";
+import type { NativeNode, NativePipe } from "../native";
 import { clearInterval, setImmediate, setInterval } from "../timers";
 
 /** Whether the engine can take over a client's socket. On Windows and in Deno, its descriptor is hidden. Tests turn this off. */
 export const platform = { hasDescriptors: process.platform !== "win32" && !("deno" in process.versions) };
 
-export type Readiness = "readable" | "writable";
-
-/** The memory for all reads. */
-const memory = Buffer.alloc(64 << 10);
+/** The memory for all reads. It holds a channel's whole window. */
+const memory = Buffer.alloc(256 << 10);
 /** The interval of the timer that only keeps the process alive, in milliseconds. */
 const KEEP_ALIVE_MS = 3_600_000;
 
@@ -57,9 +56,11 @@ export class Pipes {
     return socket;
   }
 
-  /** Handles a signal in a callback of its own, like the I/O of an OS socket: it runs application code, which may throw or read the queue. */
-  signal(number: number, readiness: Readiness): void {
-    setImmediate(() => this.sockets.get(number)?.onReady(readiness));
+  /** Handles each signal in a callback of its own, like the I/O of an OS socket: it runs application code, which may throw or read the queue. */
+  serveReady(native: Pick<NativeNode, "takeReadyPipes">): void {
+    for (const number of this.isIdle ? [] : native.takeReadyPipes()) {
+      setImmediate(() => this.sockets.get(number)?.onReady());
+    }
   }
 
   private forget(number: number): void {
@@ -106,7 +107,7 @@ export class PipeSocket extends Socket {
       },
       bytesWritten: {
         get(this: PipeSocket): number {
-          return this.writtenBytes;
+          return this.writtenBytes + this.writableLength;
         },
       },
       bufferSize: {
@@ -136,9 +137,14 @@ export class PipeSocket extends Socket {
     return this;
   }
 
-  /** Writes past the stream, which costs more than the write itself. Returns false, and writes nothing, unless the stream is idle. */
+  /** Writes past the stream, which costs more than the write itself. Returns false, and writes nothing, unless the stream is idle and `write` is not wrapped. */
   writeShared(data: Buffer): boolean {
-    if (this.writableLength > 0 || this.writableCorked > 0 || !this.writable) {
+    if (
+      this.writableLength > 0 ||
+      this.writableCorked > 0 ||
+      !this.writable ||
+      this.write !== Writable.prototype.write
+    ) {
       return false;
     }
     const rest = this.send(data);
@@ -148,12 +154,14 @@ export class PipeSocket extends Socket {
     return true;
   }
 
-  onReady(readiness: Readiness): void {
-    if (readiness === "readable") {
-      this.isPipeReadable = true;
+  onReady(): void {
+    this.isPipeReadable = true;
+    try {
+      if (this.unwritten) {
+        this.writePipe(this.unwritten.buffers, this.unwritten.done);
+      }
+    } finally {
       this.readPipe();
-    } else if (this.unwritten) {
-      this.writePipe(this.unwritten.buffers, this.unwritten.done);
     }
   }
 
@@ -180,7 +188,11 @@ export class PipeSocket extends Socket {
     this.native.close();
     this.host.forget();
     // A closed pipe discards the rest, which completes the write.
-    this.onReady("writable");
+    this.onReady();
+    // Without a handle, `net.Socket` omits the argument `hadError`.
+    const emit = this.emit.bind(this);
+    this.emit = (event: string, ...args: unknown[]): boolean =>
+      emit(event, ...(event === "close" ? [error !== null] : args));
     super._destroy(error, done);
   }
 

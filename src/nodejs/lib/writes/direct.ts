@@ -56,7 +56,7 @@ function writeFrames(stream: Stream, packets: readonly Packet[]): boolean {
     next += 1;
   }
   if (next === packets.length) {
-    return true;
+    return stream.writableLength === 0;
   }
   const isIdleTls = stream.encrypted === true && stream.writableLength === 0 && !stream.writableCorked;
   if (next === packets.length - 1) {
