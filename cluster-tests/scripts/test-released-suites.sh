@@ -50,11 +50,11 @@ entries() {
 # `run_language COMMIT LANGUAGE FILE...` runs tests in `TEST_TREE`. For each test that it leaves out, the runner appends the entry and the
 # test's name to `LEFT_OUT_MATCHES`.
 run_language() {
-    local commit=$1 language=$2 files=() file
+    local commit=$1 language=$2 files=() file distribution=loadfile
     shift 2
     # shellcheck disable=SC2046 # One word for each file.
     case $* in
-    web) set -- "${WEB_FILES[@]}" ;;
+    web) distribution=worksteal && set -- "${WEB_FILES[@]}" ;;
     others) set -- $(printf '%s\n' "$TEST_TREE"/src/python/tests/test_*.py | grep -vFf <(printf '%s\n' "${WEB_FILES[@]}" test_mixed_releases.py)) ;;
     esac
     for file; do
@@ -66,7 +66,7 @@ run_language() {
         '($1 ~ /\.mjs$/) == (language == "node") && (files == "  " || index(files, " " $1 " "))' "$work/$commit.entries" >"$LEFT_OUT"
     : >"$LEFT_OUT_MATCHES"
 
-    local began=$SECONDS result=passed options=(-p leave_out --numprocesses=3 --dist=loadfile)
+    local began=$SECONDS result=passed options=(-p leave_out --numprocesses=3 "--dist=$distribution")
     export TEST_COMMAND="cluster-tests/scripts/test-released-suites.sh $commit $language"
     if [ "${TEST_NIGHTLY:-}" != 1 ]; then
         export REDIS_SEED=1 BATCH_SEED=1 BATCH_SEEDS=1 LAST_HOP_SEEDS=1-2 TEST_RELEASES=''

@@ -16,9 +16,10 @@ for language; do
         ;;
     nodejs) "$SCRIPTS/test-node.sh" --only-slow || status=1 ;;
     python | web)
-        files=(--ignore=test_mixed_releases.py "${WEB_FILES[@]/#/--ignore=}")
-        [ "$language" = python ] || files=("${WEB_FILES[@]}")
-        TEST_RELEASES='' "$SCRIPTS/test-python.sh" --numprocesses=3 --dist=loadfile -m slow "${files[@]}" || status=1
+        files=(--dist=loadfile --ignore=test_mixed_releases.py "${WEB_FILES[@]/#/--ignore=}")
+        # One of these files would outlast all others.
+        [ "$language" = python ] || files=(--dist=worksteal "${WEB_FILES[@]}")
+        TEST_RELEASES='' "$SCRIPTS/test-python.sh" --numprocesses=3 -m slow "${files[@]}" || status=1
         ;;
     *)
         echo "there is no language $language; expected rust, nodejs, python or web" >&2
