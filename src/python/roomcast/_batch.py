@@ -32,11 +32,15 @@ class Batch:
     def __init__(
         self, content: list[Message] | bytes, charged: int = 0, deliveries: int = 0
     ) -> None:
-        self._plain, self._messages = (content, []) if isinstance(content, bytes) else (b"", content)
+        self._plain, self._messages = (
+            (content, []) if isinstance(content, bytes) else (b"", content)
+        )
         # Its share of each recipient's backlog.
         self.charged = charged
         self.deliveries = deliveries
-        self.pings = self.messages.count(PING) if self._messages or _PING_FRAME in self._plain else 0
+        self.pings = (
+            self.messages.count(PING) if self._messages or _PING_FRAME in self._plain else 0
+        )
         self._deflated: dict[tuple[int, int], bytes] = {}
 
     @property

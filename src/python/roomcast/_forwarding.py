@@ -23,18 +23,20 @@ from ._runtime import Condition, Task, call, current_task
 from ._sessions import Sessions
 from ._web import client_address
 from ._web.wires import Wire
-from ._writes import BATCH_BYTES
+from ._writes import BATCH_BYTES, Writes
 
 # The client's own web server sets these.
 OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}
 # The result of `forward` if the owner has not responded.
 FAILED = object()
+# Writes frames from the given event loop, and returns whether it could.
+TakeAll = Callable[[bytes, object], bool]
 
 
 class Exchange(Wire):
     """A forwarded request, on either server. After an upgrade, it is the WebSocket between them."""
 
-    def __init__(self, node: Node, internals: Internals, number: int) -> None:
+    def __init__(self, node: Node, internals: Internals, writes: Writes, number: int) -> None:
         self.number = number
         self.response: tuple[_messages.HttpResponse, bytes] | None = None
         self.connection: Connection | None = None
@@ -46,20 +48,20 @@ class Exchange(Wire):
         self.changed = Condition(node.runtime)
         self._native = node.native
         self._internals = internals
+        self._writes = writes
+        self._is_readable = False
         # The frames that have left the engine, and the rest of the batch before them.
         self._inbox: deque[bytes] = deque()
         self._batch: Iterator[Message] | None = None
         # Set while the reader waits, if batches may bypass it.
-        self._take_all: Callable[[bytes], bool] | None = None
+        self._take_all: TakeAll | None = None
         self._is_writable = True
 
     def on_step(self, header: _messages.Step, payload: bytes) -> None:
         if header["step"] == "readable":
-            frames = self._native.receive(self.number)
-            if frames and self._take_all and self._take_all(frames):
-                return self._native.resume(self.number)
-            self._inbox.append(frames)
-        elif header["step"] == "response":
+            self._is_readable = True
+            return self._writes.hold(self) if self._take_all else self.release(None)
+        if header["step"] == "response":
             self.response = (header, payload)
         elif header["step"] == "writable":
             self._is_writable = True
@@ -73,6 +75,18 @@ class Exchange(Wire):
             if self.on_abandoned:
                 self.on_abandoned()
         self.changed.notify()
+
+    def release(self, loop: object) -> None:
+        """Takes the waiting messages from the engine. `loop` is the caller's event loop."""
+        if not self._is_readable:
+            return
+        self._is_readable = False
+        frames = self._native.receive(self.number)
+        if frames and self._take_all and self._take_all(frames, loop):
+            self._native.resume(self.number)
+        else:
+            self._inbox.append(frames)
+            self.changed.notify()
 
     def respond(self, status: str, headers: Headers, body: bytes) -> None:
         self.on_abandoned = None
@@ -106,7 +120,7 @@ class Exchange(Wire):
         self._is_writable = self._native.send(self.number, batch.encode(None))
         return True
 
-    async def wait(self, take_all: Callable[[bytes], bool] | None = None) -> str | bytes | None:
+    async def wait(self, take_all: TakeAll | None = None) -> str | bytes | None:
         """Returns the next message. Until it refuses, `take_all` gets whole batches instead."""
         while True:
             if self._batch:
@@ -241,10 +255,10 @@ class Forwarding:
         singles = itertools.count()
         has_wire = False
 
-        def write_all(frames: bytes) -> bool:
+        def write_all(frames: bytes, loop: object) -> bool:
             # Only a large message makes a batch exceed the engine's window by that much.
             return len(frames) <= 2 * BATCH_BYTES and connection.write(
-                writes.forwarded_batch_of(frames), self._node.runtime.current_loop()
+                writes.forwarded_batch_of(frames), loop
             )
 
         async def next_single() -> str | bytes | None:
@@ -344,7 +358,9 @@ class Forwarding:
         self._node.runtime.spawn(serve())
 
     def _add(self, number: int) -> Exchange:
-        exchange = self._open[number] = Exchange(self._node, self._internals, number)
+        exchange = self._open[number] = Exchange(
+            self._node, self._internals, self._sessions.writes, number
+        )
         return exchange
 
     def _remove(self, exchange: Exchange) -> None:

@@ -9,7 +9,7 @@ Under uvicorn, that saves a quarter of the CPU time in a saturated room of 300.
 
 import time
 from collections.abc import Hashable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from ._batch import Batch
 from ._codec import Frame
@@ -33,6 +33,12 @@ COLLECT_SECONDS = 0.02
 COLLECT_FLUSHES = 4
 # It stops after this many turns without a message. Engine.IO needs several to read the next one.
 EMPTY_TURNS = 5
+
+
+class Holder(Protocol):
+    """A session, or a WebSocket that this worker forwards."""
+
+    def release(self, loop: object) -> None: ...
 
 
 class Load:
@@ -70,7 +76,7 @@ class Load:
 
 
 class Writes:
-    """Call `send` and `batch_of` with the node's lock."""
+    """Call `send`, `hold` and `batch_of` with the node's lock."""
 
     def __init__(self, node: Node, is_batching: bool) -> None:
         self.is_batching = is_batching
@@ -78,9 +84,9 @@ class Writes:
         self.batched = 0
         self.single = 0
         self._node = node
-        self._holding: list[Session] = []
+        self._holding: list[Holder] = []
         # Those of the last flush. No other session waits beyond its turn.
-        self._busy: set[Session] = set()
+        self._busy: set[Holder] = set()
         # How many of the holding sessions have been looked up there.
         self._checked = 0
         self._load = Load()
@@ -107,13 +113,12 @@ class Writes:
             else:
                 session.enqueue(frames)
         if self._holding:
-            if not self._held_bytes:
-                self._load.on_first_message(time.perf_counter())
-            self._load.empty_turns = 0
-            self._held_bytes += size
-            self._is_scheduled = self._is_scheduled or self._node.runtime.soon(self._end_turn)
-            if not self._is_scheduled:
-                self._flush()
+            self._schedule(size)
+
+    def hold(self, holder: Holder) -> None:
+        """For a forwarded WebSocket, whose messages accumulate in the engine until its release."""
+        self._holding.append(holder)
+        self._schedule(0 if self._held_bytes else 1)
 
     def batch_of(self, frames: tuple[Frame, ...]) -> Batch:
         if batch := self._batches.get(frames):
@@ -129,6 +134,15 @@ class Writes:
     def forwarded_batch_of(self, frames: bytes) -> Batch:
         """The owner of the session has charged and counted these."""
         return self._batches.get(frames) or self._share(frames, Batch(frames))
+
+    def _schedule(self, size: int) -> None:
+        if not self._held_bytes:
+            self._load.on_first_message(time.perf_counter())
+        self._load.empty_turns = 0
+        self._held_bytes += size
+        self._is_scheduled = self._is_scheduled or self._node.runtime.soon(self._end_turn)
+        if not self._is_scheduled:
+            self._flush()
 
     def _share(self, key: Hashable, batch: Batch) -> Batch:
         if len(self._batches) >= SHARED_BATCHES:
