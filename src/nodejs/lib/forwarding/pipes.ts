@@ -193,6 +193,7 @@ export class PipeSocket extends Socket {
     const emit = this.emit.bind(this);
     this.emit = (event: string, ...args: unknown[]): boolean =>
       emit(event, ...(event === "close" ? [error !== null] : args));
+    // eslint-disable-next-line no-restricted-syntax -- documented for subclasses of streams
     super._destroy(error, done);
   }
 
