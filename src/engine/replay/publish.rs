@@ -10,13 +10,13 @@ use bytes::Bytes;
 use socketioxide_core::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
-use super::catch_up::form;
 use super::clock::Stamp;
-use super::emitters::Continuity;
+use super::log::emitters::Continuity;
+use super::log::offset::{Encoded, Offset};
 use super::log::{Entry, Message};
-use super::offset::{Encoded, Offset};
 use super::session::SessionState;
-use super::verdict::Incomplete;
+use super::session::catch_up::form;
+use super::session::verdict::Incomplete;
 use super::{Admission, SessionId, State, client_hash, room_keys};
 use crate::base::hash::HashSet;
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};

@@ -1,7 +1,7 @@
 //! The periodic work of the replay driver (pure).
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Timer {
+pub(crate) enum Timer {
     /// Updates the ledger with the link states.
     Peers,
     /// Drops expired messages.
@@ -14,15 +14,15 @@ pub(super) enum Timer {
 
 /// When each timer may fire next, on the clock for timeouts.
 #[derive(Debug, Default)]
-pub(super) struct TimerTable([u64; Timer::GapReport as usize + 1]);
+pub(crate) struct TimerTable([u64; Timer::GapReport as usize + 1]);
 
 impl TimerTable {
-    pub(super) fn is_due(&self, timer: Timer, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&self, timer: Timer, now_ms: u64) -> bool {
         self.0[timer as usize] <= now_ms
     }
 
     /// Returns whether a timer is due, and then restarts it.
-    pub(super) fn fire(&mut self, timer: Timer, now_ms: u64) -> bool {
+    pub(crate) fn fire(&mut self, timer: Timer, now_ms: u64) -> bool {
         let is_due = self.is_due(timer, now_ms);
         if is_due {
             self.0[timer as usize] = now_ms

@@ -5,10 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::clock::Stamp;
 use super::{End, Instance, Ledger, Status};
 use crate::base::domain::{DomainId, Place, Standing};
 use crate::base::ids::InstanceId;
+use crate::engine::replay::clock::Stamp;
 
 /// Within this time after a link has ended, in microseconds, the other servers have said whether they still have one.
 const SIGHTED_US: u64 = 1_000_000;
@@ -17,7 +17,7 @@ const LISTED_US: u64 = 45_000_000;
 
 /// What a server knows of the domain of an instance.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(in crate::engine::replay) struct Site {
+pub(crate) struct Site {
     pub(super) place: Place,
     /// As of its last heartbeat.
     pub(super) is_pledged: bool,
@@ -32,29 +32,29 @@ pub(in crate::engine::replay) struct Site {
 
 /// What the links of this server show of an instance.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::engine::replay) struct Observation {
-    pub(in crate::engine::replay) place: Place,
-    pub(in crate::engine::replay) standing: Standing,
+pub(crate) struct Observation {
+    pub(crate) place: Place,
+    pub(crate) standing: Standing,
     /// Whether its port is closed, with or without a witness.
-    pub(in crate::engine::replay) seems_closed: bool,
+    pub(crate) seems_closed: bool,
     /// Whether the seeds have ever listed its address.
-    pub(in crate::engine::replay) was_listed: bool,
+    pub(crate) was_listed: bool,
 }
 
 /// A DNS answer that lists no server without a link.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::engine::replay) struct Lookup {
-    pub(in crate::engine::replay) began: Stamp,
+pub(crate) struct Lookup {
+    pub(crate) began: Stamp,
     /// Whether the name lists every server sooner or later, as a headless Service does.
-    pub(in crate::engine::replay) is_exhaustive: bool,
+    pub(crate) is_exhaustive: bool,
 }
 
 /// A copy of the log of a server that is shutting down, in another domain.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(in crate::engine::replay) struct Backup {
-    pub(in crate::engine::replay) began: Stamp,
+pub(crate) struct Backup {
+    pub(crate) began: Stamp,
     /// The servers whose messages it leaves out, because they were alive.
-    pub(in crate::engine::replay) omitted: Vec<InstanceId>,
+    pub(crate) omitted: Vec<InstanceId>,
 }
 
 /// Consecutive ends in one domain. They may have taken both copies only of messages up to a stamp.
@@ -99,15 +99,15 @@ impl Instance {
 }
 
 impl Ledger {
-    pub(in crate::engine::replay) fn at(own: Place) -> Self {
+    pub(crate) fn at(own: Place) -> Self {
         Self { own: own.domain.map(|_| own), ..Self::default() }
     }
 
-    pub(in crate::engine::replay) fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.standing == Standing::Fenced
     }
 
-    pub(in crate::engine::replay) fn observe(&mut self, id: InstanceId, observation: Observation) {
+    pub(crate) fn observe(&mut self, id: InstanceId, observation: Observation) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let Observation { place, standing, seems_closed, was_listed } = observation;
         instance.seems_closed = seems_closed;
@@ -134,20 +134,20 @@ impl Ledger {
     }
 
     /// Records the stamp after which an instance has had a replica in another domain. Responses can come in any order.
-    pub(in crate::engine::replay) fn note_single_domain(&mut self, id: InstanceId, until: Option<Stamp>) {
+    pub(crate) fn note_single_domain(&mut self, id: InstanceId, until: Option<Stamp>) {
         if let Some(site) = self.instances.get_mut(&id).and_then(|instance| instance.site.as_mut()) {
             site.single_domain_until = until.and(site.single_domain_until.max(until));
         }
     }
 
-    pub(in crate::engine::replay) fn note_backup(&mut self, id: InstanceId, backup: Backup) {
+    pub(crate) fn note_backup(&mut self, id: InstanceId, backup: Backup) {
         if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.may_run()) {
             instance.backup = Some(backup).filter(|it| it.omitted.len() <= super::MAX_INSTANCES);
         }
     }
 
     /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and a pledge may end.
-    pub(in crate::engine::replay) fn confirm_lost(&mut self, by: InstanceId) {
+    pub(crate) fn confirm_lost(&mut self, by: InstanceId) {
         // A server without a name may be on the same machine.
         let named = self.instances.get(&by).filter(|it| it.counted_place().is_some());
         let is_elsewhere = |own| named.is_some_and(|it| it.is_replica_outside(own));
@@ -159,11 +159,7 @@ impl Ledger {
     }
 
     /// Derives this server's standing. Call it before a round ends.
-    pub(in crate::engine::replay) fn update_standing(
-        &mut self,
-        lookup: Option<Lookup>,
-        now: Stamp,
-    ) -> Standing {
+    pub(crate) fn update_standing(&mut self, lookup: Option<Lookup>, now: Stamp) -> Standing {
         let Some(own) = self.own else { return self.standing };
         self.write_off(|instance| {
             instance.seems_closed || lookup.is_some_and(|it| instance.was_dropped_by(it))
@@ -196,7 +192,7 @@ impl Ledger {
     }
 
     /// A server that goes silent during its shutdown was most likely killed, so it gets no resume window.
-    pub(in crate::engine::replay) fn check_leaving(&mut self, now: Stamp) {
+    pub(crate) fn check_leaving(&mut self, now: Stamp) {
         let is_silent =
             |it: &Instance| it.backup.is_some() && !it.is_linked && now.us_since(it.gone) >= SIGHTED_US;
         for id in self.alive().filter(|id| is_silent(&self.instances[id])).collect::<Vec<_>>() {

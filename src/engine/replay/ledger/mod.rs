@@ -18,10 +18,10 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use self::domains::DomainEnds;
-pub(super) use self::domains::{Backup, Lookup, Observation, Site};
-pub(super) use self::sightings::Sighting;
+pub(crate) use self::domains::{Backup, Lookup, Observation, Site};
+pub(crate) use self::sightings::Sighting;
 use super::clock::Stamp;
-use super::verdict::Horizon;
+use super::session::verdict::Horizon;
 use crate::base::domain::{Place, Standing};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
@@ -40,7 +40,7 @@ const OUTAGE_US: u64 = 60_000_000;
 
 /// How an instance has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum End {
+pub(crate) enum End {
     /// Its process has ended without a handover.
     Crashed,
     /// `successor` has its log, except for the messages of servers that were alive at the stamp `began`.
@@ -64,9 +64,9 @@ enum Status {
 /// A server learns this only from other hosts, and only while it is a replica for them. Otherwise the stamp could grow without its
 /// knowledge. Once the link has ended, it passes its knowledge on, for example to the restarted workers of that host.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Host {
-    pub(super) ip: IpAddr,
-    pub(super) until: Stamp,
+pub(crate) struct Host {
+    pub(crate) ip: IpAddr,
+    pub(crate) until: Stamp,
 }
 
 #[derive(Debug, Default)]
@@ -129,35 +129,35 @@ impl Instance {
 
 /// An instance on the wire.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) id: InstanceId,
-    pub(super) ended: Option<(End, Stamp)>,
+pub(crate) struct Record {
+    pub(crate) id: InstanceId,
+    pub(crate) ended: Option<(End, Stamp)>,
     /// For an instance that has ended: the stamp by which it was gone.
-    pub(super) gone: Stamp,
-    pub(super) has_replay: Option<bool>,
-    pub(super) epoch: Option<i64>,
+    pub(crate) gone: Stamp,
+    pub(crate) has_replay: Option<bool>,
+    pub(crate) epoch: Option<i64>,
     /// For an instance without a link. It travels in a part of its own.
     #[serde(skip)]
-    pub(super) host: Option<Host>,
+    pub(crate) host: Option<Host>,
     /// For an instance in a named domain. It also travels in a part of its own.
     #[serde(skip)]
-    pub(super) site: Option<Site>,
+    pub(crate) site: Option<Site>,
 }
 
 /// All other instances that this server knows of. Methods that take `now` take the current stamp.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     instances: HashMap<InstanceId, Instance>,
-    pub(super) horizon: Horizon,
+    pub(crate) horizon: Horizon,
     /// The horizon of connected clients: up to this stamp, messages may have bypassed this server that no log can supply. Servers do not
     /// share it. One silent host does not move it, because its flushed messages have a copy elsewhere.
-    pub(super) missed_until: Stamp,
+    pub(crate) missed_until: Stamp,
     /// Counts the changes.
-    pub(super) version: u64,
+    pub(crate) version: u64,
     /// Counts the ends after which messages of the instance may be missing on some servers.
-    pub(super) crashes: u64,
+    pub(crate) crashes: u64,
     /// Counts the instances that have started and ended between two complete rounds, without a link to this server.
-    pub(super) unseen_ends: u64,
+    pub(crate) unseen_ends: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
     last_end: Stamp,
     /// The same for an end without a handover.
@@ -169,9 +169,9 @@ pub(super) struct Ledger {
     /// The host of the last end, if that was a crash. Its stamp also covers the ends elsewhere.
     crashed_host: Option<Host>,
     /// Up to this stamp, messages of this server may have no copy on another host.
-    pub(super) single_host_until: Stamp,
+    pub(crate) single_host_until: Stamp,
     /// The same for another domain.
-    pub(super) single_domain_until: Stamp,
+    pub(crate) single_domain_until: Stamp,
     /// The domain of the last end, if that is named.
     domain_ends: Option<DomainEnds>,
     /// The place of this server, if its domain is named.
@@ -184,7 +184,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Notes whether this server has a link to an instance.
-    pub(super) fn set_linked(&mut self, id: InstanceId, is_linked: bool, now: Stamp) {
+    pub(crate) fn set_linked(&mut self, id: InstanceId, is_linked: bool, now: Stamp) {
         if !is_linked && !self.instances.contains_key(&id) {
             return;
         }
@@ -231,13 +231,13 @@ impl Ledger {
     }
 
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
-    pub(super) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
+    pub(crate) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
         self.instances.entry(id).and_modify(|instance| instance.has_certainly_ended = true);
         self.await_farewell(id, now);
     }
 
     /// The same for a port that was found closed at a stamp. That counts once, because a firewall can imitate it.
-    pub(super) fn port_closed(&mut self, id: InstanceId, at: Stamp) {
+    pub(crate) fn port_closed(&mut self, id: InstanceId, at: Stamp) {
         if self.instances.get_mut(&id).is_some_and(|it| !std::mem::replace(&mut it.has_closed_port, true)) {
             self.await_farewell(id, at);
         }
@@ -253,14 +253,14 @@ impl Ledger {
     }
 
     /// Restarts the waits for farewells, which a jump of the stamps would cut short.
-    pub(super) fn clock_jumped(&mut self, now: Stamp) {
+    pub(crate) fn clock_jumped(&mut self, now: Stamp) {
         for from in self.instances.values_mut().filter_map(|instance| instance.crashed_from.as_mut()) {
             *from = now.plus_us(FAREWELL_US);
         }
     }
 
     /// Notes the end that an instance has announced to this server.
-    pub(super) fn farewell(&mut self, id: InstanceId, end: End, now: Stamp) {
+    pub(crate) fn farewell(&mut self, id: InstanceId, end: End, now: Stamp) {
         if let Some(instance) = self.instances.get_mut(&id) {
             (instance.has_sent_farewell, instance.gone) = (true, now);
         }
@@ -268,7 +268,7 @@ impl Ledger {
     }
 
     /// Marks instances as crashed if their farewell is overdue.
-    pub(super) fn expire(&mut self, now: Stamp) {
+    pub(crate) fn expire(&mut self, now: Stamp) {
         let is_due = |it: &Instance| it.may_run() && it.crashed_from.is_some_and(|from| from <= now);
         for id in self.instances.iter().filter(|(_, it)| is_due(it)).map(|(id, _)| *id).collect::<Vec<_>>() {
             self.report(id, (End::Crashed, now), now);
@@ -276,7 +276,7 @@ impl Ledger {
     }
 
     /// Whether a live instance has no link. Other servers may know more about it.
-    pub(super) fn has_unlinked(&self) -> bool {
+    pub(crate) fn has_unlinked(&self) -> bool {
         self.instances.values().any(|instance| instance.status == Status::Alive && !instance.is_linked)
     }
 
@@ -291,7 +291,7 @@ impl Ledger {
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
     /// process took its id. Returns whether this is new information.
-    pub(super) fn diverge(&mut self, id: InstanceId, now: Stamp) -> bool {
+    pub(crate) fn diverge(&mut self, id: InstanceId, now: Stamp) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
         let is_new = !instance.has_sent_farewell && !std::mem::replace(&mut instance.has_diverged, true);
         if is_new {
@@ -301,7 +301,7 @@ impl Ledger {
     }
 
     /// Merges the horizon that an instance has sent.
-    pub(super) fn merge_horizon(&mut self, from: InstanceId, horizon: Horizon) {
+    pub(crate) fn merge_horizon(&mut self, from: InstanceId, horizon: Horizon) {
         self.horizon.merge(horizon);
         self.last_single_copy = self.last_single_copy.max(horizon.single_copy_until);
         if let Some(instance) = self.instances.get_mut(&from) {
@@ -310,7 +310,7 @@ impl Ledger {
     }
 
     /// Notes where the replica of a message that this server has accepted is.
-    pub(super) fn note_copies(&mut self, replica: Replica, stamp: Stamp) {
+    pub(crate) fn note_copies(&mut self, replica: Replica, stamp: Stamp) {
         if replica == Replica::None {
             self.horizon.single_copy_until = self.horizon.single_copy_until.max(stamp);
         }
@@ -323,7 +323,7 @@ impl Ledger {
     }
 
     /// Records what an instance has reported about its host. Responses to overlapping rounds can come in any order.
-    pub(super) fn place(&mut self, id: InstanceId, host: Option<Host>) {
+    pub(crate) fn place(&mut self, id: InstanceId, host: Option<Host>) {
         if let Some(instance) = self.instances.get_mut(&id) {
             let before = instance.host.map_or(Stamp::ZERO, |host| host.until);
             instance.host = host.map(|host| Host { until: host.until.max(before), ..host });
@@ -331,7 +331,7 @@ impl Ledger {
     }
 
     /// Clears the stamps of hosts and domains. A draining server gets no more copies, so the reports may become outdated.
-    pub(super) fn forget_hosts(&mut self) {
+    pub(crate) fn forget_hosts(&mut self) {
         for instance in self.instances.values_mut() {
             instance.host = None;
             if let Some(site) = instance.site.as_mut().filter(|site| !site.is_pledged) {
@@ -341,7 +341,7 @@ impl Ledger {
     }
 
     /// Records the properties that an instance has reported about itself.
-    pub(super) fn describe(&mut self, id: InstanceId, has_replay: Option<bool>, epoch: Option<i64>) {
+    pub(crate) fn describe(&mut self, id: InstanceId, has_replay: Option<bool>, epoch: Option<i64>) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let before = (instance.has_replay, instance.epoch.is_some());
         (instance.has_replay, instance.epoch) =
@@ -352,7 +352,7 @@ impl Ledger {
     }
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
-    pub(super) fn merge(&mut self, record: Record, now: Stamp) {
+    pub(crate) fn merge(&mut self, record: Record, now: Stamp) {
         let Record { id, ended, gone, has_replay, epoch, host, site } = record;
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
@@ -382,7 +382,7 @@ impl Ledger {
     }
 
     /// Like [`merge`](Self::merge), for a record in a response of the server `from`.
-    pub(super) fn merge_from(&mut self, from: InstanceId, record: Record, now: Stamp) {
+    pub(crate) fn merge_from(&mut self, from: InstanceId, record: Record, now: Stamp) {
         self.merge(record, now);
         let Some(instance) = self.instances.get_mut(&record.id) else { return };
         let mut reporters = std::mem::take(&mut instance.crash_reporters);
@@ -394,7 +394,7 @@ impl Ledger {
     }
 
     /// The records that have changed after a version.
-    pub(super) fn records(&self, after: u64) -> impl Iterator<Item = Record> {
+    pub(crate) fn records(&self, after: u64) -> impl Iterator<Item = Record> {
         self.instances.iter().filter(move |(_, instance)| instance.version > after).filter_map(
             |(id, instance)| {
                 let ended = match instance.status {
@@ -415,11 +415,11 @@ impl Ledger {
         )
     }
 
-    pub(super) fn alive(&self) -> impl Iterator<Item = InstanceId> {
+    pub(crate) fn alive(&self) -> impl Iterator<Item = InstanceId> {
         self.instances.iter().filter(|(_, instance)| instance.status == Status::Alive).map(|(id, _)| *id)
     }
 
-    pub(super) fn lost(&self) -> impl Iterator<Item = InstanceId> {
+    pub(crate) fn lost(&self) -> impl Iterator<Item = InstanceId> {
         self.instances
             .iter()
             .filter(|(_, instance)| matches!(instance.status, Status::Lost(_)))
@@ -427,7 +427,7 @@ impl Ledger {
     }
 
     /// The instances that are not alive, and whose messages other servers may still have.
-    pub(super) fn recently_ended(&self, now: Stamp) -> HashSet<InstanceId> {
+    pub(crate) fn recently_ended(&self, now: Stamp) -> HashSet<InstanceId> {
         let is_recent = |instance: &Instance| match instance.status {
             Status::Alive => false,
             Status::Severed(_) => true,
@@ -438,7 +438,7 @@ impl Ledger {
 
     /// The origins that may not have heard of a join at this stamp, because they had no link yet or have gone since, and the stamp up to
     /// which that holds for any of them.
-    pub(super) fn unaware_of(&self, join: Stamp) -> (HashSet<InstanceId>, Stamp) {
+    pub(crate) fn unaware_of(&self, join: Stamp) -> (HashSet<InstanceId>, Stamp) {
         let until = |instance: &Instance| match instance.status {
             Status::Alive => instance.first_link.unwrap_or(Stamp(u64::MAX)),
             Status::Ended(..) => instance.gone,
@@ -453,7 +453,7 @@ impl Ledger {
     }
 
     /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
-    pub(super) fn relayed_after(&self, stamp: Stamp) -> HashSet<InstanceId> {
+    pub(crate) fn relayed_after(&self, stamp: Stamp) -> HashSet<InstanceId> {
         let is_relayed = |instance: &Instance| match instance.status {
             Status::Alive | Status::Severed(_) => instance.is_owing,
             Status::Ended(..) => !instance.has_sent_farewell && instance.gone > stamp,
@@ -463,24 +463,24 @@ impl Ledger {
         relayed.flat_map(|(id, _)| id.origins()).collect()
     }
 
-    pub(super) fn has_crashed(&self, id: InstanceId) -> bool {
+    pub(crate) fn has_crashed(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|it| matches!(it.status, Status::Ended(End::Crashed, _)))
     }
 
-    pub(super) fn is_alive(&self, id: InstanceId) -> bool {
+    pub(crate) fn is_alive(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| instance.status == Status::Alive)
     }
 
-    pub(super) fn is_linked(&self, id: InstanceId) -> bool {
+    pub(crate) fn is_linked(&self, id: InstanceId) -> bool {
         self.instances.get(&id).is_some_and(|instance| instance.is_linked)
     }
 
-    pub(super) fn contains(&self, id: InstanceId) -> bool {
+    pub(crate) fn contains(&self, id: InstanceId) -> bool {
         self.instances.contains_key(&id)
     }
 
     /// Whether another server with a log is linked.
-    pub(super) fn has_replica(&self) -> bool {
+    pub(crate) fn has_replica(&self) -> bool {
         self.instances.values().any(|instance| instance.is_linked && instance.has_replay == Some(true))
     }
 
@@ -489,16 +489,16 @@ impl Ledger {
     }
 
     /// Whether the horizon covers everything that has happened since an instance gave out a position.
-    pub(super) fn vouches_for(&self, id: InstanceId) -> bool {
+    pub(crate) fn vouches_for(&self, id: InstanceId) -> bool {
         self.instances.contains_key(&id) && !self.is_lost(id)
     }
 
-    pub(super) fn epoch(&self, id: InstanceId) -> Option<i64> {
+    pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
         self.instances.get(&id)?.epoch
     }
 
     /// A position before this stamp would not survive the next crash, or is too old already.
-    pub(super) fn safe_position(&self) -> Stamp {
+    pub(crate) fn safe_position(&self) -> Stamp {
         let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon;
         last_end.max(lost_until).max(unkept_until).max(single_copy_until).max(self.last_single_copy)
     }

@@ -5,27 +5,27 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::clock::Stamp;
 use super::{End, Instance, Ledger, OUTAGE_US, RECENT_US, Site, Status};
 use crate::base::ids::InstanceId;
+use crate::engine::replay::clock::Stamp;
 
 /// What one server knows of an instance.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(in crate::engine::replay) struct Sighting {
-    pub(in crate::engine::replay) id: InstanceId,
-    pub(in crate::engine::replay) is_linked: bool,
+pub(crate) struct Sighting {
+    pub(crate) id: InstanceId,
+    pub(crate) is_linked: bool,
     /// The instance was running at this stamp.
-    pub(in crate::engine::replay) ran_until: Stamp,
+    pub(crate) ran_until: Stamp,
     /// When the server declared it lost.
-    pub(in crate::engine::replay) lost: Option<Stamp>,
+    pub(crate) lost: Option<Stamp>,
     /// For an instance in a named domain. It travels in a part of its own.
     #[serde(skip)]
-    pub(in crate::engine::replay) site: Option<Site>,
+    pub(crate) site: Option<Site>,
 }
 
 impl Ledger {
     /// The instances without a link that may be running, for which a round asks the others.
-    pub(in crate::engine::replay) fn absent(&self, now: Stamp) -> Vec<InstanceId> {
+    pub(crate) fn absent(&self, now: Stamp) -> Vec<InstanceId> {
         let may_run = |instance: &Instance| match instance.status {
             Status::Alive | Status::Severed(_) => true,
             Status::Lost(_) if instance.counted_place().is_some() => true,
@@ -36,12 +36,7 @@ impl Ledger {
     }
 
     /// The sightings for a response: one for each `absent` instance, and one for each that has linked or was lost since ledger version `after`.
-    pub(in crate::engine::replay) fn sightings(
-        &self,
-        absent: &[InstanceId],
-        after: u64,
-        now: Stamp,
-    ) -> Vec<Sighting> {
+    pub(crate) fn sightings(&self, absent: &[InstanceId], after: u64, now: Stamp) -> Vec<Sighting> {
         let is_news = |instance: &Instance| match instance.status {
             Status::Lost(at) => now.us_since(at) < RECENT_US || instance.counted_place().is_some(),
             _ => instance.is_linked,
@@ -59,7 +54,7 @@ impl Ledger {
     }
 
     /// Merges a sighting that the server `from` has sent. Call it before the records of the same response.
-    pub(in crate::engine::replay) fn sight(&mut self, from: InstanceId, sighting: Sighting, now: Stamp) {
+    pub(crate) fn sight(&mut self, from: InstanceId, sighting: Sighting, now: Stamp) {
         let Sighting { id, is_linked, ran_until, lost, site } = sighting;
         let Some(instance) = self.instances.get_mut(&id) else {
             if let Some(at) = lost.filter(|_| self.make_room()) {
@@ -101,7 +96,7 @@ impl Ledger {
     }
 
     /// Notes which instances gossip hears although they have no link here. It stands in for the sightings of older servers.
-    pub(in crate::engine::replay) fn set_rumoured(&mut self, ids: Vec<InstanceId>, now: Stamp) {
+    pub(crate) fn set_rumoured(&mut self, ids: Vec<InstanceId>, now: Stamp) {
         for id in ids.iter().copied().filter(|id| self.is_lost(*id)).collect::<Vec<_>>() {
             self.revive(id, now);
         }
@@ -109,7 +104,7 @@ impl Ledger {
     }
 
     /// Notes that an origin was running at a stamp. Returns whether positions may have passed messages that it still has to send.
-    pub(in crate::engine::replay) fn note_running(&mut self, origin: InstanceId, stamp: Stamp) -> bool {
+    pub(crate) fn note_running(&mut self, origin: InstanceId, stamp: Stamp) -> bool {
         let mut note = |id| {
             let instance = self.instances.get_mut(&id)?;
             instance.ran_until = instance.ran_until.max(stamp);
@@ -119,14 +114,14 @@ impl Ledger {
     }
 
     /// An instance has responded, so its link has brought all its earlier messages, or reported their gap.
-    pub(in crate::engine::replay) fn responded(&mut self, id: InstanceId) {
+    pub(crate) fn responded(&mut self, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.status == Status::Alive) {
             instance.is_owing = false;
         }
     }
 
     /// Stops waiting for an instance that has not responded within the resume window.
-    pub(in crate::engine::replay) fn give_up(&mut self, id: InstanceId, now: Stamp) {
+    pub(crate) fn give_up(&mut self, id: InstanceId, now: Stamp) {
         if !self.is_alive(id) {
             return;
         }
@@ -141,7 +136,7 @@ impl Ledger {
     }
 
     /// Gives up on the severed instances to which no server has had a link for `window_us`.
-    pub(in crate::engine::replay) fn check_severed(&mut self, window_us: u64, now: Stamp) {
+    pub(crate) fn check_severed(&mut self, window_us: u64, now: Stamp) {
         for id in self.severed().collect::<Vec<_>>() {
             if self.has_witness(id) {
                 self.instance(id).status = Status::Severed(now);
@@ -154,7 +149,7 @@ impl Ledger {
     }
 
     /// The instances that run, and that rounds no longer wait for.
-    pub(in crate::engine::replay) fn severed(&self) -> impl Iterator<Item = InstanceId> {
+    pub(crate) fn severed(&self) -> impl Iterator<Item = InstanceId> {
         self.instances.iter().filter(|(_, it)| matches!(it.status, Status::Severed(_))).map(|(id, _)| *id)
     }
 

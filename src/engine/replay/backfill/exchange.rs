@@ -1,0 +1,185 @@
+//! The backfill wire protocol.
+//!
+//! A request is a server event with a [`Request`] as its payload. The response is a stream of [`Part`]s. Servers that do not know the event
+//! end it without a part.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use smallvec::smallvec;
+
+use super::Query;
+use crate::base::ids::InstanceId;
+use crate::engine::replay::Replay;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::{Backup, End, Host, Record, Sighting, Site};
+use crate::engine::replay::log::Message;
+use crate::engine::replay::log::emitters::Summary;
+use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::replication::replicas::MessageRange;
+use crate::engine::replay::session::verdict::{Horizon, Loss};
+use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, servers};
+use crate::peers::peer::Peer;
+use crate::quic::wire::{EndStatus, Op, PayloadKind, encode_body};
+
+/// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
+pub(crate) const REQUEST: &str = "\x01replay";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) stamp: Stamp,
+    pub(crate) horizon: Horizon,
+    pub(crate) has_replay: bool,
+    /// See [`State::was_apart_from`](crate::engine::replay::State::was_apart_from).
+    pub(crate) was_apart: bool,
+    /// Makes a server of 0.3.0 fetch the sender's emitter messages once.
+    pub(crate) knows_emitters: bool,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Kind {
+    /// Requests the ledger changes since `version`, and messages and losses. Those of the `alive` servers are fetched from these servers
+    /// directly. `queries` is `None` in a handover, which takes all rooms.
+    Fetch { version: u64, alive: Vec<InstanceId>, queries: Option<Vec<Query>> },
+    /// Requests that the receiver fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over.
+    /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
+    TakeOver { predecessors: Vec<InstanceId> },
+    /// Announces that the sender has handed its log over. It has no response.
+    HandedOver(End),
+    /// Reports that the sender, an emitter of 0.3.0, has lost messages that no server has. It has no response.
+    EmitterLoss,
+    /// Reports that the sender, an emitter of 0.3.0, has sent messages of this origin before it knew of the receiver. It has no response.
+    EmittedBeforeLink(InstanceId),
+    /// As [`Fetch`](Self::Fetch), and also requests the emitters that have changed since `emitters_version`. This variant and the later ones
+    /// are only for servers that support [`Extension::Retention`](crate::quic::wire::extensions::Extension::Retention).
+    FetchWithEmitters {
+        version: u64,
+        emitters_version: u64,
+        alive: Vec<InstanceId>,
+        queries: Option<Vec<Query>>,
+    },
+    /// Requests the messages of emitters after these offsets. For each origin, the response has all of them or none.
+    Journals(Vec<Offset>),
+    /// Reports that the sender has lost messages of this emitter. It has no response.
+    EmitterGap(InstanceId),
+    /// Requests that the receiver fetch some of the sender's messages as their replica. It responds with [`Part::Accepted`] when it has them.
+    /// This variant and the later ones need [`Extension::Substitute`](crate::quic::wire::extensions::Extension::Substitute).
+    Substitute(MessageRange),
+    /// Requests these messages in all rooms, and the losses that may cover one of them.
+    FetchRange(MessageRange),
+    /// Reports that the sender could not send a broadcast to these rooms. It has no response.
+    Unsent(Vec<u64>),
+    /// As [`FetchWithEmitters`](Self::FetchWithEmitters), and also requests a [`Part::Sighting`] for each of the `absent` servers. It needs
+    /// [`Extension::Witness`](crate::quic::wire::extensions::Extension::Witness).
+    FetchWithSightings {
+        version: u64,
+        emitters_version: u64,
+        alive: Vec<InstanceId>,
+        queries: Option<Vec<Query>>,
+        absent: Vec<InstanceId>,
+    },
+    /// Requests that the receiver fetch the whole log, while the sender goes on. It responds with [`Part::BackedUp`]. This variant and the next
+    /// one need [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    BackUp,
+    /// Announces that the sender is shutting down, and has a backup. It has no response.
+    BackedUp(Backup),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Part {
+    Status(Status),
+    Server(Record),
+    /// A room, and a loss there.
+    Loss(u64, Loss),
+    /// A message and its age in milliseconds.
+    Message(Message, u32),
+    Accepted,
+    /// With the stamp at which the fetch began.
+    TakenOver(Stamp),
+    EmittersVersion(u64),
+    Emitter(Summary),
+    /// When the preceding message of an emitter had reached a server. Its age cannot tell, because stamps jump when a clock is ahead.
+    Arrival(Stamp),
+    /// The sender's messages after this stamp have a copy on another host. Only for servers that support
+    /// [`Extension::HostReplicas`](crate::quic::wire::extensions::Extension::HostReplicas).
+    SingleHostUntil(Stamp),
+    /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
+    Host(Host),
+    Sighting(Sighting),
+    /// The sender's messages after this stamp have a copy in another domain. This variant and the later ones need
+    /// [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    SingleDomainUntil(Stamp),
+    /// The site of the preceding [`Server`](Self::Server).
+    ServerSite(Site),
+    /// The site of the preceding [`Sighting`](Self::Sighting).
+    SightingSite(Site),
+    BackedUp(Backup),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) stamp: Stamp,
+    /// The sender has queued all its messages up to this stamp before this response.
+    pub(crate) watermark: Stamp,
+    pub(crate) horizon: Horizon,
+    pub(crate) has_replay: bool,
+    pub(crate) epoch: i64,
+    pub(crate) version: u64,
+    /// The servers that the sender has declared lost.
+    pub(crate) lost: Vec<InstanceId>,
+}
+
+/// Decodes a request and a response, for `crate::fuzz`. Returns the number of messages.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn decode(bytes: &[u8]) -> usize {
+    use crate::engine::replay::session::catch_up::form;
+    use crate::quic::wire::decode_body;
+
+    let _ = decode_body::<Request>(bytes);
+    let _ = serde_json::from_slice(bytes).map(|field| crate::engine::replay::ResumeRequest::read(&field));
+    let mut messages = crate::engine::replay::legacy::server::decode(bytes);
+    for part in decode_body::<Vec<Part>>(bytes).unwrap_or_default() {
+        if let Part::Message(message, _) = part {
+            messages.push(message);
+        }
+    }
+    let mut log = crate::engine::replay::log::ReplayLog::new(1_000);
+    for message in &messages {
+        let _ = (message.encoded().escaped(), form(message, crate::engine::replay::Version::Current));
+        log.add(message.clone(), 0);
+        log.evict();
+    }
+    messages.len()
+}
+
+impl Replay {
+    /// Sends a request to one server.
+    pub(in crate::engine::replay) fn request(&self, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
+        let request = self.with_state(|state, stamp| Request {
+            stamp,
+            horizon: state.ledger.horizon,
+            has_replay: self.is_enabled(),
+            was_apart: state.was_apart_from(peer),
+            knows_emitters: !state.emitters.is_empty(),
+            kind,
+        });
+        let ns = servers();
+        let to = everyone(ns.path(), PayloadKind::Native);
+        let outgoing = OutgoingRequest {
+            op: Op::ServerEvent,
+            names: smallvec![REQUEST],
+            to,
+            targets: Targets::Instance(peer),
+            here: false,
+        };
+        self.rpc.request(outgoing, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+    }
+}
+
+pub(crate) async fn send_batch(reply: &Reply, parts: &[Part]) {
+    match encode_body(&parts) {
+        Ok(body) => reply.respond(body).await,
+        Err(_) => reply.end_as(EndStatus::Failed),
+    }
+}

@@ -1,0 +1,4 @@
+//! Code that exists only for the clients, servers and emitters of older releases.
+
+mod client;
+pub(super) mod server;

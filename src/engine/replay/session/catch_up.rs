@@ -1,0 +1,465 @@
+//! Catch-up: replays missed messages to a reconnected client, and takes its rooms from gated to live (pure).
+//!
+//! Each [`step`](SessionState::step) judges first, then sends a batch from the log, and opens the gates when nothing is left. The order
+//! matters: a cursor that passes a dropped message would hide the loss from the next replay.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use socketioxide_core::Value;
+
+use super::proof::Route;
+use super::protocol::{RoomName, Version};
+use super::ticket::Since;
+use super::verdict::{Horizon, Incomplete, judge, judge_again};
+use super::{Lack, Report, Room, SessionState, Stage, Waiter};
+use crate::base::hash::HashSet;
+use crate::base::ids::{InstanceId, RoomKey};
+use crate::engine::replay::Context;
+use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
+use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::log::{Entry, Message, shared};
+
+/// The most messages that one step sends, because it holds the replay lock.
+const BATCH: usize = 256;
+/// The client gets a progress report after this many replayed messages. If the replay is interrupted, it must deduplicate at most as many.
+const REPORT_EVERY: usize = 1024;
+/// A message counts once more for each of these, so that a client on a slow link that reconnects often still gets ahead.
+const REPORT_BYTES: usize = 256;
+/// For this time after the client has connected, namespace-wide broadcasts that exclude some rooms are held back, while the application
+/// joins these rooms.
+const EXCEPT_GRACE_MS: u64 = 250;
+/// An emitter stays in a cursor for this much longer, in microseconds. Its message may have reached another server later, which would
+/// replay it.
+const ARRIVAL_SPREAD_US: u64 = 1_000_000;
+/// The most bytes that [`SessionState::resume_namespace`] replays, because it does so without flow control.
+const RESUME_BYTES: usize = 64 << 10;
+
+/// When a session needs its next step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// When something has happened.
+    Idle,
+    Now,
+    /// In a moment, because the client's buffer is full.
+    Retry,
+}
+
+impl SessionState {
+    pub(crate) fn step(&mut self, cx: &Context<'_>) -> Next {
+        if self.is_stand_in {
+            return Next::Idle;
+        }
+        self.expire_claims(cx.now_ms, cx);
+        let ready = self.judge(cx);
+        self.judge_connected(cx);
+        let next = if self.connected_ms.is_some() { self.advance(&ready, cx) } else { Next::Idle };
+        self.wake_waiters(cx);
+        next
+    }
+
+    /// Replays the broadcasts to the whole namespace from this server's log as the client connects, and opens their gate. Otherwise every
+    /// other message would overtake them until the backfill ends. The verdict and the `held` origins still wait for that.
+    ///
+    /// Returns `None` if the replay is left to the steps. An adapter with a local origin gets the events, and writes them itself.
+    pub(crate) fn resume_namespace(
+        &mut self,
+        held: HashSet<InstanceId>,
+        cx: &Context<'_>,
+    ) -> Option<Vec<Value>> {
+        let key = self.ns.everyone();
+        let room = self.rooms.get(&key).filter(|room| room.proof.is_closed())?;
+        let catch_up = room.catch_up.as_ref()?;
+        let is_plain =
+            catch_up.unresolved.is_none() && catch_up.reason.is_none() && self.version.has_controls();
+        if !is_plain || judge(&room.range, &cx.ledger.horizon, cx.log.losses(key)).is_some() {
+            return None;
+        }
+        let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
+        let wanted: Vec<_> =
+            backlog.iter().map(|entry| &entry.message).filter(|it| self.wants(&[key], it, cx)).collect();
+        let is_long =
+            backlog.len() == BATCH || wanted.iter().map(|it| it.payload.len()).sum::<usize>() > RESUME_BYTES;
+        // See `EXCEPT_GRACE_MS`.
+        let needs_step = |it: &&Message| !it.except.is_empty() || !self.can_read(it.kind, &it.payload);
+        if is_long || wanted.iter().any(needs_step) || !self.flush() {
+            return None;
+        }
+        let room = self.rooms.get_mut(&key)?;
+        let mut events = Vec::new();
+        for message in wanted {
+            let event = form(message, self.version);
+            if self.target.local_origin().is_some() {
+                events.extend(event);
+            } else if event.is_some_and(|event| !self.target.send(event, false)) {
+                return None;
+            }
+            room.proof.pass_whole_log(&mut room.range, message.offset);
+        }
+        room.proof.open_except(&Arc::new(held));
+        self.target.opened(&[None]);
+        Some(events)
+    }
+
+    /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
+    /// later ones itself.
+    pub(crate) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
+        let awaits = |key: &RoomKey| self.rooms.get(key).is_some_and(awaits_local);
+        let mut keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
+        keys.sort_unstable();
+        // The log may have evicted some of them.
+        self.judge(cx);
+        let local = self.target.local_origin();
+        let backlog = self.backlog(&keys, usize::MAX, |_, origin| Some(origin) == local, cx);
+        let wanted =
+            backlog.iter().map(|entry| &entry.message).filter(|message| self.wants(&keys, message, cx));
+        let events = wanted.filter_map(|message| form(message, self.version)).collect();
+        for key in keys {
+            if let Some(catch_up) = self.rooms.get_mut(&key).and_then(|room| room.catch_up.as_mut()) {
+                catch_up.awaits_local = false;
+            }
+        }
+        events
+    }
+
+    /// Checks the replays whose backfill has responses for reasons to be incomplete. Returns the rooms that are ready for messages, sorted.
+    fn judge(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
+        let (mut ready, local) = (Vec::new(), self.target.local_origin());
+        for (key, room) in &mut self.rooms {
+            // The earlier rooms of a loop in a middleware are judged again when the client is connected.
+            let can_wait = self.connected_ms.is_none()
+                && room.name.is_some()
+                && room.catch_up.as_ref().is_some_and(|it| it.is_judged);
+            if can_wait && !self.waiters.iter().any(|waiter| waiter.rooms.contains(key)) {
+                continue;
+            }
+            let Some(progress) = room.proof.progress.clone() else { continue };
+            room.follow_log(*key, cx.log, local);
+            let is_first_join = !room.is_resumed && room.range.position == Stamp::ZERO;
+            room.is_join_misdated |=
+                is_first_join && !progress.is_complete && cx.settled < cx.ledger.horizon.clock_jump;
+            let Some(catch_up) = &mut room.catch_up else { continue };
+            if catch_up.lack == Lack::Origins && !progress.is_complete {
+                // The server that has not responded may be the one with the earlier messages.
+                continue;
+            }
+            if let Some(ticket) = catch_up.unresolved {
+                let since = match (ticket.since, cx.epoch(ticket.issuer)) {
+                    (Since::IssuerClock(time_us), Some(epoch)) => Stamp::of_clock(time_us, epoch),
+                    _ if progress.is_complete => {
+                        catch_up.reason = Some(Incomplete::Lost);
+                        cx.now
+                    }
+                    _ => continue,
+                };
+                (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
+            }
+            let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
+            let losses = losses.filter(|loss| !cx.is_covered(loss, &room.range));
+            let is_for_origins = catch_up.lack == Lack::Origins;
+            let is_held = |last: Offset| last.stamp().is_none() || room.proof.holds(last.origin);
+            let losses = losses.filter(|loss| !is_for_origins || loss.offset.is_some_and(is_held));
+            let mut horizon = if is_for_origins { Horizon::default() } else { cx.ledger.horizon };
+            if room.is_join_misdated {
+                // That is reported when the room goes live, because a server can omit messages until it has responded.
+                horizon.clock_jump = Stamp::ZERO;
+            }
+            let cannot_vouch = |issuer| progress.is_fenced || !cx.vouches_for(issuer);
+            let is_unknown = || progress.is_complete && catch_up.issuer.is_some_and(cannot_vouch);
+            let new_reason = match catch_up.reported {
+                Some(reported) => {
+                    // The horizon can grow with every step, so it counts once. After that, the client learns of lost servers like all
+                    // connected ones.
+                    let is_due = progress.is_complete && !catch_up.is_judged;
+                    judge_again(
+                        &room.range,
+                        reported,
+                        if is_due { horizon.lost_until } else { Stamp::ZERO },
+                        losses,
+                    )
+                }
+                None => (catch_up.reason)
+                    .or_else(|| judge(&room.range, &horizon, losses))
+                    .or_else(|| is_unknown().then_some(Incomplete::Lost)),
+            };
+            catch_up.is_judged |= progress.is_complete;
+            catch_up.reason = catch_up.reason.or(new_reason);
+            if new_reason.is_some() {
+                room.proof.told = cx.now;
+            }
+            if new_reason.is_some() && self.version.has_controls() {
+                catch_up.reported = Some(cx.now);
+                cx.give_verdict(&mut self.control, &room.name, new_reason);
+            }
+            ready.push(*key);
+        }
+        ready.sort_unstable();
+        ready
+    }
+
+    /// Tells the client before a position passes messages that this server may have missed for good. A replay has the cluster's horizon for
+    /// that, unless it has left out a server or has its verdict already.
+    fn judge_connected(&mut self, cx: &Context<'_>) {
+        let (position, missed_until) = (self.position, cx.ledger.missed_until);
+        let is_affected = |_, room: &Room| match &room.proof.progress {
+            None => {
+                room.stage == Stage::Live && room.proof.may_have_missed(&room.range, position, missed_until)
+            }
+            Some(progress) => {
+                let is_replay =
+                    room.catch_up.as_ref().is_some_and(|it| it.lack == Lack::Any && it.reported.is_none());
+                (progress.omits_server || !is_replay)
+                    && room.proof.may_have_missed(&room.range, Stamp::ZERO, missed_until)
+            }
+        };
+        if self.rooms.iter().any(|(key, room)| room.has_ticket && is_affected(*key, room)) {
+            self.report_loss(Incomplete::Lost, is_affected, cx);
+        }
+    }
+
+    fn advance(&mut self, ready: &[RoomKey], cx: &Context<'_>) -> Next {
+        if self.unreported >= REPORT_EVERY {
+            self.report_progress();
+        }
+        if !self.flush() {
+            return Next::Retry;
+        }
+        let backlog =
+            self.backlog(ready, BATCH, |room, origin| room.proof.route(origin) == Route::Replay, cx);
+        if !backlog.iter().all(|entry| self.replay(ready, entry, cx)) {
+            return Next::Retry;
+        }
+        if backlog.len() == BATCH {
+            return Next::Now;
+        }
+        self.open_gates(ready, cx);
+        self.go_live(cx);
+        self.report_progress();
+        if self.flush() { Next::Idle } else { Next::Retry }
+    }
+
+    /// The next `limit` messages to some rooms: exactly in the order of each origin, and otherwise in the order of their stamps.
+    fn backlog(
+        &self,
+        keys: &[RoomKey],
+        limit: usize,
+        is_next: impl Fn(&Room, InstanceId) -> bool,
+        cx: &Context<'_>,
+    ) -> Vec<Arc<Entry>> {
+        let mut found = Vec::new();
+        for (key, room) in keys.iter().filter_map(|key| Some((*key, self.rooms.get(key)?))) {
+            let floor = room.range.floor();
+            for list in cx.log.lists(key).iter().filter(|list| is_next(room, list.origin)) {
+                found.extend(list.after(room.range.cursor(list.origin), floor).take(limit));
+            }
+        }
+        found.sort_unstable_by_key(|entry| entry.message.offset);
+        found.dedup_by_key(|entry| entry.message.offset);
+        // Estimated stamps need not grow with the numbers.
+        let mut last = (InstanceId::default(), Stamp::ZERO);
+        let mut stamped: Vec<_> = (found.into_iter())
+            .map(|entry| {
+                let Message { offset, stamp, .. } = entry.message;
+                last = (offset.origin, if last.0 == offset.origin { stamp.max(last.1) } else { stamp });
+                (last.1, entry)
+            })
+            .collect();
+        stamped.sort_by_key(|(stamp, _)| *stamp);
+        stamped.into_iter().take(limit).map(|(_, entry)| Arc::clone(entry)).collect()
+    }
+
+    /// Sends a message from the log, if the client wants it. Returns false if it has to be tried again.
+    fn replay(&mut self, ready: &[RoomKey], entry: &Entry, cx: &Context<'_>) -> bool {
+        let message = &entry.message;
+        if self.wants(ready, message, cx) {
+            if self.replaying(ready, message).any(|(key, _)| self.target.may_have_left(key, entry.at_ms)) {
+                return false;
+            }
+            let is_early = self.connected_ms.is_some_and(|at_ms| cx.now_ms < at_ms + EXCEPT_GRACE_MS);
+            if is_early && !message.except.is_empty() && message.rooms[..] == [self.ns.everyone().0] {
+                return false;
+            }
+            let is_sent = if self.check_readable(message, cx) {
+                self.target.wants_replay()
+                    && form(message, self.version).is_none_or(|event| self.target.send(event, false))
+            } else {
+                self.flush()
+            };
+            if !is_sent {
+                return false;
+            }
+            self.unreported += 1 + message.payload.len() / REPORT_BYTES;
+        }
+        // Another room of the message may still lack earlier ones of its origin, and its cursor must not pass them.
+        let keys: SmallVec<[RoomKey; 2]> = self.replaying(ready, message).map(|(key, _)| key).collect();
+        for key in keys {
+            if let Some(room) = self.rooms.get_mut(&key) {
+                room.proof.pass_replayed(&mut room.range, message.offset);
+            }
+        }
+        true
+    }
+
+    fn wants(&self, ready: &[RoomKey], message: &Message, cx: &Context<'_>) -> bool {
+        self.replaying(ready, message).any(|(_, room)| message.stamp >= room.range.first_readable())
+            && self.is_addressed(message)
+            && !self.has_through_any_room(message, cx)
+    }
+
+    /// The rooms of a message that are among the sorted `ready` ones.
+    fn replaying<'a>(
+        &'a self,
+        ready: &'a [RoomKey],
+        message: &'a Message,
+    ) -> impl Iterator<Item = (RoomKey, &'a Room)> {
+        shared(&message.rooms, &self.rooms).filter(|(key, _)| ready.binary_search(key).is_ok())
+    }
+
+    /// Lets live messages pass, from all origins whose older messages are sent.
+    fn open_gates(&mut self, ready: &[RoomKey], cx: &Context<'_>) {
+        let (mut opened, local) = (Vec::new(), self.target.local_origin());
+        for key in ready {
+            let Some(room) = self.rooms.get_mut(key) else { continue };
+            let Some(catch_up) = room.catch_up.as_mut().filter(|_| room.proof.progress.is_some()) else {
+                continue;
+            };
+            if room.proof.is_closed() {
+                catch_up.awaits_local = local.is_some();
+                opened.push(room.name.clone());
+            }
+            room.proof.open();
+            room.follow_log(*key, cx.log, local);
+        }
+        if !opened.is_empty() {
+            self.target.opened(&opened);
+        }
+    }
+
+    /// Gives the verdict for the rooms whose backfill is complete, and the position for all live rooms.
+    fn go_live(&mut self, cx: &Context<'_>) {
+        let mut has_new_live_room = false;
+        let renews = std::mem::take(&mut self.wants_checkpoint);
+        for (key, room) in &mut self.rooms {
+            if !room.proof.is_whole() || awaits_local(room) {
+                // A 0.2.0 server has joined, and needs tickets in its format.
+                if renews
+                    && cx.has_legacy_peer
+                    && room.has_ticket
+                    && room.stage == Stage::Live
+                    && self.version.has_controls()
+                {
+                    self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                }
+                continue;
+            }
+            room.stage = Stage::Live;
+            room.proof.go_live();
+            has_new_live_room = true;
+            if std::mem::take(&mut room.is_join_misdated) {
+                let catch_up = room.catch_up.get_or_insert_default();
+                catch_up.reason = Some(Incomplete::Lost);
+                catch_up.reported = None;
+                room.proof.told = cx.now;
+            }
+            if let Some(catch_up) = room.catch_up.take() {
+                for waiter in self
+                    .waiters
+                    .iter_mut()
+                    .filter(|waiter| catch_up.reason.is_some() && waiter.rooms.contains(key))
+                {
+                    waiter.reason = catch_up.reason;
+                }
+                if room.has_ticket
+                    && catch_up.reported.is_none()
+                    && (catch_up.report == Report::Verdict || catch_up.reason.is_some())
+                {
+                    cx.give_verdict(&mut self.control, &room.name, catch_up.reason);
+                }
+                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                self.control.progress.insert(room.name.clone(), room.range.sent.clone());
+            }
+            self.control.live.push(room.name.clone());
+        }
+        if has_new_live_room || renews {
+            self.position = self.position.max(cx.settled);
+            self.control.position = Some(Offset { origin: cx.own, number: self.position.0 });
+            self.control.emitters = cx.covered.map(|until| (until, self.retire_emitters(until, cx)));
+        }
+    }
+
+    /// Drops the emitters whose messages a stamp covers from the cursors of the live rooms. Returns the others.
+    fn retire_emitters(&mut self, covered: Stamp, cx: &Context<'_>) -> Vec<InstanceId> {
+        let lists = self.rooms.keys().flat_map(|key| cx.log.lists(*key));
+        let recent = lists.filter(|list| list.emitter_arrival() > Some(covered.minus_us(ARRIVAL_SPREAD_US)));
+        let mut keep: Vec<_> = recent.map(|list| list.origin).collect();
+        keep.sort_unstable();
+        keep.dedup();
+        for room in self.rooms.values_mut().filter(|room| room.stage == Stage::Live) {
+            room.range
+                .sent
+                .retain(|origin, number| *number >= FIRST_STAMP || keep.binary_search(origin).is_ok());
+            room.range.sent.shrink_to_fit();
+        }
+        keep
+    }
+
+    /// Reports the client's cursor in the rooms that are not live.
+    fn report_progress(&mut self) {
+        self.unreported = 0;
+        for room in
+            self.rooms.values().filter(|room| room.proof.progress.is_some() && !room.range.sent.is_empty())
+        {
+            self.control.progress.insert(room.name.clone(), room.range.sent.clone());
+        }
+    }
+
+    /// Ends the calls of `rejoin` whose verdict is known, or takes too long. Before the client is connected, they do not wait for delivery.
+    pub(crate) fn wake_waiters(&mut self, cx: &Context<'_>) {
+        let (rooms, is_connected) = (&self.rooms, self.connected_ms.is_some());
+        let verdict = |waiter: &Waiter| {
+            let mut verdict = waiter.reason.map_or(Ok(()), Err);
+            for room in waiter.rooms.iter().filter_map(|key| rooms.get(key)) {
+                let Some(catch_up) = &room.catch_up else { continue };
+                let progress = room.proof.progress.as_ref()?;
+                // A room has its progress before the step that judges it.
+                let is_due = if progress.is_complete { catch_up.is_judged } else { progress.is_overdue };
+                let is_decided = is_due || catch_up.reason.is_some();
+                if !is_decided || (is_connected && (progress.is_complete || room.proof.is_closed())) {
+                    return None;
+                }
+                match catch_up.reason {
+                    Some(reason) => verdict = Err(reason),
+                    None if !progress.is_complete => verdict = verdict.and(Err(Incomplete::Pending)),
+                    None => {}
+                }
+            }
+            Some(verdict)
+        };
+        for waiter in std::mem::take(&mut self.waiters) {
+            match verdict(&waiter) {
+                Some(verdict) => {
+                    if verdict == Err(Incomplete::Pending) {
+                        cx.count(verdict.err());
+                    }
+                    (waiter.end)(verdict);
+                }
+                None => self.waiters.push(waiter),
+            }
+        }
+    }
+}
+
+/// Encodes a message for a client with replay.
+pub(crate) fn form(message: &Message, version: Version) -> Option<Value> {
+    let encoded = message.encoded();
+    let payload = if version.has_legacy_formats() {
+        encoded.with_trailer(Some(message.offset))
+    } else {
+        encoded.wrapped(message.offset)
+    };
+    encoded.value_of(&payload?)
+}
+
+fn awaits_local(room: &Room) -> bool {
+    room.catch_up.as_ref().is_some_and(|catch_up| catch_up.awaits_local)
+}

@@ -1,0 +1,519 @@
+//! The replay state of one client: its rooms, and the delivery gate of each (pure).
+//!
+//! Invariant: the client's cursor and position never pass a message that it has not been sent, unless it has been sent the reason. So a room is gated
+//! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
+//! [`proof`](self::proof) has the rules, [`delivery`](self::delivery) applies the gates, and [`catch_up`](self::catch_up) opens them.
+
+pub(super) mod catch_up;
+pub(super) mod delivery;
+mod drops;
+pub(super) mod handle;
+#[cfg(feature = "bridge")]
+pub(super) mod overflow;
+pub(super) mod prefetch;
+pub(super) mod proof;
+pub(super) mod protocol;
+pub(super) mod table;
+#[cfg(test)]
+mod tests;
+pub(super) mod ticket;
+pub(super) mod verdict;
+
+use std::sync::Arc;
+
+use socketioxide_core::Value;
+
+use self::proof::Proof;
+use self::protocol::{Control, ResumeRequest, RoomName, Version};
+use self::ticket::{MARKED, Since, Ticket};
+use self::verdict::{Incomplete, ReplayRange};
+use super::backfill::{Need, RoundId};
+use super::clock::Stamp;
+use super::log::ReplayLog;
+use super::log::offset::Offset;
+use super::{Context, client_hash};
+use crate::base::hash::HashSet;
+use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
+use crate::quic::wire::PayloadKind;
+use crate::rooms::RoomMap;
+
+/// After a plain join, `rejoin` can still request the replay for at least this time. A command from another server can overtake the
+/// application's handler.
+const REDEEM_MS: u64 = 10_000;
+/// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
+/// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
+const RECENT_US: u64 = 100_000_000;
+/// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
+const STOPWATCH_SLACK_US: u64 = 500_000;
+
+/// The connection of a client, as its adapter provides it. The methods are called under the replay lock, and must not wait.
+pub(crate) trait ReplayTarget: Send + Sync + 'static {
+    /// The event format, which depends on the parser.
+    fn kind(&self) -> PayloadKind;
+
+    /// Whether the adapter may be able to read the events of a custom parser.
+    fn opens_envelopes(&self) -> bool {
+        false
+    }
+
+    /// Sends an event. Returns false if the buffer is full.
+    fn send(&self, event: Value, is_control: bool) -> bool;
+
+    /// Whether the client has read enough for the next message from the log.
+    fn wants_replay(&self) -> bool {
+        true
+    }
+
+    /// Whether the adapter has yet to execute a leave command for a room that had arrived by a time on the clock of the log.
+    fn may_have_left(&self, _room: RoomKey, _by_ms: i64) -> bool {
+        false
+    }
+
+    /// The origin whose messages the adapter delivers before the engine knows them.
+    fn local_origin(&self) -> Option<InstanceId> {
+        None
+    }
+
+    /// The gates of these rooms have opened. An adapter with a local origin responds with [`Session::take_local`](super::Session::take_local).
+    fn opened(&self, _rooms: &[RoomName]) {}
+}
+
+/// A call of `rejoin` that waits for its verdict.
+pub(crate) struct Waiter {
+    pub(crate) rooms: HashSet<RoomKey>,
+    /// The verdict of the rooms that are finished.
+    pub(crate) reason: Option<Incomplete>,
+    pub(crate) end: Box<dyn FnOnce(Result<(), Incomplete>) + Send>,
+}
+
+/// A valid ticket that the client has not redeemed yet, with the client's state in that room.
+#[derive(Clone)]
+pub(crate) struct Claim {
+    name: RoomName,
+    pub(crate) range: ReplayRange,
+    pub(crate) ticket: Ticket,
+    /// The server that gave the position, or else the ticket. A mark overrides both.
+    issuer: InstanceId,
+    /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
+    pub(crate) is_recent: bool,
+}
+
+/// A room's progress towards being live on the client. It needs a backfill that began after the join was announced to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The adapter is registering the join.
+    Joining,
+    /// Waits for the next backfill.
+    Due,
+    Requested(RoundId),
+    /// A [stand-in](self::prefetch) has had the backfill.
+    Prefetched,
+    Live,
+    /// Joined without `rejoin`, while the client still has a gap here. Until this time, it keeps its old state.
+    Unredeemed(u64),
+}
+
+/// What a client is told at the end of a replay.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Report {
+    /// The server has begun the replay by itself.
+    #[default]
+    OnlyLoss,
+    /// The client waits for it.
+    Verdict,
+}
+
+/// Which messages a client may lack. Only their losses count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Lack {
+    #[default]
+    Any,
+    /// It has got everything live, except from the origins that the gate holds.
+    Origins,
+}
+
+/// A replay that is not finished.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    /// Set for a claim. The ledger must know its issuer.
+    pub(crate) issuer: Option<InstanceId>,
+    /// A ticket whose time is not converted to a stamp yet.
+    pub(crate) unresolved: Option<Ticket>,
+    pub(crate) report: Report,
+    pub(crate) lack: Lack,
+    pub(crate) reason: Option<Incomplete>,
+    /// The stamp at which the client last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
+    /// loss.
+    pub(crate) reported: Option<Stamp>,
+    /// Whether the replay has been judged with the responses of all servers.
+    pub(crate) is_judged: bool,
+    /// Whether the adapter has yet to take the messages of its local origin.
+    pub(crate) awaits_local: bool,
+}
+
+pub(crate) struct Room {
+    pub(crate) name: RoomName,
+    pub(crate) range: ReplayRange,
+    /// The stamp at which a plain join was carried out. A command of another server makes the membership begin earlier.
+    pub(crate) joined: Stamp,
+    pub(crate) proof: Proof,
+    pub(crate) stage: Stage,
+    pub(crate) catch_up: Option<Box<CatchUp>>,
+    /// Whether the membership began before the client was connected.
+    pub(crate) is_resumed: bool,
+    /// Whether the client has a ticket. A client of 0.2.0 only gets one from `rejoin`.
+    pub(crate) has_ticket: bool,
+    /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
+    skipped: Option<Incomplete>,
+    /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
+    pub(crate) is_join_misdated: bool,
+    /// See [`SessionState::mark_tickets`].
+    pub(crate) is_marked: bool,
+}
+
+pub(crate) struct SessionState {
+    pub(crate) id: Arc<str>,
+    pub(crate) ns: NamespaceId,
+    pub(crate) version: Version,
+    pub(crate) target: Box<dyn ReplayTarget>,
+    pub(crate) rooms: RoomMap<Room>,
+    pub(crate) claims: RoomMap<Claim>,
+    /// The rooms for which the client has sent a ticket that is not valid, with their verdicts.
+    refused: RoomMap<Incomplete>,
+    is_partial: bool,
+    /// The hashes of the client's ids, as senders and as rooms.
+    pub(crate) own_ids: HashSet<u64>,
+    /// Messages that the client got as plain events before its session began.
+    pub(crate) early: Vec<Offset>,
+    /// When the client was connected. Nothing can be sent before.
+    pub(crate) connected_ms: Option<u64>,
+    /// The stamp at which the client was connected.
+    pub(crate) gap_end: Option<Stamp>,
+    /// The position of the live rooms.
+    pub(crate) position: Stamp,
+    pub(crate) control: Control,
+    /// For an adapter with a local origin: the new memberships since [`take_new_tickets`](Self::take_new_tickets).
+    new_rooms: Vec<RoomKey>,
+    pub(crate) waiters: Vec<Waiter>,
+    pub(crate) wants_checkpoint: bool,
+    /// The number of replayed messages since the last progress report, weighted by their size.
+    pub(crate) unreported: usize,
+    /// Set when a room has become [`Due`](Stage::Due).
+    pub(crate) need: Option<Need>,
+    /// When `rejoin` last gated a room.
+    pub(crate) last_rejoin_ms: Option<u64>,
+    /// See [`prefetch`](self::prefetch).
+    pub(crate) is_stand_in: bool,
+}
+
+impl Claim {
+    /// The gated room, with a replay from the stamp `earliest` on.
+    pub(crate) fn redeem(self, earliest: Stamp) -> Room {
+        let Self { name, range, ticket, issuer, .. } = self;
+        let (since, unresolved) = match ticket.since {
+            Since::Stamp(since) => (since, None),
+            Since::IssuerClock(_) => (Stamp::ZERO, Some(ticket)),
+        };
+        let catch_up =
+            CatchUp { issuer: Some(issuer), unresolved, report: Report::Verdict, ..CatchUp::default() };
+        let mut room = Room {
+            range: ReplayRange { since: since.max(earliest), ..range },
+            catch_up: Some(Box::new(catch_up)),
+            is_resumed: true,
+            has_ticket: true,
+            ..Room::new(name, Stamp::ZERO)
+        };
+        room.proof.close();
+        room
+    }
+}
+
+impl Room {
+    fn new(name: RoomName, since: Stamp) -> Self {
+        let range = ReplayRange { since, ..ReplayRange::default() };
+        Self {
+            name,
+            range,
+            joined: Stamp::ZERO,
+            proof: Proof::default(),
+            stage: Stage::Joining,
+            catch_up: None,
+            is_resumed: false,
+            has_ticket: false,
+            skipped: None,
+            is_join_misdated: false,
+            is_marked: false,
+        }
+    }
+
+    /// A room that the client joins for the first time. A client of 0.2.0 would get messages twice if its cursor stayed behind.
+    fn first_join(name: RoomName, since: Stamp, version: Version, cx: &Context<'_>) -> Self {
+        let proof = if version.drops_duplicates() { Proof::first_join(cx.own) } else { Proof::default() };
+        Self { proof, ..Self::new(name, since) }
+    }
+
+    /// Holds back some origins, until a backfill has brought their earlier messages.
+    pub(crate) fn hold_origins(&mut self, origins: &Arc<HashSet<InstanceId>>) {
+        self.proof.hold(origins);
+        self.catch_up.get_or_insert_with(|| Box::new(CatchUp { lack: Lack::Origins, ..CatchUp::default() }));
+    }
+
+    /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
+    pub(crate) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<InstanceId>) {
+        let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
+        let floor = self.range.floor();
+        for list in
+            log.lists(key).iter().filter(|list| list.emitter_arrival().is_none_or(|at| at > floor.emitters))
+        {
+            if let Some(newest) = list.newest().filter(|_| Some(list.origin) != awaited) {
+                self.proof.pass_live(&mut self.range, newest);
+            }
+        }
+    }
+}
+
+impl SessionState {
+    pub(crate) fn new(
+        ns: &NamespaceId,
+        id: &str,
+        request: ResumeRequest,
+        target: Box<dyn ReplayTarget>,
+        cx: &Context<'_>,
+    ) -> Self {
+        let ResumeRequest { version, was, groups, is_partial, .. } = request;
+        let mut claims = RoomMap::default();
+        let mut refused = RoomMap::default();
+        for (index, group) in groups.into_iter().enumerate() {
+            let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
+            let range = ReplayRange {
+                position: Stamp(group.position.map_or(0, |position| position.number)),
+                estimate: away_us.map_or(Stamp::ZERO, |away_us| cx.now.minus_us(away_us)),
+                claimed: group.cursor,
+                ..ReplayRange::default()
+            };
+            for (room, text) in group.tickets {
+                let key = key_of(ns, room.as_deref());
+                let Some(ticket) = Ticket::read(cx.keys, &text, ns.path(), room.as_deref()) else {
+                    // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
+                    let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
+                    let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
+                    refused.insert(key, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
+                    continue;
+                };
+                let issuer = group
+                    .position
+                    .filter(|_| ticket.issuer != MARKED)
+                    .map_or(ticket.issuer, |position| position.origin);
+                claims.insert(
+                    key,
+                    Claim {
+                        name: room.map(Arc::from),
+                        range: range.clone(),
+                        ticket,
+                        issuer,
+                        is_recent: index == 0,
+                    },
+                );
+            }
+        }
+        let last_known = |claim: &Claim| match claim.ticket.since {
+            Since::Stamp(since) => claim.range.position.max(since),
+            Since::IssuerClock(_) => claim.range.position,
+        };
+        let newest = claims.values().map(last_known).max().unwrap_or_default();
+        for claim in claims.values_mut() {
+            claim.is_recent |= newest.us_since(last_known(claim)) < RECENT_US;
+        }
+        let ids = was.iter().map(String::as_str).chain([id]);
+        Self {
+            id: id.into(),
+            ns: ns.clone(),
+            version,
+            target,
+            rooms: RoomMap::default(),
+            claims,
+            refused,
+            is_partial,
+            own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
+            early: Vec::new(),
+            connected_ms: None,
+            gap_end: None,
+            position: Stamp::ZERO,
+            control: Control { is_hello: true, ..Control::default() },
+            new_rooms: Vec::new(),
+            waiters: Vec::new(),
+            wants_checkpoint: false,
+            unreported: 0,
+            need: None,
+            last_rejoin_ms: None,
+            is_stand_in: false,
+        }
+    }
+
+    pub(crate) fn key(&self, name: &RoomName) -> RoomKey {
+        key_of(&self.ns, name.as_deref())
+    }
+
+    /// The client can get messages now. Plain joins from a middleware begin now, because it has got nothing so far.
+    pub(crate) fn connect(&mut self, cx: &Context<'_>) {
+        if self.connected_ms.replace(cx.now_ms).is_some() {
+            return;
+        }
+        self.gap_end = Some(cx.now);
+        let is_new = |(key, room): (&RoomKey, &Room)| (room.has_ticket && !room.is_resumed).then_some(*key);
+        for key in self.rooms.iter().filter_map(is_new).collect::<Vec<_>>() {
+            let Some(room) = self.rooms.get_mut(&key) else { continue };
+            room.range.since = cx.now;
+            let (name, ticket) = (room.name.clone(), cx.ticket(self.version, &self.ns, room));
+            self.control.renewed.insert(name.clone(), ticket.clone());
+            self.control.tickets.insert(name, Some(ticket));
+        }
+    }
+
+    /// The client joins a room without requesting a replay. It has been a member since the stamp `since`.
+    pub(crate) fn join(&mut self, name: &RoomName, since: Stamp, cx: &Context<'_>) {
+        let key = self.key(name);
+        if self.rooms.contains_key(&key) {
+            return;
+        }
+        let mut room = Room { joined: cx.now, ..Room::first_join(name.clone(), since, self.version, cx) };
+        if !self.version.has_controls() {
+            room.stage = Stage::Live;
+        } else if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
+            room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
+        } else {
+            room.has_ticket = true;
+            self.control.set_ticket(name, Some(cx.ticket(self.version, &self.ns, &room)));
+            self.new_rooms.extend(self.target.local_origin().map(|_| key));
+        }
+        self.rooms.insert(key, room);
+    }
+
+    /// The client joins a room and requests a replay from the stamp `earliest` on. Returns whether the room is gated now, or the reason why
+    /// there is no replay. `has_replay` is whether the same call replays any room.
+    pub(crate) fn rejoin(
+        &mut self,
+        name: &RoomName,
+        earliest: Stamp,
+        has_replay: bool,
+        cx: &Context<'_>,
+    ) -> Result<bool, Incomplete> {
+        let key = self.key(name);
+        let is_member = self.rooms.contains_key(&key);
+        let room =
+            self.rooms.entry(key).or_insert_with(|| Room::first_join(name.clone(), cx.now, self.version, cx));
+        if let Some(catch_up) = &mut room.catch_up {
+            catch_up.report = Report::Verdict;
+            if let Some(reason) = room.skipped.take() {
+                (catch_up.reason, catch_up.reported) = (Some(reason), None);
+            }
+            room.range.since = room.range.since.max(earliest);
+            return Ok(false);
+        }
+        if let Some(claim) = self.claims.remove(&key) {
+            *room = claim.redeem(earliest);
+            return Ok(true);
+        }
+        let is_new = !std::mem::replace(&mut room.has_ticket, true);
+        let missing = self.is_partial.then_some(Incomplete::Invalid);
+        let reason = if is_new { self.refused.remove(&key).or(missing) } else { None };
+        let reason = reason.or(room.skipped.take());
+        let ticket = cx.ticket(self.version, &self.ns, room);
+        if is_new {
+            room.stage = Stage::Joining;
+            self.control.set_ticket(name, Some(ticket.clone()));
+            // With a reason, the ticket must not arrive without the verdict.
+            self.new_rooms.extend(self.target.local_origin().filter(|_| reason.is_none()).map(|_| key));
+        }
+        if !self.version.has_controls() {
+            self.control.renewed.insert(name.clone(), ticket);
+        } else if (self.connected_ms.is_none() || has_replay)
+            && name.is_some()
+            && !is_member
+            && reason.is_none()
+        {
+            // A client in a middleware gets no broadcasts, so it catches up when it is connected. The room also waits for the replays of the
+            // same call, which a message to both rooms would otherwise overtake.
+            room.catch_up = Some(Box::new(CatchUp { report: Report::Verdict, ..CatchUp::default() }));
+            room.proof.close();
+            room.is_resumed = true;
+            return Ok(true);
+        }
+        let verdict = self.control.rejoined.entry(name.clone()).or_default();
+        *verdict = verdict.or(reason);
+        reason.map_or(Ok(false), Err)
+    }
+
+    /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a client that
+    /// gets a message or an acknowledgement without its ticket would take its next reconnect for a first join.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
+        self.connected_ms?;
+        let mut control = Control::default();
+        for room in std::mem::take(&mut self.new_rooms).iter().filter_map(|key| self.rooms.get(key)) {
+            control.tickets.insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room)));
+        }
+        let event = std::cell::Cell::new(None);
+        if self.version.has_controls() {
+            control.flush(self.version, self.target.kind(), |sent| event.replace(Some(sent)).is_none());
+        }
+        event.into_inner()
+    }
+
+    /// The adapter has announced a join to the cluster.
+    pub(crate) fn joined(&mut self, name: &RoomName) {
+        let key = self.key(name);
+        if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.stage == Stage::Joining) {
+            room.stage = Stage::Due;
+            self.need =
+                self.need.max(Some(if room.catch_up.is_some() { Need::Replay } else { Need::Position }));
+        }
+    }
+
+    /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
+    /// client is notified.
+    pub(crate) fn leave(&mut self, name: &RoomName) -> bool {
+        let key = self.key(name);
+        let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
+        let is_notified = had_ticket
+            | self.claims.remove(&key).is_some()
+            | self.refused.remove(&key).is_some()
+            | self.is_partial;
+        if is_notified {
+            self.control.set_ticket(name, None);
+        }
+        is_notified
+    }
+
+    /// The rooms that the client is in, or has a ticket for.
+    pub(crate) fn all_rooms(&self) -> Vec<RoomName> {
+        let names =
+            self.rooms.values().map(|room| &room.name).chain(self.claims.values().map(|claim| &claim.name));
+        names.filter(|name| name.is_some()).cloned().collect()
+    }
+
+    /// Begins a new membership in the rooms for which `rejoin` has not come before `now_ms`. The application has chosen to do without the replay.
+    pub(crate) fn expire_claims(&mut self, now_ms: u64, cx: &Context<'_>) {
+        for (key, room) in &mut self.rooms {
+            if matches!(room.stage, Stage::Unredeemed(until_ms) if until_ms <= now_ms) {
+                let unclaimed = self.refused.remove(key).unwrap_or(Incomplete::Invalid);
+                room.skipped = Some(self.claims.remove(key).map_or(unclaimed, |_| Incomplete::Expired));
+                (room.stage, room.has_ticket) = (Stage::Due, true);
+                self.control.set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room)));
+                self.need = self.need.max(Some(Need::Position));
+            }
+        }
+    }
+
+    /// Sends the pending control event. Returns whether none is left.
+    pub(crate) fn flush(&mut self) -> bool {
+        let Self { control, target, version, .. } = self;
+        control.is_empty()
+            || (self.connected_ms.is_some()
+                && control.flush(*version, target.kind(), |event| target.send(event, true)))
+    }
+}
+
+fn key_of(ns: &NamespaceId, room: Option<&str>) -> RoomKey {
+    room.map_or(ns.everyone(), |room| ns.room(room))
+}

@@ -1,0 +1,167 @@
+//! Lets the calls of `rejoin` in a loop share one backfill.
+//!
+//! Each call waits for its verdict, so each would need a round of its own. From the second call on, a *stand-in* rejoins all other rooms for
+//! which the client has tickets. It is a session that never connects, like that of a client in a middleware, so the usual rules keep its proof
+//! current. A later call takes that proof over, and judges it.
+//!
+//! Invariant: a stand-in only fills this server's log. It sends nothing, gives no verdict, and is no member of a room.
+
+use std::sync::Arc;
+
+use socketioxide_core::Value;
+
+use super::protocol::{ResumeRequest, RoomName, Version};
+use super::{ReplayTarget, Room, SessionState, Stage};
+use crate::base::ids::RoomKey;
+use crate::engine::replay::backfill::Progress;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::{Context, Replay, SessionId, State};
+use crate::quic::wire::PayloadKind;
+
+/// Calls of `rejoin` are a loop while each begins within this time of the previous one. Its stand-in ends with it.
+const LOOP_MS: u64 = 1_000;
+/// A verdict needs a complete round that began within this time, in microseconds. Any round will do, because the servers have sent the
+/// stand-in's messages here since its own.
+const FRESH_US: u64 = 250_000;
+
+/// A session has at most one.
+#[derive(Clone, Copy)]
+pub(crate) struct Prefetch {
+    stand_in: SessionId,
+    began: Stamp,
+}
+
+/// The target of a stand-in, which can read what its client can.
+struct Nobody {
+    kind: PayloadKind,
+    opens_envelopes: bool,
+}
+
+impl Replay {
+    /// Begins the prefetch of a session that is in a loop, unless it has one.
+    pub(in crate::engine::replay) fn begin_prefetch(&self, state: &mut State, id: SessionId) {
+        if state.prefetches.contains_key(&id) || !state.legacy_peers.is_empty() {
+            return;
+        }
+        let (sessions, cx) = self.sessions(state);
+        let Some(session) = sessions.get_mut(id).filter(|session| !session.claims.is_empty()) else { return };
+        let stand_in = session.stand_in(&cx);
+        let rooms: Vec<_> = stand_in.rooms.iter().map(|(key, room)| (*key, room.name.clone())).collect();
+        let prefetch = Prefetch { stand_in: sessions.insert(stand_in), began: cx.now };
+        for (key, _) in &rooms {
+            sessions.set_member(*key, prefetch.stand_in, true);
+            self.router.rooms.subscribe(*key, 1);
+        }
+        state.prefetches.insert(id, prefetch);
+        self.with_session(state, prefetch.stand_in, |stand_in, _| {
+            rooms.iter().for_each(|(_, name)| stand_in.joined(name));
+        });
+    }
+
+    /// Gives rooms that a client has just rejoined the proof of its stand-in. The others get a round as usual.
+    pub(in crate::engine::replay) fn take_prefetched(
+        &self,
+        state: &mut State,
+        id: SessionId,
+        names: &[RoomName],
+    ) {
+        let Some(&Prefetch { stand_in, began }) = state.prefetches.get(&id) else { return };
+        let (sessions, cx) = self.sessions(state);
+        let Some(session) = sessions.get_mut(id) else { return };
+        let is_due = |room: &Room| room.stage == Stage::Joining && room.catch_up.is_some();
+        let keys = names.iter().map(|name| session.key(name));
+        let keys: Vec<RoomKey> = keys.filter(|key| session.rooms.get(key).is_some_and(is_due)).collect();
+        let mut is_spoiled = cx.ledger.missed_until >= began;
+        let mut proofs = Vec::new();
+        for key in &keys {
+            let Some(room) = sessions.get_mut(stand_in).and_then(|it| it.rooms.remove(key)) else { continue };
+            sessions.set_member(*key, stand_in, false);
+            self.router.rooms.subscribe(*key, -1);
+            is_spoiled |= room.proof.has_holes();
+            proofs.extend(room.proof.progress.filter(|progress| is_current(progress, &cx)));
+        }
+        if is_spoiled {
+            return self.end_prefetch(state, id);
+        }
+        // The rooms of one call are in order together, so they need the same round.
+        let is_shared = proofs.len() == keys.len() && proofs.iter().all(|it| Arc::ptr_eq(it, &proofs[0]));
+        let Some(session) = sessions.get_mut(id).filter(|_| is_shared && !keys.is_empty()) else { return };
+        for (key, progress) in keys.iter().zip(proofs) {
+            let Some(room) = session.rooms.get_mut(key) else { continue };
+            if progress.is_complete {
+                room.stage = Stage::Prefetched;
+            }
+            room.proof.progress = Some(progress);
+        }
+        sessions.request_step(id);
+        self.wake.notify_one();
+    }
+
+    /// Ends the stand-ins of the loops that are over.
+    pub(in crate::engine::replay) fn expire_prefetches(&self, state: &mut State, now_ms: u64) {
+        for id in Vec::from_iter(state.prefetches.keys().copied()) {
+            let is_running = |it: &mut SessionState| it.has_recent_rejoin(now_ms) || !it.waiters.is_empty();
+            if !state.sessions.get_mut(id).is_some_and(is_running) {
+                self.end_prefetch(state, id);
+            }
+        }
+    }
+
+    fn end_prefetch(&self, state: &mut State, id: SessionId) {
+        let stand_in = state.prefetches.remove(&id).and_then(|it| state.sessions.remove(it.stand_in));
+        for key in stand_in.iter().flat_map(|session| session.rooms.keys()) {
+            self.router.rooms.subscribe(*key, -1);
+        }
+    }
+}
+
+impl SessionState {
+    /// Records a call of `rejoin` that has gated rooms. Returns whether it is part of a loop. Calls that overlap share a round anyway.
+    pub(crate) fn note_rejoin(&mut self, now_ms: u64) -> bool {
+        let everyone = self.ns.everyone();
+        let is_loop =
+            self.has_recent_rejoin(now_ms) && self.waiters.iter().all(|it| it.rooms.contains(&everyone));
+        self.last_rejoin_ms = Some(now_ms);
+        is_loop
+    }
+
+    fn has_recent_rejoin(&self, now_ms: u64) -> bool {
+        self.last_rejoin_ms.is_some_and(|at_ms| now_ms < at_ms + LOOP_MS)
+    }
+
+    fn stand_in(&self, cx: &Context<'_>) -> Self {
+        let target = Nobody { kind: self.target.kind(), opens_envelopes: self.target.opens_envelopes() };
+        let request = ResumeRequest {
+            version: Version::Current,
+            was: Vec::new(),
+            groups: Vec::new(),
+            is_partial: false,
+            is_malformed: false,
+        };
+        let mut stand_in = Self::new(&self.ns, "", request, Box::new(target), cx);
+        stand_in.is_stand_in = true;
+        stand_in.rooms =
+            self.claims.iter().map(|(key, claim)| (*key, claim.clone().redeem(Stamp::ZERO))).collect();
+        stand_in
+    }
+}
+
+/// Whether a call can rely on the progress of a stand-in. An overdue one only lets it return `pending`, and a round of its own follows.
+fn is_current(progress: &Progress, cx: &Context<'_>) -> bool {
+    let is_fresh = cx.now.us_since(cx.settled) < FRESH_US && !cx.ledger.has_unlinked();
+    progress.is_overdue || (progress.is_complete && is_fresh && !progress.omits_server && !progress.is_fenced)
+}
+
+impl ReplayTarget for Nobody {
+    fn kind(&self) -> PayloadKind {
+        self.kind
+    }
+
+    fn opens_envelopes(&self) -> bool {
+        self.opens_envelopes
+    }
+
+    fn send(&self, _: Value, _: bool) -> bool {
+        true
+    }
+}

@@ -1,0 +1,271 @@
+//! Decides whether a replay is complete (pure).
+//!
+//! Once every live server has responded to a backfill, the log has everything that the cluster still holds. The replay is then complete
+//! unless a message that the client lacks may have disappeared: a [`Loss`] in its room, or anything before the [`Horizon`].
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::hash::HashMap;
+use crate::base::ids::InstanceId;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::log::offset::Offset;
+use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::rooms::late_join::JOIN_GRACE_US;
+
+/// Why a replay may lack messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Incomplete {
+    /// The client was disconnected for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
+    #[error("messages expired from the replay log")]
+    Expired,
+    /// Messages of the room were evicted at the memory limit.
+    #[error("messages were evicted at the memory limit")]
+    Evicted,
+    /// Servers that may have had the only copies have crashed or cannot be reached, or messages between servers were lost.
+    #[error("servers that may have had messages were lost")]
+    Lost,
+    /// A server or an emitter without replay has emitted meanwhile.
+    #[error("a server or emitter without replay sent messages")]
+    Unkept,
+    /// The client sent a malformed `roomcast` field or an invalid ticket, or could not fit all its tickets into the field.
+    #[error("the client did not send a valid ticket")]
+    Invalid,
+    /// Not known yet, because a server is stalled or the client has disconnected. The client gets the verdict when there is one.
+    #[error("a server has not responded yet")]
+    Pending,
+}
+
+impl Incomplete {
+    /// The name in the event `rejoined` and in the metric `roomcast_replays_total`.
+    pub fn name(self) -> &'static str {
+        REPLAY_VERDICTS[self as usize + 1]
+    }
+}
+
+/// The highest number that a client has received from each origin: a version vector.
+pub(crate) type Cursor = HashMap<InstanceId, u64>;
+
+/// The entry of a cursor that stands for all emitters: the client has their messages that had reached any server by this stamp. It travels in
+/// the cursor, so that older servers ignore it.
+pub(crate) const ALL_EMITTERS: InstanceId = InstanceId([0xff; 6]);
+
+/// The stamps up to which a client needs no message, whatever its cursor says about their origin.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Floor {
+    pub(crate) servers: Stamp,
+    pub(crate) emitters: Stamp,
+}
+
+impl Floor {
+    pub(crate) fn new(position: Stamp, cursor: &Cursor) -> Self {
+        Self { servers: position, emitters: Stamp(cursor.get(&ALL_EMITTERS).copied().unwrap_or(0)) }
+    }
+
+    /// Also covers the messages before a stamp.
+    pub(crate) fn or_before(self, first: Stamp) -> Self {
+        Self { servers: self.servers.max(first.minus_us(1)), emitters: self.emitters.max(first.minus_us(1)) }
+    }
+
+    /// `arrival` is when the message had reached a server.
+    pub(crate) fn covers(self, offset: Offset, arrival: Stamp) -> bool {
+        offset.stamp().map_or(arrival <= self.emitters, |stamp| stamp <= self.servers)
+    }
+}
+
+/// The newest of some messages to a room that a server does not hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Loss {
+    pub(crate) stamp: Stamp,
+    /// Set if all these messages have one origin.
+    pub(crate) offset: Option<Offset>,
+    pub(crate) reason: Incomplete,
+}
+
+/// The stamps up to which messages to any room may have disappeared without a record. Servers share it, and it only grows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Horizon {
+    /// Messages may have lost their last copy.
+    pub(crate) lost_until: Stamp,
+    /// A server without replay may have emitted.
+    pub(crate) unkept_until: Stamp,
+    /// This server may have the only copy of messages, because it was alone or could not send them. Its crash makes this `lost_until`.
+    /// Other servers note it for the instance, and do not merge it.
+    pub(crate) single_copy_until: Stamp,
+    /// A server has noticed the end of another one. The next crash may make this `lost_until` there.
+    pub(crate) last_end: Stamp,
+    /// A clock has jumped, so a stamp may not be comparable with the time of a join.
+    pub(crate) clock_jump: Stamp,
+}
+
+impl Horizon {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.lost_until = self.lost_until.max(other.lost_until);
+        self.unkept_until = self.unkept_until.max(other.unkept_until);
+        self.last_end = self.last_end.max(other.last_end);
+        self.clock_jump = self.clock_jump.max(other.clock_jump);
+    }
+}
+
+/// The messages to a room that a client lacks and may read.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReplayRange {
+    /// The stamp of the join, from the ticket.
+    pub(crate) since: Stamp,
+    /// The client has every message up to this stamp. 0 if no server has given it a position.
+    pub(crate) position: Stamp,
+    /// An estimate of the position from the client's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
+    pub(crate) estimate: Stamp,
+    /// The cursor that the client has sent. Rooms share it.
+    pub(crate) claimed: Arc<Cursor>,
+    /// The cursor of this connection.
+    pub(crate) sent: Cursor,
+}
+
+impl ReplayRange {
+    /// The highest number of an origin that the client has.
+    pub(crate) fn cursor(&self, origin: InstanceId) -> Option<u64> {
+        self.claimed.get(&origin).max(self.sent.get(&origin)).copied()
+    }
+
+    pub(crate) fn advance(&mut self, Offset { origin, number }: Offset) {
+        let sent = self.sent.entry(origin).or_default();
+        *sent = number.max(*sent);
+    }
+
+    /// Whether the client had a message when it connected, according to its cursor.
+    pub(crate) fn is_claimed(&self, offset: Offset) -> bool {
+        self.claimed.get(&offset.origin).is_some_and(|last| offset.number <= *last)
+    }
+
+    pub(crate) fn is_behind_cursor(&self, offset: Offset) -> bool {
+        self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
+    }
+
+    /// Whether the client needed no replay of a message, according to its cursor or its position.
+    pub(crate) fn was_settled(&self, offset: Offset, arrival: Stamp) -> bool {
+        self.is_claimed(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
+    }
+
+    /// Whether the client has a message already.
+    pub(crate) fn has(&self, offset: Offset, arrival: Stamp) -> bool {
+        self.is_behind_cursor(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
+    }
+
+    /// The first stamp that the client may read. The clock of another server can lag, and no message after the join may be left out.
+    pub(crate) fn first_readable(&self) -> Stamp {
+        self.since.minus_us(JOIN_GRACE_US)
+    }
+
+    /// Covers the messages that a replay skips.
+    pub(crate) fn floor(&self) -> Floor {
+        Floor::new(self.position, &self.claimed).or_before(self.first_readable())
+    }
+
+    /// The stamp up to which no loss counts.
+    pub(crate) fn judged_from(&self) -> Stamp {
+        self.position.max(self.estimate).max(self.since)
+    }
+}
+
+/// Why a replay of `range` lacks messages, as far as these facts show. `None` if they show no reason.
+pub(crate) fn judge(
+    range: &ReplayRange,
+    horizon: &Horizon,
+    losses: impl Iterator<Item = Loss>,
+) -> Option<Incomplete> {
+    let floor = range.judged_from();
+    let is_needed =
+        |loss: &Loss| loss.stamp > floor && loss.offset.is_none_or(|last| !range.is_behind_cursor(last));
+    // With a position after the join, no stamp has to be compared with the join any more.
+    let relies_on_clocks = range.position < range.since;
+    if let Some(loss) = losses.filter(is_needed).max_by_key(|loss| loss.stamp) {
+        Some(loss.reason)
+    } else if floor < horizon.unkept_until {
+        Some(Incomplete::Unkept)
+    } else if floor < horizon.lost_until || (relies_on_clocks && floor < horizon.clock_jump) {
+        Some(Incomplete::Lost)
+    } else {
+        None
+    }
+}
+
+/// Like [`judge`], for a client that got the verdict "incomplete" at the stamp `reported` and is still reading its replay: only later
+/// messages count. It receives unlogged messages live, as they arrive.
+pub(crate) fn judge_again(
+    range: &ReplayRange,
+    reported: Stamp,
+    lost_until: Stamp,
+    losses: impl Iterator<Item = Loss>,
+) -> Option<Incomplete> {
+    let is_later = |loss: &Loss| loss.stamp > reported && loss.reason != Incomplete::Unkept;
+    judge(range, &Horizon::default(), losses.filter(is_later))
+        .or((lost_until > reported).then_some(Incomplete::Lost))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ORIGIN: InstanceId = InstanceId([1; 6]);
+
+    fn range() -> ReplayRange {
+        let claimed = Arc::new(Cursor::from_iter([(ORIGIN, 300)]));
+        ReplayRange { since: Stamp(100), position: Stamp(200), claimed, ..ReplayRange::default() }
+    }
+
+    #[test]
+    fn a_loss_counts_only_if_the_client_lacks_the_message() {
+        let verdict = |stamp, origin: Option<InstanceId>| {
+            let offset = origin.map(|origin| Offset { origin, number: stamp });
+            judge(
+                &range(),
+                &Horizon::default(),
+                [Loss { stamp: Stamp(stamp), offset, reason: Incomplete::Evicted }].into_iter(),
+            )
+        };
+        assert_eq!([verdict(200, None), verdict(300, Some(ORIGIN))], [None; 2]);
+        let lacking =
+            [verdict(201, None), verdict(301, Some(ORIGIN)), verdict(250, Some(InstanceId([2; 6])))];
+        assert_eq!(lacking, [Some(Incomplete::Evicted); 3]);
+    }
+
+    #[test]
+    fn after_a_report_only_later_losses_count() {
+        let verdict = |stamp, reason, lost_until| {
+            judge_again(
+                &range(),
+                Stamp(500),
+                Stamp(lost_until),
+                [Loss { stamp: Stamp(stamp), offset: None, reason }].into_iter(),
+            )
+        };
+        assert_eq!([verdict(500, Incomplete::Evicted, 500), verdict(501, Incomplete::Unkept, 0)], [None; 2]);
+        assert_eq!(verdict(501, Incomplete::Expired, 0), Some(Incomplete::Expired));
+        assert_eq!(verdict(500, Incomplete::Evicted, 501), Some(Incomplete::Lost));
+    }
+
+    #[test]
+    fn the_position_must_not_be_before_the_horizon() {
+        let verdict = |range: ReplayRange, horizon| judge(&range, &horizon, std::iter::empty());
+        let none = Horizon::default();
+        assert_eq!(
+            verdict(
+                range(),
+                Horizon {
+                    lost_until: Stamp(200),
+                    single_copy_until: Stamp(900),
+                    clock_jump: Stamp(900),
+                    ..none
+                }
+            ),
+            None
+        );
+        assert_eq!(verdict(range(), Horizon { lost_until: Stamp(201), ..none }), Some(Incomplete::Lost));
+        assert_eq!(verdict(range(), Horizon { unkept_until: Stamp(201), ..none }), Some(Incomplete::Unkept));
+        let just_joined = ReplayRange { position: Stamp(0), ..range() };
+        assert_eq!(verdict(just_joined, Horizon { clock_jump: Stamp(101), ..none }), Some(Incomplete::Lost));
+    }
+}
