@@ -31,20 +31,20 @@ pub(crate) struct Place {
 
 /// How a server with replay and a named domain depends on other domains. Its heartbeats carry the number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
-    /// It knows of no other domain. Also the standing of every server without replay or a name.
+pub(crate) enum ReplicationMode {
+    /// It knows of no other domain. Also the replication mode of every server without replay or a name.
     #[default]
     Independent = 0,
     /// Another domain relies on having a copy of its messages. If that domain is lost, it goes on alone.
     Replicated = 1,
     /// It knows of two other named domains, and never flushes without another domain. So those may take its silence for a crash.
-    Pledged = 2,
-    /// It is pledged, and has given up on all other domains.
+    CrossDomain = 2,
+    /// It is in cross-domain mode, and has given up on all other domains.
     Fenced = 3,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct AtomicStanding(AtomicU8);
+pub(crate) struct AtomicReplicationMode(AtomicU8);
 
 impl Domain {
     pub(crate) fn new(name: &str) -> Result<Self, String> {
@@ -82,20 +82,20 @@ impl Place {
     }
 }
 
-impl Standing {
+impl ReplicationMode {
     /// The higher bits are reserved.
     pub(crate) fn from_byte(byte: u8) -> Self {
-        [Self::Independent, Self::Replicated, Self::Pledged, Self::Fenced][usize::from(byte & 3)]
+        [Self::Independent, Self::Replicated, Self::CrossDomain, Self::Fenced][usize::from(byte & 3)]
     }
 }
 
-impl AtomicStanding {
-    pub(crate) fn get(&self) -> Standing {
-        Standing::from_byte(self.0.load(Ordering::Acquire))
+impl AtomicReplicationMode {
+    pub(crate) fn get(&self) -> ReplicationMode {
+        ReplicationMode::from_byte(self.0.load(Ordering::Acquire))
     }
 
-    pub(crate) fn set(&self, standing: Standing) {
-        self.0.store(standing as u8, Ordering::Release);
+    pub(crate) fn set(&self, replication_mode: ReplicationMode) {
+        self.0.store(replication_mode as u8, Ordering::Release);
     }
 }
 

@@ -23,7 +23,7 @@ use crate::ingress::emitter::Emitter;
 use crate::node::builder::Service;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// How long an exiting process waits to notify the other servers that this one has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -372,7 +372,7 @@ impl Host {
                 Role::Emitter => _ = router.flushed_or_stuck(limit).await,
             }
             if has_failed {
-                node.inner.shut_down(End::Failed);
+                node.inner.shut_down(ExitKind::Failed);
             }
             let _ = timeout(STOP_TIMEOUT, node.stop()).await;
         }

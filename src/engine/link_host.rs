@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::{Engine, Gate};
 use crate::base::clock::Clock;
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::event::Event;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::engine::router::Pushes;
@@ -63,8 +63,8 @@ impl LinkHost for Engine {
         self.links.is_leaving.load(Ordering::Acquire)
     }
 
-    fn standing(&self) -> Standing {
-        self.router.standing.get()
+    fn replication_mode(&self) -> ReplicationMode {
+        self.router.replication_mode.get()
     }
 
     fn load(&self) -> Option<&CpuLoad> {

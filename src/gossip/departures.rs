@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{Absence, Instance, Unlinked};
 use crate::base::ids::NodeId;
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// How long a departure or a refusal is reported.
 pub(crate) const REMEMBERED_MS: u64 = 600_000;
@@ -26,7 +26,7 @@ pub(crate) struct Departure {
     pub(crate) incarnation: u64,
     /// `None` once another process has been linked from there for so long that a running survey knows it.
     pub(crate) address: Option<SocketAddr>,
-    pub(crate) end: End,
+    pub(crate) end: ExitKind,
     /// The time since it was last heard.
     pub(crate) age_ms: u64,
     /// The time since the next incarnation has linked.
@@ -42,7 +42,7 @@ pub(super) struct Departures {
 
 struct Record {
     instance: Instance,
-    end: End,
+    end: ExitKind,
     heard_ms: u64,
     restarted_ms: Option<u64>,
     address_taken_ms: Option<u64>,
@@ -53,7 +53,7 @@ impl Departures {
     pub(super) fn link_up(&mut self, instance: &Instance, now_ms: u64) {
         // After a quick restart, the link of the earlier incarnation has not ended yet.
         if let Some(earlier) = self.linked.get(&instance.id).filter(|it| !is_same(it, instance)).cloned() {
-            self.link_down(&earlier, End::Unknown, now_ms);
+            self.link_down(&earlier, ExitKind::Unknown, now_ms);
         }
         self.linked.insert(instance.id.clone(), instance.clone());
         self.records.retain(|record| !is_same(&record.instance, instance));
@@ -62,16 +62,17 @@ impl Departures {
                 record.address_taken_ms.get_or_insert(now_ms);
             }
             if record.instance.id == instance.id {
-                record.end = record.end.max(End::Vanished);
+                record.end = record.end.max(ExitKind::Vanished);
                 record.restarted_ms.get_or_insert(now_ms);
             }
         }
     }
 
-    pub(super) fn link_down(&mut self, instance: &Instance, end: End, heard_ms: u64) {
+    pub(super) fn link_down(&mut self, instance: &Instance, end: ExitKind, heard_ms: u64) {
         if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
-            if record.end <= End::Vanished {
-                record.heard_ms = if end > End::Vanished { heard_ms } else { record.heard_ms.min(heard_ms) };
+            if record.end <= ExitKind::Vanished {
+                record.heard_ms =
+                    if end > ExitKind::Vanished { heard_ms } else { record.heard_ms.min(heard_ms) };
             }
             record.end = record.end.max(end);
         } else if self.linked.get(&instance.id).is_some_and(|linked| is_same(linked, instance)) {
@@ -80,7 +81,7 @@ impl Departures {
             if self.records.len() >= MAX_DEPARTURES {
                 // The newer half stays, because its goodbyes explain why servers are missing now.
                 let older = &self.records[..MAX_DEPARTURES / 2];
-                self.records.remove(older.iter().position(|it| it.end == End::Drained).unwrap_or(0));
+                self.records.remove(older.iter().position(|it| it.end == ExitKind::Drained).unwrap_or(0));
             }
             let instance = instance.clone();
             self.records.push(Record {
@@ -119,7 +120,7 @@ impl Departures {
                     .address_taken_ms
                     .is_none_or(|at_ms| now_ms < at_ms + SKEW_MS)
                     .then_some(*addr),
-                end: if may_run { record.end } else { record.end.max(End::Vanished) },
+                end: if may_run { record.end } else { record.end.max(ExitKind::Vanished) },
                 age_ms: now_ms.saturating_sub(record.heard_ms),
                 restart_age_ms: record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             }
@@ -150,14 +151,17 @@ mod tests {
         let mut departures = Departures::default();
         departures.link_up(&instance("a", 1), 0);
         departures.link_up(&instance("a", 2), 500);
-        departures.link_down(&instance("a", 1), End::Unknown, 100);
+        departures.link_down(&instance("a", 1), ExitKind::Unknown, 100);
         for incarnation in 0..100 {
             departures.link_up(&instance("b", incarnation), 600);
-            departures.link_down(&instance("b", incarnation), End::Drained, 600);
+            departures.link_down(&instance("b", incarnation), ExitKind::Drained, 600);
         }
         let list = departures.list(&[], 1_000);
         assert_eq!(list.len(), MAX_DEPARTURES);
-        assert_eq!((list[0].end, list[0].age_ms, list[0].restart_age_ms), (End::Vanished, 900, Some(500)));
+        assert_eq!(
+            (list[0].end, list[0].age_ms, list[0].restart_age_ms),
+            (ExitKind::Vanished, 900, Some(500))
+        );
         assert_eq!(departures.list(&[], 600 + REMEMBERED_MS), []);
     }
 
@@ -165,8 +169,8 @@ mod tests {
     fn a_goodbye_keeps_its_time_and_explains_its_address_until_surveys_know_the_successor() {
         let mut departures = Departures::default();
         departures.link_up(&instance("a", 1), 0);
-        departures.link_down(&instance("a", 1), End::Drained, 900);
-        departures.link_down(&instance("a", 1), End::Unknown, 100);
+        departures.link_down(&instance("a", 1), ExitKind::Drained, 900);
+        departures.link_down(&instance("a", 1), ExitKind::Unknown, 100);
         departures.link_up(&instance("a", 2), 1_000);
         let at = |now_ms| departures.list(&[], now_ms).remove(0);
         assert_eq!((at(1_000).age_ms, at(1_000).address.is_some()), (100, true));
@@ -177,7 +181,7 @@ mod tests {
     fn a_server_that_links_again_has_not_departed() {
         let mut departures = Departures::default();
         departures.link_up(&instance("a", 1), 0);
-        departures.link_down(&instance("a", 1), End::Vanished, 100);
+        departures.link_down(&instance("a", 1), ExitKind::Vanished, 100);
         departures.link_up(&instance("a", 1), 200);
         assert_eq!(departures.list(&[], 300), []);
     }

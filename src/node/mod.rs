@@ -43,7 +43,7 @@ use crate::gossip::member::Member;
 use crate::gossip::readiness::Readiness;
 use crate::node::config::Config;
 use crate::node::error::StartError;
-use crate::peers::close::{CloseCode, End};
+use crate::peers::close::{CloseCode, ExitKind};
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
 
@@ -288,7 +288,7 @@ impl Node {
     /// Stops the server immediately: closes the links and the socket. Queued messages are lost, so call [`drain`](Self::drain) first.
     /// Afterwards, another server can bind the port.
     pub async fn stop(&self) {
-        self.inner.shut_down(End::Stopped);
+        self.inner.shut_down(ExitKind::Stopped);
         let released = async {
             self.inner.endpoint.closed().await;
             // They hold ports and files, and the process may exit next.
@@ -369,7 +369,7 @@ impl Inner {
     }
 
     /// `end` is what the other servers are told, unless this one has drained.
-    pub(crate) fn shut_down(&self, end: End) {
+    pub(crate) fn shut_down(&self, end: ExitKind) {
         if !self.enter(Stage::Stopped) {
             return;
         }
@@ -377,7 +377,7 @@ impl Inner {
             task.abort();
         }
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
-        let end = if has_drained { End::Drained } else { end };
+        let end = if has_drained { ExitKind::Drained } else { end };
         self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), end.reason());
         self.actors.stop();
         self.engine.flushes.on_stopped();
@@ -398,7 +398,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.shut_down(if std::thread::panicking() { End::Failed } else { End::Stopped });
+        self.shut_down(if std::thread::panicking() { ExitKind::Failed } else { ExitKind::Stopped });
     }
 }
 

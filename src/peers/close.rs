@@ -33,7 +33,7 @@ impl CloseCode {
 /// How a server has ended, as far as another one knows. A later variant is stronger evidence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum End {
+pub(crate) enum ExitKind {
     /// It may still be running.
     Unknown,
     /// Its process is gone, without a goodbye.
@@ -47,7 +47,7 @@ pub(crate) enum End {
     Drained,
 }
 
-impl End {
+impl ExitKind {
     /// The reason that accompanies [`CloseCode::Left`].
     pub(crate) fn reason(self) -> &'static [u8] {
         match self {

@@ -14,12 +14,12 @@ use chitchat::Serializable;
 use smallvec::smallvec;
 use socketioxide_core::{Sid, Str, Value};
 
-use crate::base::domain::{Domain, Standing};
+use crate::base::domain::{Domain, ReplicationMode};
 use crate::base::trace::TraceContext;
 use crate::engine::presence::room_watch::RoomUpdate;
 use crate::gossip::chitchat::transport::read as read_gossip;
 use crate::peers::LinkError;
-use crate::peers::close::{CloseCode, End};
+use crate::peers::close::{CloseCode, ExitKind};
 use crate::quic::wire::acks::{NoAck, decode_ack, encode_ack};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::recorded::{RECORDED, Recording, line};
@@ -286,7 +286,9 @@ fn the_flag_of_a_command_by_id_matches_the_released_bytes() {
 fn goodbyes_match_the_released_bytes() {
     let mut recording = Recording::of("close");
     recording.check_bytes("code left", [CloseCode::Left as u8]);
-    for (name, end) in [("failed", End::Failed), ("stopped", End::Stopped), ("drained", End::Drained)] {
+    for (name, end) in
+        [("failed", ExitKind::Failed), ("stopped", ExitKind::Stopped), ("drained", ExitKind::Drained)]
+    {
         recording.check_bytes(&format!("reason {name}"), end.reason());
     }
 }
@@ -306,15 +308,20 @@ fn failure_domains_match_the_released_bytes() {
         assert!(read.has(Extension::FailureDomain));
         assert_eq!(read.domain, domain);
     }
-    let standings = [Standing::Independent, Standing::Replicated, Standing::Pledged, Standing::Fenced];
-    let recorded = recording.check_bytes("standings", standings.map(|standing| standing as u8));
-    assert!(recorded.into_iter().map(Standing::from_byte).eq(standings));
+    let modes = [
+        ReplicationMode::Independent,
+        ReplicationMode::Replicated,
+        ReplicationMode::CrossDomain,
+        ReplicationMode::Fenced,
+    ];
+    let recorded = recording.check_bytes("standings", modes.map(|replication_mode| replication_mode as u8));
+    assert!(recorded.into_iter().map(ReplicationMode::from_byte).eq(modes));
     let heartbeat =
         Heartbeat { applied: 7, clock_us: 1 << 33, complete_until_us: 1 << 32, difference_us: None };
-    let frame = encode(&Header::Heartbeat(heartbeat), &[Standing::Pledged as u8]);
+    let frame = encode(&Header::Heartbeat(heartbeat), &[ReplicationMode::CrossDomain as u8]);
     let recorded = recording.check_bytes("pledged heartbeat", frame);
     let (_, used) = decode_header(&recorded[LENGTH_BYTES..]).unwrap();
-    assert_eq!(Standing::from_byte(recorded[LENGTH_BYTES + used]), Standing::Pledged);
+    assert_eq!(ReplicationMode::from_byte(recorded[LENGTH_BYTES + used]), ReplicationMode::CrossDomain);
 }
 
 #[test]

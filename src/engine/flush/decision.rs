@@ -2,9 +2,9 @@
 //!
 //! A flush is done when each server that may have clients has its messages or can get them from a log, and each kept message has a confirmed
 //! replica. A replica is as distant as any server with a log, even a silent one: that server counts the crashes on this host as a single end.
-//! A pledged server needs another domain even when it has none left.
+//! A server in cross-domain mode needs another domain even when it has none left.
 
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::engine::router::Replica;
 
 /// This server and the others, at one moment of one flush.
@@ -12,7 +12,7 @@ use crate::engine::router::Replica;
 pub(super) struct Snapshot {
     pub(super) servers: Vec<Server>,
     pub(super) has_replay: bool,
-    pub(super) standing: Standing,
+    pub(super) replication_mode: ReplicationMode,
     /// How distant a replica has to be.
     pub(super) required: Replica,
     /// Whether some of the kept messages have no confirmed replica.
@@ -93,7 +93,7 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
     if snapshot.has_left {
         return Decision::Failed(Failure::Left);
     }
-    if snapshot.standing == Standing::Fenced {
+    if snapshot.replication_mode == ReplicationMode::Fenced {
         return Decision::Failed(Failure::Fenced);
     }
     if snapshot.has_lost {
@@ -127,7 +127,7 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
     }
     if *is_overdue {
         // The queues for the other domains can close a moment before the fence begins.
-        let is_cut_off = awaited.is_empty() && snapshot.standing == Standing::Pledged;
+        let is_cut_off = awaited.is_empty() && snapshot.replication_mode == ReplicationMode::CrossDomain;
         return Decision::Failed(if is_cut_off { Failure::Fenced } else { Failure::TimedOut(awaited) });
     }
     awaited.retain(|server| servers[*server].state == State::Responsive);
@@ -161,8 +161,9 @@ impl Snapshot {
         let is_outside = |it: &Server| {
             it.state == State::Responsive && it.log != Log::None && it.distance == Replica::OtherDomain
         };
-        let keeps_pledge = self.standing < Standing::Pledged || self.servers.iter().any(is_outside);
-        (!has_suspect && keeps_pledge)
+        let is_allowed =
+            self.replication_mode < ReplicationMode::CrossDomain || self.servers.iter().any(is_outside);
+        (!has_suspect && is_allowed)
             .then(|| Remedy::Notice(self.select(|server| server.state == State::Responsive)))
     }
 
@@ -273,18 +274,21 @@ mod tests {
     }
 
     #[test]
-    fn a_pledged_server_never_flushes_within_its_domain() {
+    fn a_cross_domain_server_never_flushes_within_its_domain() {
         let neighbour = Server { distance: Replica::SameDomain, ..UP };
-        let pledged = |servers: &[Server]| Snapshot { standing: Standing::Pledged, ..unconfirmed(servers) };
+        let cross_domain = |servers: &[Server]| Snapshot {
+            replication_mode: ReplicationMode::CrossDomain,
+            ..unconfirmed(servers)
+        };
         for servers in [&[][..], &[replica(neighbour), ENDED], &[Server { log: Log::None, ..UP }]] {
-            assert_eq!(decide(&pledged(servers)), Decision::Wait { ask: Vec::new(), remedy: None });
+            assert_eq!(decide(&cross_domain(servers)), Decision::Wait { ask: Vec::new(), remedy: None });
             assert_eq!(
-                decide(&Snapshot { is_overdue: true, ..pledged(servers) }),
+                decide(&Snapshot { is_overdue: true, ..cross_domain(servers) }),
                 Decision::Failed(Failure::Fenced)
             );
         }
         let notice = Decision::Wait { ask: vec![0, 1], remedy: Some(Remedy::Notice(vec![0, 1])) };
-        assert_eq!(decide(&pledged(&[neighbour, Server { log: Log::HandedOver, ..UP }])), notice);
+        assert_eq!(decide(&cross_domain(&[neighbour, Server { log: Log::HandedOver, ..UP }])), notice);
     }
 
     #[test]
@@ -294,7 +298,7 @@ mod tests {
         for (snapshot, failure) in [
             (Snapshot { is_overdue: true, ..starting }, Failure::Starting),
             (Snapshot { has_lost: true, ..confirmed(&[]) }, Failure::Lost),
-            (Snapshot { standing: Standing::Fenced, ..confirmed(&[]) }, Failure::Fenced),
+            (Snapshot { replication_mode: ReplicationMode::Fenced, ..confirmed(&[]) }, Failure::Fenced),
             (Snapshot { has_left: true, has_lost: true, ..confirmed(&[]) }, Failure::Left),
         ] {
             assert_eq!(decide(&snapshot), Decision::Failed(failure));

@@ -182,7 +182,7 @@ impl Flushes {
         }
         let mut snapshot = Snapshot {
             servers,
-            standing: router.standing.get(),
+            replication_mode: router.replication_mode.get(),
             is_starting,
             is_overdue,
             ..Snapshot::default()

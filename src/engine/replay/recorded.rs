@@ -14,7 +14,7 @@ use super::backfill::Query;
 use super::backfill::exchange::{Kind, Part, REQUEST, Request};
 use super::client_hash;
 use super::clock::Stamp;
-use super::ledger::{Backup, End, Host, Record, Sighting, Site};
+use super::ledger::{Backup, Host, LogFate, Record, Sighting, Site};
 use super::legacy::server as legacy;
 use super::log::Message;
 use super::log::emitters::Summary;
@@ -42,7 +42,7 @@ const HORIZON: Horizon = Horizon {
     last_end: Stamp(14),
     clock_jump: Stamp(STAMP),
 };
-const HANDED_OVER: End = End::HandedOver { successor: B, began: Stamp(STAMP) };
+const HANDED_OVER: LogFate = LogFate::HandedOver { successor: B, began: Stamp(STAMP) };
 const REASONS: [Incomplete; 6] = [
     Incomplete::Expired,
     Incomplete::Evicted,
@@ -92,7 +92,7 @@ fn requests_match_the_released_bytes() {
         ("fetch of all rooms", fetch(None)),
         ("take over", Kind::TakeOver { predecessors: vec![A, B] }),
         ("handed over", Kind::HandedOver(HANDED_OVER)),
-        ("not handed over", Kind::HandedOver(End::Crashed)),
+        ("not handed over", Kind::HandedOver(LogFate::Crashed)),
         ("emitter loss", Kind::EmitterLoss),
         ("emitted before link", Kind::EmittedBeforeLink(A)),
     ] {
@@ -123,7 +123,7 @@ fn response_parts_match_the_released_bytes() {
             site: None,
         }),
     );
-    for (name, end) in [("crashed server", End::Crashed), ("drained server", HANDED_OVER)] {
+    for (name, end) in [("crashed server", LogFate::Crashed), ("drained server", HANDED_OVER)] {
         let ended = Some((end, Stamp(STAMP + 1)));
         check(
             name,
@@ -241,13 +241,13 @@ fn backups_and_sites_match_the_released_bytes() {
     let site = |ip: &str, until: Option<u64>, flag: &str| -> Site {
         from_fields(json!({
             "place": Place::new(ip.parse().unwrap(), Some(&domain)), "single_domain_until": until,
-            "is_pledged": flag == "pledged", "is_written_off": flag == "written off", "was_listed": flag == "listed",
+            "is_cross_domain": flag == "cross-domain", "is_written_off": flag == "written off", "was_listed": flag == "listed",
         }))
     };
     for (name, part) in [
         ("part backed up", Part::BackedUp(backup)),
         ("part single until", Part::SingleDomainUntil(Stamp(STAMP))),
-        ("part server site pledged", Part::ServerSite(site("10.0.0.7", Some(STAMP), "pledged"))),
+        ("part server site pledged", Part::ServerSite(site("10.0.0.7", Some(STAMP), "cross-domain"))),
         ("part server site written off", Part::ServerSite(site("fd00::7", None, "written off"))),
         ("part sighting site listed", Part::SightingSite(site("10.0.0.7", None, "listed"))),
     ] {

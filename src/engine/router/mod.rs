@@ -33,7 +33,7 @@ use self::retention::Retention;
 use self::room_events::RoomEventBus;
 use self::unflushed::UnflushedLosses;
 use crate::base::clock::Clock;
-use crate::base::domain::{AtomicStanding, Domain, Place, Standing};
+use crate::base::domain::{AtomicReplicationMode, Domain, Place, ReplicationMode};
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::base::trace::Tracer;
@@ -135,7 +135,7 @@ pub(crate) struct Router {
     /// Whether this is a server without peers.
     is_alone: AtomicBool,
     /// Replay derives it from its ledger.
-    pub(crate) standing: AtomicStanding,
+    pub(crate) replication_mode: AtomicReplicationMode,
     /// While the DNS lists only this server and those to which it has links: when that lookup began. Otherwise 0.
     pub(crate) all_listed_linked_ms: AtomicU64,
     /// Whether the DNS lists every server sooner or later, as a headless Service does.
@@ -175,7 +175,7 @@ impl Router {
             peers: ArcSwap::default(),
             retention: config.is_emitter.then(Retention::default),
             is_alone: AtomicBool::new(!config.is_emitter),
-            standing: AtomicStanding::default(),
+            replication_mode: AtomicReplicationMode::default(),
             all_listed_linked_ms: AtomicU64::new(0),
             is_dns_exhaustive: AtomicBool::new(false),
             changes: Mutex::default(),
@@ -286,7 +286,7 @@ impl Router {
     }
 
     pub(crate) fn is_fenced(&self) -> bool {
-        self.standing.get() == Standing::Fenced
+        self.replication_mode.get() == ReplicationMode::Fenced
     }
 
     /// What kind of replica a peer is.
@@ -309,7 +309,7 @@ impl Router {
     /// So does one that was never linked, because it may have a log.
     #[cfg(feature = "events")]
     pub(crate) fn required_replica(&self) -> Replica {
-        if self.standing.get() >= Standing::Pledged {
+        if self.replication_mode.get() >= ReplicationMode::CrossDomain {
             return Replica::OtherDomain;
         }
         let peers = self.peers.load();
@@ -419,9 +419,9 @@ impl Router {
         };
         // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
         let is_dispensable = || {
-            peer.standing.get() >= Standing::Pledged
+            peer.replication_mode.get() >= ReplicationMode::CrossDomain
                 && peer.is_dead()
-                && self.standing.get() > Standing::Independent
+                && self.replication_mode.get() > ReplicationMode::Independent
                 && self.best_replica() == Replica::OtherDomain
         };
         if outgoing && !peer.has_ended() && is_unflushed() && !is_dispensable() {
@@ -488,7 +488,7 @@ impl Router {
                 && self
                     .peers()
                     .iter()
-                    .any(|it| it.is_responsive() && it.standing.get() > Standing::Independent)
+                    .any(|it| it.is_responsive() && it.replication_mode.get() > ReplicationMode::Independent)
             {
                 ::tracing::warn!(%node, messages, "messages of this emitter may be lost, because it reached only one failure domain, or only fenced servers");
             } else if peer == *node {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Receipt, Router};
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::ids::Seq;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{LinkState, Peer};
@@ -227,20 +227,21 @@ impl State {
     /// The last message that is safe with the listed servers. A fenced one does not count, and one that needs a second domain counts only with that.
     fn acknowledged(&self) -> Option<u64> {
         let acked = |it: &Recipient| it.last_message(it.acked).unwrap_or(self.last);
-        // A server without replay has no standing of its own.
+        // A server without replay has no replication mode of its own.
         let highest = |peer: &Peer| {
             let neighbours = self.listed().filter(|it| it.peer.place().shares_domain(peer.place()));
-            neighbours.map(|it| it.peer.standing.get()).max().unwrap_or_default()
+            neighbours.map(|it| it.peer.replication_mode.get()).max().unwrap_or_default()
         };
-        let is_named = self.listed().any(|it| it.peer.standing.get() > Standing::Independent);
-        let standing = |peer: &Peer| match peer.standing.get() {
-            Standing::Independent if is_named => highest(peer),
-            standing => standing,
+        let is_named = self.listed().any(|it| it.peer.replication_mode.get() > ReplicationMode::Independent);
+        let replication_mode = |peer: &Peer| match peer.replication_mode.get() {
+            ReplicationMode::Independent if is_named => highest(peer),
+            replication_mode => replication_mode,
         };
-        let unfenced = || self.listed().filter(|it| standing(&it.peer) != Standing::Fenced);
+        let unfenced = || self.listed().filter(|it| replication_mode(&it.peer) != ReplicationMode::Fenced);
         let first = unfenced().max_by_key(|it| acked(it))?.peer.place();
-        let suffices =
-            |peer: &Peer| standing(peer) == Standing::Independent || !peer.place().shares_domain(first);
+        let suffices = |peer: &Peer| {
+            replication_mode(peer) == ReplicationMode::Independent || !peer.place().shares_domain(first)
+        };
         unfenced().filter(|it| suffices(&it.peer)).map(acked).max()
     }
 
@@ -435,14 +436,19 @@ mod tests {
     }
 
     #[test]
-    fn a_server_without_replay_has_the_standing_of_its_neighbours() {
-        for standing in [Standing::Independent, Standing::Replicated, Standing::Pledged, Standing::Fenced] {
+    fn a_server_without_replay_has_the_mode_of_its_neighbours() {
+        for replication_mode in [
+            ReplicationMode::Independent,
+            ReplicationMode::Replicated,
+            ReplicationMode::CrossDomain,
+            ReplicationMode::Fenced,
+        ] {
             let emitter = Emitter::new();
             let servers = [emitter.meet(), emitter.meet()];
-            servers[0].standing.set(standing);
+            servers[0].replication_mode.set(replication_mode);
             emitter.emit(1);
             servers.iter().for_each(|server| emitter.acknowledge(server));
-            assert_eq!(emitter.is_flushed(), standing == Standing::Independent);
+            assert_eq!(emitter.is_flushed(), replication_mode == ReplicationMode::Independent);
         }
     }
 

@@ -150,7 +150,7 @@ impl Membership {
             let is_needed = is_needed && has_replay;
             match listing {
                 Some(Listing { is_live: true, .. }) => peer.set_listed(true),
-                // ICMP errors are rate-limited, so this emitter may be the only witness of the crash.
+                // ICMP errors are rate-limited, so this emitter may be the only process that has found the port closed.
                 _ if entry.has_crashed(peer.incarnation) && !is_needed => peer.set_listed(false),
                 // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
                 _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}

@@ -13,7 +13,7 @@ use crate::gossip::departures::Departure;
 use crate::gossip::table::{GossipEntry, Input, Instance, Unlinked};
 use crate::peers::LinkError;
 use crate::peers::actor::{Change, LinkChange, PeerActor};
-use crate::peers::close::{CloseCode, End};
+use crate::peers::close::{CloseCode, ExitKind};
 use crate::peers::handshake::ServerIdentity;
 use crate::peers::link::Ended;
 use crate::peers::peer::{Peer, count};
@@ -73,7 +73,11 @@ impl Handler<LinkChange> for Membership {
             Change::Down(Ended { mut error, was_useful, end }) => {
                 let entry = self.peers.servers.get(&instance.id);
                 let has_crashed = entry.is_some_and(|entry| entry.has_crashed(instance.incarnation));
-                self.note_departure(&peer, &instance, if has_crashed { end.max(End::Vanished) } else { end });
+                self.note_departure(
+                    &peer,
+                    &instance,
+                    if has_crashed { end.max(ExitKind::Vanished) } else { end },
+                );
                 if has_crashed {
                     error = LinkError::Lost("the process of the other server has ended".into());
                     end_forwarding(peer, CloseCode::Stale);
@@ -93,7 +97,7 @@ impl Handler<LinkChange> for Membership {
                 self.router().remove_peer(&peer);
                 let current = self.peers.servers.get(&instance.id).filter(|entry| entry.is_linked());
                 if current.is_none_or(|entry| entry.peer.incarnation != instance.incarnation) {
-                    self.note_departure(&peer, &instance, End::Unknown);
+                    self.note_departure(&peer, &instance, ExitKind::Unknown);
                 }
                 self.apply(Input::Retired(instance), ctx);
             }
@@ -113,8 +117,9 @@ impl Membership {
         )
     }
 
-    fn note_departure(&mut self, peer: &Peer, instance: &Instance, end: End) {
-        let silence_ms = if end > End::Vanished { 0 } else { self.now_ms().saturating_sub(peer.heard_ms()) };
+    fn note_departure(&mut self, peer: &Peer, instance: &Instance, end: ExitKind) {
+        let silence_ms =
+            if end > ExitKind::Vanished { 0 } else { self.now_ms().saturating_sub(peer.heard_ms()) };
         // A peer that never had a link was never heard.
         if peer.extensions().is_some() {
             self.departures.link_down(

@@ -11,7 +11,7 @@ use crate::base::ids::NodeId;
 use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
-use crate::gossip::table::{End, GossipEntry, Input};
+use crate::gossip::table::{EndSignal, GossipEntry, Input};
 use crate::peers::close::CloseCode;
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
@@ -213,9 +213,9 @@ impl Membership {
                 }
                 let had_ended = peer.has_ended();
                 match self.servers.end_of(&entry.instance()) {
-                    Some(End::Goodbye) => self.deps.engine.peer_ended(peer),
+                    Some(EndSignal::Goodbye) => self.deps.engine.peer_ended(peer),
                     None if !entry.has_crashed(peer.incarnation) => {}
-                    Some(End::Crash) | None => self.deps.engine.port_closed(peer),
+                    Some(EndSignal::ClosedPort) | None => self.deps.engine.port_closed(peer),
                 }
                 has_new_end |= peer.has_ended() != had_ended;
                 #[cfg(feature = "events")]

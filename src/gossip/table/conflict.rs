@@ -122,7 +122,7 @@ mod tests {
     use crate::gossip::table::tests::{at, instance, servers, up};
 
     #[test]
-    fn a_conflict_without_witnesses_ends_when_the_other_process_stays_silent() {
+    fn a_conflict_without_other_servers_ends_when_the_other_process_stays_silent() {
         let mut servers = servers();
         let mut has_conflict_after = |input, ms| {
             servers.handle(

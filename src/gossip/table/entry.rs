@@ -35,11 +35,11 @@ pub(super) enum Detector {
     Gone,
 }
 
-/// How a server terminated.
+/// What shows that a server has terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum End {
-    /// Its process terminated without a goodbye.
-    Crash,
+pub(crate) enum EndSignal {
+    /// A probe has found its port closed.
+    ClosedPort,
     Goodbye,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct MemberEntry {
     /// The incarnation was a member and was removed. It is dialled again only after a sign of life.
     pub(super) forgotten: bool,
     /// Set when the server has terminated. Gossip may briefly still report it alive.
-    pub(super) end: Option<End>,
+    pub(super) end: Option<EndSignal>,
     /// Bootstrap progress with this server. `None` if it is not part of bootstrap.
     pub(super) bootstrap: Option<Bootstrap>,
     /// Until when the member lists of other servers allow passing the incarnation on.
@@ -100,7 +100,7 @@ impl MemberEntry {
     }
 
     /// Does nothing if the link was not up, unless the server has ended.
-    pub(super) fn link_down(&mut self, end: Option<End>, now_ms: u64) {
+    pub(super) fn link_down(&mut self, end: Option<EndSignal>, now_ms: u64) {
         if self.link == LinkSignal::Up {
             // The server was reachable a moment ago, so its bootstrap timeout restarts.
             self.bootstrap.iter_mut().for_each(|bootstrap| bootstrap.since_ms = now_ms);
@@ -110,7 +110,7 @@ impl MemberEntry {
         self.link = LinkSignal::Lost { at_ms: now_ms };
         if end.is_some() {
             self.detector = Detector::Gone;
-            self.leaving |= end == Some(End::Goodbye);
+            self.leaving |= end == Some(EndSignal::Goodbye);
             self.end = self.end.max(end);
         }
     }
@@ -123,7 +123,7 @@ impl MemberEntry {
     /// The time of the server's goodbye, while earlier gossip may still arrive. Without this entry, that would make it a member again.
     pub(super) fn recent_goodbye_ms(&self, now_ms: u64) -> Option<u64> {
         let LinkSignal::Never { since_ms } = self.link else { return None };
-        (self.end == Some(End::Goodbye) && now_ms < since_ms + LATE_GOSSIP_MS).then_some(since_ms)
+        (self.end == Some(EndSignal::Goodbye) && now_ms < since_ms + LATE_GOSSIP_MS).then_some(since_ms)
     }
 
     /// Records the failure detector's verdict. While `may_err` is set, only an alive verdict counts.
@@ -199,7 +199,7 @@ impl MemberEntry {
         }
         let state = if superseded { MemberState::Dead } else { state };
         // The goodbye of a server that was leaving may have been lost.
-        let has_left = self.end.map_or(self.leaving, |end| end == End::Goodbye);
+        let has_left = self.end.map_or(self.leaving, |end| end == EndSignal::Goodbye);
         let has_left = has_left && !superseded && state == MemberState::Dead;
         if has_left && !matches!(member.state, MemberState::Leaving | MemberState::Dead) {
             // The server never announced that it was leaving, so the goodbye produces both events.

@@ -17,7 +17,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 pub(crate) use self::conflict::LocalNode;
-pub(crate) use self::entry::End;
+pub(crate) use self::entry::EndSignal;
 use self::entry::{Detector, LinkSignal, MemberEntry};
 pub(crate) use self::listing::Listing;
 pub(crate) use self::unlinked::{Absence, Unlinked};
@@ -231,9 +231,9 @@ impl MemberTable {
                 if has_crashed || self.known(&instance).is_some_and(|server| server.leaving) {
                     self.dialer.server_ended(instance.addr);
                 }
-                let mut end = has_crashed.then_some(End::Crash);
+                let mut end = has_crashed.then_some(EndSignal::ClosedPort);
                 if error == LinkError::Left {
-                    end = Some(End::Goodbye);
+                    end = Some(EndSignal::Goodbye);
                     self.dialer.left(instance.addr);
                     self.out.push(Output::Retire(instance.id.clone(), instance.incarnation, CloseCode::Left));
                 }
@@ -306,7 +306,7 @@ impl MemberTable {
     }
 
     /// How an incarnation has terminated, as far as its link and its port show.
-    pub(crate) fn end_of(&self, instance: &Instance) -> Option<End> {
+    pub(crate) fn end_of(&self, instance: &Instance) -> Option<EndSignal> {
         self.servers.get(&instance.id).filter(|server| server.incarnation == instance.incarnation)?.end
     }
 
@@ -367,7 +367,7 @@ impl MemberTable {
         self.settle(now_ms);
     }
 
-    fn link_down(&mut self, instance: &Instance, end: Option<End>, now_ms: u64) {
+    fn link_down(&mut self, instance: &Instance, end: Option<EndSignal>, now_ms: u64) {
         if let Some(server) = self.known(instance) {
             server.link_down(end, now_ms);
         }
@@ -407,7 +407,7 @@ impl MemberTable {
                 // The last heartbeats of a server keep spreading after its goodbye, and would make it a member here. An existing member
                 // is not affected, because its clients may have missed the messages that are queued for it.
                 if gossiped.has_left && !server.was_member() {
-                    server.end = Some(End::Goodbye);
+                    server.end = Some(EndSignal::Goodbye);
                 }
                 (server.leaving, server.facts) = (gossiped.leaving, gossiped.facts);
                 // While the link is up, the gossiped address only wins if the server has moved.

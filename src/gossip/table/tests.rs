@@ -47,9 +47,10 @@ fn gossip(view: Vec<GossipEntry>) -> Input {
     Input::Gossip { view, is_waking: false }
 }
 
-fn link_down(instance: Instance, end: Option<End>) -> Input {
-    let error = if end == Some(End::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
-    Input::LinkDown { instance, error, was_useful: true, has_crashed: end == Some(End::Crash) }
+fn link_down(instance: Instance, end: Option<EndSignal>) -> Input {
+    let error =
+        if end == Some(EndSignal::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
+    Input::LinkDown { instance, error, was_useful: true, has_crashed: end == Some(EndSignal::ClosedPort) }
 }
 
 /// The events that an input causes, as text.
@@ -86,7 +87,7 @@ pub(super) fn down(servers: &mut MemberTable, name: &str, incarnation: u64, now_
     take(servers, link_down(instance(name, incarnation, 1), None), now_ms)
 }
 
-fn end(servers: &mut MemberTable, end: End, now_ms: u64) -> Vec<String> {
+fn end(servers: &mut MemberTable, end: EndSignal, now_ms: u64) -> Vec<String> {
     take(servers, link_down(instance("a", 1, 1), Some(end)), now_ms)
 }
 
@@ -281,7 +282,7 @@ fn a_goodbye_counts_at_once_whatever_gossip_says() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
     apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 1);
-    assert_eq!(end(&mut servers, End::Goodbye, 2), ["a@1 leaving", "a@1 dead", "a@1 left"]);
+    assert_eq!(end(&mut servers, EndSignal::Goodbye, 2), ["a@1 leaving", "a@1 dead", "a@1 left"]);
     assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 3), NOTHING, "the detector is late");
     assert!(dialled(&servers).is_empty());
     assert_eq!(up(&mut servers, "a", 2, 1, 4), ["a@2 joined at 1"]);
@@ -289,7 +290,7 @@ fn a_goodbye_counts_at_once_whatever_gossip_says() {
 
 #[test]
 fn a_goodbye_is_published_for_a_while_and_a_crash_is_not() {
-    for (how, expected) in [(End::Goodbye, [1, 0]), (End::Crash, [0, 0])] {
+    for (how, expected) in [(EndSignal::Goodbye, [1, 0]), (EndSignal::ClosedPort, [0, 0])] {
         let mut servers = servers();
         up(&mut servers, "a", 1, 1, 0);
         end(&mut servers, how, 0);
@@ -324,7 +325,7 @@ fn a_server_that_is_killed_while_it_leaves_is_dead() {
     up(&mut servers, "a", 1, 1, 0);
     let leaves = GossipEntry { leaving: true, ..gossiped("a", 1, 1, true) };
     assert_eq!(apply_gossip(&mut servers, &[leaves], 1), ["a@1 leaving"]);
-    assert_eq!(end(&mut servers, End::Crash, 2), ["a@1 dead"]);
+    assert_eq!(end(&mut servers, EndSignal::ClosedPort, 2), ["a@1 dead"]);
 }
 
 #[test]
@@ -332,7 +333,7 @@ fn a_server_whose_process_has_ended_is_dead_until_its_link_is_back() {
     let mut servers = servers();
     up(&mut servers, "a", 1, 1, 0);
     apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 1);
-    assert_eq!(end(&mut servers, End::Crash, 2), ["a@1 dead"]);
+    assert_eq!(end(&mut servers, EndSignal::ClosedPort, 2), ["a@1 dead"]);
     assert_eq!(apply_gossip(&mut servers, &[gossiped("a", 1, 1, true)], 3), NOTHING, "the detector is late");
     assert_eq!(dialled(&servers), ["a@1"]);
     assert_eq!(up(&mut servers, "a", 1, 1, 4), ["a@1 live"]);

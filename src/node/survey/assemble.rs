@@ -11,7 +11,7 @@ use super::{incidents, problems};
 use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::member::Facts;
 use crate::gossip::table::Absence;
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// The responses to a survey. They include the requester's own, with its list of linked servers.
 pub(super) struct Responses {
@@ -44,7 +44,7 @@ impl Responses {
         };
         self.by_server[&self.requester].summary.departures.iter().any(|departure| {
             departure.id == id
-                && departure.end > End::Vanished
+                && departure.end > ExitKind::Vanished
                 && (departure.age_ms <= elapsed_ms
                     || departure.restart_age_ms.is_none()
                         && links().all(|link| link.age_ms > departure.age_ms))

@@ -4,7 +4,7 @@ use super::report::BrokenLink;
 use super::summary::{Linked, Phase, Summary};
 use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::table::{Absence, Unlinked};
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// How long a new server may take to link to all others.
 pub(super) const STARTING_MS: u64 = 10_000;
@@ -89,7 +89,7 @@ impl Evidence<'_> {
             }
             // The others have only heard of it through gossip, or have missed its goodbye.
             (None, None)
-                if end > Some(End::Vanished)
+                if end > Some(ExitKind::Vanished)
                     && self.unlinked.iter().all(|it| self.began_with_departure(it)) =>
             {
                 State::Ended
@@ -97,7 +97,7 @@ impl Evidence<'_> {
             // Not all servers have noticed its end yet.
             (None, Some(linked))
                 if linked.can_answer
-                    && end >= Some(End::Vanished)
+                    && end >= Some(ExitKind::Vanished)
                     && self
                         .departure
                         .is_some_and(|it| it.age_ms < STARTING_MS.min(linked.age_ms + SKEW_MS)) =>
@@ -118,7 +118,7 @@ impl Evidence<'_> {
             (None, Some(_)) => State::TooOld,
             (None, None) if any(Absence::Connecting) && !any(Absence::Down) => State::Starting,
             // A server can be killed while it drains.
-            (None, None) if any(Absence::Leaving) && end == Some(End::Vanished) => State::Ended,
+            (None, None) if any(Absence::Leaving) && end == Some(ExitKind::Vanished) => State::Ended,
             (None, None) if any(Absence::Leaving) => State::Leaving,
             (None, None) if any(Absence::Ended) => State::Ended,
             (None, None) => State::Unreachable,
@@ -127,7 +127,7 @@ impl Evidence<'_> {
 
     /// Whether it has said goodbye so recently that some responses are from before that.
     pub(super) fn has_just_changed(&self) -> bool {
-        self.departure.is_some_and(|it| it.end > End::Vanished && it.age_ms < SKEW_MS)
+        self.departure.is_some_and(|it| it.end > ExitKind::Vanished && it.age_ms < SKEW_MS)
     }
 
     /// Whether an absence is that of the departed incarnation, and not that of a later one which no responding server has reached.

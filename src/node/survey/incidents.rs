@@ -7,7 +7,7 @@ use super::evidence::Response;
 use super::report::Incident;
 use super::summary::Phase;
 use crate::gossip::departures::{Departure, SKEW_MS};
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// The most incidents in a report. Restarts are left out first.
 const MAX_INCIDENTS: usize = 64;
@@ -27,7 +27,7 @@ pub(super) fn departures(responses: &BTreeMap<String, Response>) -> Vec<Departur
     let still_runs = |departure: &Departure| {
         let Some(Response { summary, .. }) = responses.get(&departure.id) else { return false };
         let is_older = summary.metrics.uptime_ms > departure.age_ms.saturating_add(SKEW_MS);
-        departure.end <= End::Vanished
+        departure.end <= ExitKind::Vanished
             && summary.incarnation.map_or(is_older, |it| it == departure.incarnation)
     };
     merged.into_values().filter(|departure| !still_runs(departure)).collect()
@@ -50,10 +50,14 @@ pub(super) fn list(
             add("restarted", id, *age_ms, "restarted");
         }
         match end {
-            End::Vanished => add("crashed", id, *age_ms, "crashed or was killed: it ended without draining"),
-            End::Failed => add("crashed", id, *age_ms, "crashed: it exited with an error, without draining"),
-            End::Stopped => add("stopped", id, *age_ms, "stopped without draining"),
-            End::Unknown | End::Drained => {}
+            ExitKind::Vanished => {
+                add("crashed", id, *age_ms, "crashed or was killed: it ended without draining")
+            }
+            ExitKind::Failed => {
+                add("crashed", id, *age_ms, "crashed: it exited with an error, without draining")
+            }
+            ExitKind::Stopped => add("stopped", id, *age_ms, "stopped without draining"),
+            ExitKind::Unknown | ExitKind::Drained => {}
         }
     }
     let mut refusals: Vec<_> = responses.values().flat_map(|it| &it.summary.refusals).collect();

@@ -164,14 +164,14 @@ impl Node {
                 |id: &String| responses.by_server.contains_key(id) || responses.has_left(id, elapsed_ms);
             is_relaying |= direct.iter().all(is_done);
             if is_relaying {
-                let mut witnesses = BTreeSet::new();
+                let mut relays = BTreeSet::new();
                 for (target, relay) in responses.relays(&relayed, rechecks / 2) {
                     query.send(&target, &relay);
                     relayed.insert(target);
-                    witnesses.insert(relay);
+                    relays.insert(relay);
                 }
                 // The target may have left without ever linking to this server. Then only its relay has heard the goodbye.
-                for id in witnesses.iter().filter(|_| rechecks > 0) {
+                for id in relays.iter().filter(|_| rechecks > 0) {
                     query.send(id, id);
                 }
             }

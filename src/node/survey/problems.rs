@@ -9,7 +9,7 @@ use super::summary::{BLOCKED_TIME, Phase, Summary};
 use crate::gossip::departures::Departure;
 use crate::gossip::table::Unlinked;
 use crate::peers::LinkError;
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 
 /// For this long, a crash is a problem, also if the server has restarted. After that, it is only an incident.
 const CRASH_MS: u64 = 60_000;
@@ -109,8 +109,9 @@ fn fenced(responders: &[(&str, &Summary)], found: &mut Found) {
 }
 
 fn crashed(departures: &[Departure], found: &mut Found) {
-    let crashes =
-        departures.iter().filter(|it| matches!(it.end, End::Vanished | End::Failed) && it.age_ms < CRASH_MS);
+    let crashes = departures
+        .iter()
+        .filter(|it| matches!(it.end, ExitKind::Vanished | ExitKind::Failed) && it.age_ms < CRASH_MS);
     let (mut ids, ages): (Vec<&str>, Vec<u64>) = crashes.map(|it| (it.id.as_str(), it.age_ms)).unzip();
     ids.dedup();
     if let Some(age_ms) = ages.into_iter().max() {
@@ -200,7 +201,7 @@ fn seeds(
     let linked = servers.values().filter_map(|server| Some(server.evidence.linked?.address));
     let known: BTreeSet<SocketAddr> =
         responders.iter().map(|(_, summary)| summary.address).chain(linked).collect();
-    let has_left = departures.iter().filter(|it| it.end > End::Vanished && it.age_ms < SEED_RESTART_MS);
+    let has_left = departures.iter().filter(|it| it.end > ExitKind::Vanished && it.age_ms < SEED_RESTART_MS);
     let vacated: BTreeSet<SocketAddr> = has_left.filter_map(|it| it.address).collect();
     let silences = [LinkError::Lost(String::new()), LinkError::Left].map(|error| error.to_string());
     let is_silence = |error: &str| silences.iter().any(|silence| error.starts_with(silence));

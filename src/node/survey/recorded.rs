@@ -6,7 +6,7 @@ use super::summary::{Delivery, Linked, Phase, Summary, digest};
 use crate::engine::router::rejections::Rejection;
 use crate::gossip::departures::Departure;
 use crate::gossip::table::{Absence, Unlinked};
-use crate::peers::close::End;
+use crate::peers::close::ExitKind;
 use crate::quic::wire::recorded::Recording;
 
 #[test]
@@ -54,18 +54,24 @@ fn departures_refusals_and_delivery_match_the_released_bytes() {
     let departure = |end| Departure {
         id: "c".into(),
         incarnation: 25,
-        address: (end == End::Vanished).then_some(address),
+        address: (end == ExitKind::Vanished).then_some(address),
         end,
         age_ms: 26,
-        restart_age_ms: (end == End::Vanished).then_some(27),
+        restart_age_ms: (end == ExitKind::Vanished).then_some(27),
     };
     let summary = Summary {
         incarnation: Some(1_797_000_000_000_000),
         awaits_application: true,
         blocked_ms: 28,
-        departures: [End::Unknown, End::Vanished, End::Failed, End::Stopped, End::Drained]
-            .map(departure)
-            .into(),
+        departures: [
+            ExitKind::Unknown,
+            ExitKind::Vanished,
+            ExitKind::Failed,
+            ExitKind::Stopped,
+            ExitKind::Drained,
+        ]
+        .map(departure)
+        .into(),
         refusals: vec![Rejection { address, reason: "why".into(), age_ms: 29 }],
         delivery: Delivery {
             loss_peers: vec!["a".into()],

@@ -25,10 +25,10 @@ use self::reader::Reader;
 use self::unreliable::Datagrams;
 use self::writer::Writer;
 use crate::base::clock::Clock;
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::ids::Seq;
 use crate::peers::LinkError;
-use crate::peers::close::{CloseCode, End, connection_error};
+use crate::peers::close::{CloseCode, ExitKind, connection_error};
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::Established;
 use crate::peers::outbox::Gap;
@@ -48,9 +48,9 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
-    /// The standing that heartbeats announce.
-    fn standing(&self) -> Standing {
-        Standing::Independent
+    /// The replication mode that heartbeats announce.
+    fn replication_mode(&self) -> ReplicationMode {
+        ReplicationMode::Independent
     }
     /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
     /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
@@ -111,7 +111,7 @@ pub(crate) struct Ended {
     /// Whether the peer has acknowledged a frame over this link.
     pub(crate) was_useful: bool,
     /// What the peer has said of its own end.
-    pub(crate) end: End,
+    pub(crate) end: ExitKind,
 }
 
 /// Runs a link until it ends. After that, none of its tasks is left.
@@ -121,7 +121,7 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
     let Some(inbox) = peer.inbox.lock().take() else {
         peer.link_down(host.clock().now_ms());
         let error = LinkError::Violation("another link to this peer is still reading".into());
-        return Ended { error, was_useful: false, end: End::Unknown };
+        return Ended { error, was_useful: false, end: ExitKind::Unknown };
     };
     count(&peer.counters.links, 1);
     peer.applied.store(0, Ordering::Release);
@@ -165,7 +165,7 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
         LinkError::Stopping => CloseCode::Left,
         _ => CloseCode::Refused,
     };
-    let end = End::of(&conn);
+    let end = ExitKind::of(&conn);
     code.close(&conn, &error.to_string());
     tasks.shutdown().await;
     peer.link_down(host.clock().now_ms());

@@ -17,7 +17,7 @@ use super::pacing::Pacing;
 use super::unreliable::Datagrams;
 use super::{LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::base::tasks;
 use crate::peers::LinkError;
@@ -301,7 +301,9 @@ impl Reader {
         }
         match header {
             Header::Heartbeat(heartbeat) => {
-                self.peer.standing.set(frame.get(used).copied().map(Standing::from_byte).unwrap_or_default());
+                self.peer
+                    .replication_mode
+                    .set(frame.get(used).copied().map(ReplicationMode::from_byte).unwrap_or_default());
                 self.heartbeat(&heartbeat);
             }
             Header::Rooms(header) => self.rooms(header, &frame[used..])?,

@@ -432,7 +432,7 @@ fn a_link_that_is_replaced_at_the_last_moment_is_not_reported_as_down() {
         let streams = conns[0].open_bi().await.unwrap();
         let new = established(Extensions::default(), &conns[0], streams, &host, &peer);
         actor
-            .send(Ended { error: LinkError::Duplicate, was_useful: false, end: End::Unknown })
+            .send(Ended { error: LinkError::Duplicate, was_useful: false, end: ExitKind::Unknown })
             .await
             .unwrap();
         // Both timers fire together, and this task runs first. So the actor finds the new link and the report in the same turn.

@@ -20,7 +20,7 @@ use super::batching::BatchTimer;
 use super::chunks::{CHUNK_BYTES, Chunks};
 use super::heartbeat::HeartbeatSchedule;
 use super::{LinkHost, Shared, Signals};
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::close::connection_error;
@@ -57,7 +57,7 @@ pub(super) struct Writer {
     chunks: Chunks,
     batch_timer: BatchTimer,
     /// As of the last heartbeat.
-    standing: Standing,
+    replication_mode: ReplicationMode,
 }
 
 impl Writer {
@@ -72,7 +72,7 @@ impl Writer {
             small: Vec::new(),
             chunks: Chunks::default(),
             batch_timer: BatchTimer::new(),
-            standing: Standing::default(),
+            replication_mode: ReplicationMode::default(),
         }
     }
 
@@ -107,8 +107,10 @@ impl Writer {
                 self.signals.got_heartbeat.swap(false, Ordering::AcqRel) && schedule.may_respond(now);
             let is_requested =
                 self.signals.ack.swap(false, Ordering::AcqRel) || std::mem::take(&mut is_first);
-            let is_due =
-                is_requested || is_response || now >= next_heartbeat || self.standing != self.host.standing();
+            let is_due = is_requested
+                || is_response
+                || now >= next_heartbeat
+                || self.replication_mode != self.host.replication_mode();
             let is_paused = self.peer.link().is_some_and(|link| link.is_paused());
             let max_bytes = if is_paused { 0 } else { WRITE_BYTES };
             let Taken { start, last_ms } =
@@ -214,10 +216,10 @@ impl Writer {
             complete_until_us,
             difference_us: (difference_us != i64::MAX).then_some(difference_us),
         });
-        self.standing = self.host.standing();
-        let has_standing =
-            self.standing != Standing::Independent && self.peer.knows(Extension::FailureDomain);
-        self.add_with(&header, has_standing.then_some(self.standing as u8).as_slice())
+        self.replication_mode = self.host.replication_mode();
+        let has_mode = self.replication_mode != ReplicationMode::Independent
+            && self.peer.knows(Extension::FailureDomain);
+        self.add_with(&header, has_mode.then_some(self.replication_mode as u8).as_slice())
     }
 
     /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges the peer's frames.

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::counters::{PeerCounters, Tally, count};
 pub(crate) use self::state::LinkState;
 use crate::base::clock::offset::ClockOffset;
-use crate::base::domain::{AtomicStanding, Domain, Place};
+use crate::base::domain::{AtomicReplicationMode, Domain, Place};
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::connection::{DropCounter, Link};
@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     has_log: AtomicBool,
     is_handing_over: AtomicBool,
     /// As of its last heartbeat.
-    pub(crate) standing: AtomicStanding,
+    pub(crate) replication_mode: AtomicReplicationMode,
     /// Whether the seeds have listed its address.
     pub(crate) was_in_seeds: AtomicBool,
     /// See [`is_listed`](Self::is_listed).
@@ -171,7 +171,7 @@ impl Peer {
             link: ArcSwapOption::empty(),
             has_log: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
-            standing: AtomicStanding::default(),
+            replication_mode: AtomicReplicationMode::default(),
             was_in_seeds: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),

@@ -44,7 +44,7 @@ pub(crate) enum Extension {
     Substitute = 15,
     /// The server says whether it has a link to a third one: when that one's port seems closed, and in each backfill.
     Witness = 16,
-    /// The value is the name of the server's failure domain, or empty. Heartbeats to the server may carry the sender's standing, and
+    /// The value is the name of the server's failure domain, or empty. Heartbeats to the server may carry the sender's replication mode, and
     /// backfills the domains of third servers.
     FailureDomain = 17,
     /// The server [flushes](crate::engine::forwarding::flush) a session whose WebSocket another server is about to end.

@@ -12,7 +12,7 @@ use super::Query;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Backup, End, Host, Record, Sighting, Site};
+use crate::engine::replay::ledger::{Backup, Host, LogFate, Record, Sighting, Site};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::log::offset::Offset;
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
     /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
     TakeOver { predecessors: Vec<InstanceId> },
     /// Announces that the sender has handed its log over. It has no response.
-    HandedOver(End),
+    HandedOver(LogFate),
     /// Reports that the sender, an emitter of 0.3.0, has lost messages that no server has. It has no response.
     EmitterLoss,
     /// Reports that the sender, an emitter of 0.3.0, has sent messages of this origin before it knew of the receiver. It has no response.

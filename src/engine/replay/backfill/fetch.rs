@@ -11,7 +11,7 @@ use super::absorb::Selection;
 use super::exchange::{Kind, Part, Status};
 use super::rounds::Input;
 use super::{Backfill, Fetched, Queries, Query};
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
@@ -141,7 +141,8 @@ impl Replay {
             let until = response.single_host_until.filter(|_| !state.handover.is_draining);
             state.ledger.place(id, until.map(|until| Host { ip: peer.advertise.ip(), until }));
             state.ledger.observe(id, observe(peer));
-            let holds = !state.handover.is_draining || peer.standing.get() >= Standing::Pledged;
+            let holds =
+                !state.handover.is_draining || peer.replication_mode.get() >= ReplicationMode::CrossDomain;
             let until = response.single_domain_until.filter(|_| holds);
             state.ledger.note_single_domain(id, until);
         }
@@ -265,13 +266,13 @@ impl Replay {
 }
 
 impl State {
-    /// The request for a server. It leaves out the messages of the `alive` ones, and of the severed ones, which no other log has whole.
+    /// The request for a server. It leaves out the messages of the `alive` ones, and of the unreachable ones, which no other log has whole.
     fn fetch(&self, peer: &Peer, alive: &[InstanceId], queries: Option<Vec<Query>>, now: Stamp) -> Kind {
         let id = instance_of(peer);
         let Contact { ledger_version: version, emitters_version, .. } =
             self.contacts.get(&id).copied().unwrap_or_default();
         let others = alive.iter().copied().filter(|server| *server != id);
-        let alive = others.chain([self.own]).chain(self.ledger.severed()).collect();
+        let alive = others.chain([self.own]).chain(self.ledger.unreachable()).collect();
         if peer.knows(Extension::Witness) {
             Kind::FetchWithSightings {
                 version,

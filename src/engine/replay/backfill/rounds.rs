@@ -27,7 +27,7 @@ const ROUND_PAUSE_MS: u64 = 25;
 /// The pause between two rounds while a server has no link. The others may know how it has ended.
 const UNLINKED_PAUSE_MS: u64 = 150;
 /// The same once this server has stopped waiting for one that others still reach.
-const SEVERED_PAUSE_MS: u64 = 1_000;
+const UNREACHABLE_PAUSE_MS: u64 = 1_000;
 /// How long a first join waits for the round that makes it live, plus [`JOIN_PAUSE_PER_SERVER_MS`]. Its messages do not wait.
 const JOIN_PAUSE_MS: u64 = 500;
 const JOIN_PAUSE_PER_SERVER_MS: u64 = 20;
@@ -155,9 +155,9 @@ impl Rounds {
             }
             Input::Linked(servers) => {
                 self.servers = servers as u64;
-                let pause_ms = match now.ledger.severed().next() {
+                let pause_ms = match now.ledger.unreachable().next() {
                     _ if now.ledger.has_unlinked() => UNLINKED_PAUSE_MS,
-                    Some(_) => SEVERED_PAUSE_MS,
+                    Some(_) => UNREACHABLE_PAUSE_MS,
                     None => return Vec::new(),
                 };
                 self.request(self.last.began_ms + pause_ms + 10 * self.servers)
@@ -309,7 +309,7 @@ impl Rounds {
             lacks_response: !round.outstanding.is_empty(),
             has_newcomer: round.newcomers(now.ledger).next().is_some(),
             has_unfetched_end: round.causes.lacks_end_in(now.ledger),
-            omits_server: now.ledger.severed().next().is_some(),
+            omits_server: now.ledger.unreachable().next().is_some(),
             is_fenced: now.ledger.is_fenced(),
             has_unreported_gap: now.has_unreported_gap,
         };

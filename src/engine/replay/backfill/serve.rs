@@ -5,13 +5,13 @@ use std::sync::Arc;
 use super::Query;
 use super::exchange::{Kind, Part, Request, Status, send_batch};
 use super::rounds::Input;
-use crate::base::domain::Standing;
+use crate::base::domain::ReplicationMode;
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, PeerSlot, RoomKey};
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{End, Record};
+use crate::engine::replay::ledger::{LogFate, Record};
 use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{Entry, ReplayLog};
 use crate::engine::replay::replication::replicas::MessageRange;
@@ -101,7 +101,7 @@ impl Replay {
         let replica = self.router.replica(from);
         let is_outside = self.router.config.domain.is_some() && replica == Replica::OtherDomain;
         if from.knows(Extension::FailureDomain)
-            && (is_outside || self.router.standing.get() >= Standing::Pledged)
+            && (is_outside || self.router.replication_mode.get() >= ReplicationMode::CrossDomain)
         {
             parts.push(Outgoing::Part(Part::SingleDomainUntil(state.ledger.single_domain_until)));
         }
@@ -219,8 +219,8 @@ impl Replay {
 }
 
 impl State {
-    fn report_end(&mut self, id: InstanceId, end: End, now: Stamp) {
-        if let End::HandedOver { successor, .. } = end
+    fn report_end(&mut self, id: InstanceId, end: LogFate, now: Stamp) {
+        if let LogFate::HandedOver { successor, .. } = end
             && successor != self.own
         {
             self.ledger.merge(
@@ -236,7 +236,7 @@ impl State {
                 now,
             );
         }
-        self.ledger.farewell(id, end, now);
+        self.ledger.note_handover(id, end, now);
     }
 }
 

@@ -1,12 +1,12 @@
 //! The rules for named failure domains: when this server is fenced, and when a silent server counts as crashed (pure).
 //!
-//! The two rest on each other, and on no clock. A pledged server never flushes without another domain. So once no server outside its domain
+//! The two rest on each other, and on no clock. A server in cross-domain mode never flushes without another domain. So once no server outside its domain
 //! has a link to it, all its flushed messages have a copy outside, whether it has crashed or is cut off.
 
 use serde::{Deserialize, Serialize};
 
-use super::{End, Instance, Ledger, Status};
-use crate::base::domain::{DomainId, Place, Standing};
+use super::{Instance, Ledger, LogFate, Status};
+use crate::base::domain::{DomainId, Place, ReplicationMode};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
@@ -20,11 +20,11 @@ const LISTED_US: u64 = 45_000_000;
 pub(crate) struct Site {
     pub(super) place: Place,
     /// As of its last heartbeat.
-    pub(super) is_pledged: bool,
+    pub(super) is_cross_domain: bool,
     /// Its messages after this stamp have a copy in another domain. Like the stamp of a [`Host`](super::Host), it holds for a replica
-    /// outside. While the instance is pledged, it holds for every server, because only unflushed messages can lack that copy.
+    /// outside. While the instance is in cross-domain mode, it holds for every server, because only unflushed messages can lack that copy.
     pub(super) single_domain_until: Option<Stamp>,
-    /// Whether it is lost, and no longer counts for the standing.
+    /// Whether it is lost, and no longer counts for the replication mode.
     pub(super) is_written_off: bool,
     /// See [`Observation`].
     pub(super) was_listed: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Site {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Observation {
     pub(crate) place: Place,
-    pub(crate) standing: Standing,
+    pub(crate) replication_mode: ReplicationMode,
     /// Whether its port is closed, with or without a witness.
     pub(crate) seems_closed: bool,
     /// Whether the seeds have ever listed its address.
@@ -77,7 +77,7 @@ impl Instance {
         let site = self.site.get_or_insert(theirs);
         site.single_domain_until = site.single_domain_until.max(theirs.single_domain_until);
         if self.first_link.is_none() {
-            site.is_pledged = theirs.is_pledged;
+            site.is_cross_domain = theirs.is_cross_domain;
         }
     }
 
@@ -104,29 +104,29 @@ impl Ledger {
     }
 
     pub(crate) fn is_fenced(&self) -> bool {
-        self.standing == Standing::Fenced
+        self.replication_mode == ReplicationMode::Fenced
     }
 
     pub(crate) fn observe(&mut self, id: InstanceId, observation: Observation) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
-        let Observation { place, standing, seems_closed, was_listed } = observation;
+        let Observation { place, replication_mode, seems_closed, was_listed } = observation;
         instance.seems_closed = seems_closed;
         if let Some(site) = &mut instance.site {
             site.was_listed |= was_listed;
         }
-        let is_pledged = standing >= Standing::Pledged;
-        if instance.site.is_some_and(|site| site.is_pledged == is_pledged) {
+        let is_cross_domain = replication_mode >= ReplicationMode::CrossDomain;
+        if instance.site.is_some_and(|site| site.is_cross_domain == is_cross_domain) {
             return;
         }
         let site = instance.site.get_or_insert(Site {
             place,
-            is_pledged,
+            is_cross_domain,
             single_domain_until: None,
             is_written_off: false,
             was_listed,
         });
-        site.is_pledged = is_pledged;
-        site.single_domain_until.take_if(|_| !is_pledged);
+        site.is_cross_domain = is_cross_domain;
+        site.single_domain_until.take_if(|_| !is_cross_domain);
         if place.domain.is_some() {
             // The change begins a round, which brings the stamp.
             self.touch(id);
@@ -146,7 +146,7 @@ impl Ledger {
         }
     }
 
-    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and a pledge may end.
+    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and cross-domain mode may end.
     pub(crate) fn confirm_lost(&mut self, by: InstanceId) {
         // A server without a name may be on the same machine.
         let named = self.instances.get(&by).filter(|it| it.counted_place().is_some());
@@ -154,41 +154,41 @@ impl Ledger {
         if self.own.is_none_or(is_elsewhere) {
             self.write_off(|_| true);
             self.has_heard_outside = true;
-            self.is_pledged &= self.other_domains() == 2;
+            self.is_cross_domain &= self.other_domains() == 2;
         }
     }
 
-    /// Derives this server's standing. Call it before a round ends.
-    pub(crate) fn update_standing(&mut self, lookup: Option<Lookup>, now: Stamp) -> Standing {
-        let Some(own) = self.own else { return self.standing };
+    /// Derives this server's replication mode. Call it before a round ends.
+    pub(crate) fn update_mode(&mut self, lookup: Option<Lookup>, now: Stamp) -> ReplicationMode {
+        let Some(own) = self.own else { return self.replication_mode };
         self.write_off(|instance| {
             instance.seems_closed || lookup.is_some_and(|it| instance.was_dropped_by(it))
         });
-        let is_pledged_neighbour =
-            |it: &Instance| it.is_in(own) && it.site.is_some_and(|site| site.is_pledged);
-        // With one other domain left, the pledge lasts until that has responded. This server may be cut off, and not see the third one restart.
-        // A new server inherits such a pledge.
-        self.is_pledged = match self.other_domains() {
+        let is_cross_domain_neighbour =
+            |it: &Instance| it.is_in(own) && it.site.is_some_and(|site| site.is_cross_domain);
+        // With one other domain left, cross-domain mode lasts until that has responded. This server may be cut off, and not see the third one restart.
+        // A new server inherits that mode from a neighbour.
+        self.is_cross_domain = match self.other_domains() {
             0 => false,
             1 => {
-                self.is_pledged
-                    || (!self.has_heard_outside && self.instances.values().any(is_pledged_neighbour))
+                self.is_cross_domain
+                    || (!self.has_heard_outside && self.instances.values().any(is_cross_domain_neighbour))
             }
             _ => true,
         };
         let has_replica = self.instances.values().any(|instance| instance.is_replica_outside(own));
         let was_fenced = self.is_fenced();
-        self.standing = match (self.is_pledged, has_replica) {
-            (false, false) => Standing::Independent,
-            (false, true) => Standing::Replicated,
-            (true, true) => Standing::Pledged,
-            (true, false) => Standing::Fenced,
+        self.replication_mode = match (self.is_cross_domain, has_replica) {
+            (false, false) => ReplicationMode::Independent,
+            (false, true) => ReplicationMode::Replicated,
+            (true, true) => ReplicationMode::CrossDomain,
+            (true, false) => ReplicationMode::Fenced,
         };
         if self.is_fenced() != was_fenced {
             self.missed_until = now;
             self.horizon.lost_until = now;
         }
-        self.standing
+        self.replication_mode
     }
 
     /// A server that goes silent during its shutdown was most likely killed, so it gets no resume window.
@@ -204,7 +204,7 @@ impl Ledger {
     pub(super) fn presume_crash(&mut self, id: InstanceId, now: Stamp) -> bool {
         if self.cannot_flush(id) && !self.may_be_firewalled(id) {
             self.instance(id).gone = now;
-            self.report(id, (End::Crashed, now), now);
+            self.report(id, (LogFate::Crashed, now), now);
         }
         !self.instances[&id].may_run()
     }
@@ -221,8 +221,8 @@ impl Ledger {
     pub(super) fn is_backed_up(&self, id: InstanceId, until: Stamp) -> bool {
         let Some(Backup { began, omitted }) = &self.instances[&id].backup else { return false };
         let relied_on_it = |other: &Instance| match other.status {
-            Status::Alive | Status::Severed(_) => false,
-            Status::Ended(End::HandedOver { successor, .. }, _) if successor == id => true,
+            Status::Alive | Status::Unreachable(_) => false,
+            Status::Ended(LogFate::HandedOver { successor, .. }, _) if successor == id => true,
             Status::Ended(..) | Status::Lost(_) => other.gone <= *began,
         };
         until < *began && !omitted.iter().filter_map(|other| self.instances.get(other)).any(relied_on_it)
@@ -238,7 +238,7 @@ impl Ledger {
 
     fn cannot_flush(&self, id: InstanceId) -> bool {
         let instance = &self.instances[&id];
-        let (Some(own), Some(Site { place, is_pledged: true, .. })) = (self.own, instance.site) else {
+        let (Some(own), Some(Site { place, is_cross_domain: true, .. })) = (self.own, instance.site) else {
             return false;
         };
         let is_silent_elsewhere = |other: &Instance| {
@@ -246,9 +246,13 @@ impl Ledger {
         };
         let is_third = |other: &Instance| other.is_linked && !other.is_in(own) && !other.is_in(place);
         !instance.is_linked
-            && !self.has_witness(id)
+            && !self.is_reached_by_others(id)
             && !self.instances.values().any(is_silent_elsewhere)
-            && instance.seconders.iter().filter_map(|other| self.instances.get(other)).any(is_third)
+            && instance
+                .cross_domain_reporters
+                .iter()
+                .filter_map(|other| self.instances.get(other))
+                .any(is_third)
     }
 
     fn write_off(&mut self, is_gone: impl Fn(&Instance) -> bool) {
@@ -289,7 +293,12 @@ mod tests {
 
     fn observation(server: u8, domain: u64) -> Observation {
         let place = Place { ip: [10, 0, 0, server].into(), domain: Some(DomainId(domain)) };
-        Observation { place, standing: Standing::Pledged, seems_closed: false, was_listed: false }
+        Observation {
+            place,
+            replication_mode: ReplicationMode::CrossDomain,
+            seems_closed: false,
+            was_listed: false,
+        }
     }
 
     /// This server is in domain 0, and servers 1, 2 and so on are in these.
@@ -304,7 +313,7 @@ mod tests {
         ledger
     }
 
-    fn end(ledger: &mut Ledger, server: u8, end: End, at: u64) -> u64 {
+    fn end(ledger: &mut Ledger, server: u8, end: LogFate, at: u64) -> u64 {
         ledger.report(id(server), (end, Stamp(at)), Stamp(at));
         ledger.set_linked(id(server), false, Stamp(at));
         ledger.horizon.lost_until.0
@@ -317,53 +326,55 @@ mod tests {
     }
 
     #[test]
-    fn the_standing_follows_from_the_other_domains() {
-        for (domains, lost, standing) in [
-            (&[0, 0][..], &[][..], Standing::Independent),
-            (&[1, 1], &[], Standing::Replicated),
-            (&[1, 1], &[1, 2], Standing::Independent),
-            (&[1, 2], &[], Standing::Pledged),
-            (&[1, 2], &[1], Standing::Pledged),
-            (&[1, 2, 0], &[1, 2], Standing::Fenced),
+    fn the_mode_follows_from_the_other_domains() {
+        for (domains, lost, replication_mode) in [
+            (&[0, 0][..], &[][..], ReplicationMode::Independent),
+            (&[1, 1], &[], ReplicationMode::Replicated),
+            (&[1, 1], &[1, 2], ReplicationMode::Independent),
+            (&[1, 2], &[], ReplicationMode::CrossDomain),
+            (&[1, 2], &[1], ReplicationMode::CrossDomain),
+            (&[1, 2, 0], &[1, 2], ReplicationMode::Fenced),
         ] {
             assert_eq!(
-                cut_off(ledger(domains), lost).update_standing(None, Stamp(30)),
-                standing,
+                cut_off(ledger(domains), lost).update_mode(None, Stamp(30)),
+                replication_mode,
                 "{domains:?}"
             );
         }
         let mut unnamed = cut_off(Ledger { own: None, ..ledger(&[1, 2]) }, &[1, 2]);
-        assert_eq!(unnamed.update_standing(None, Stamp(30)), Standing::Independent);
+        assert_eq!(unnamed.update_mode(None, Stamp(30)), ReplicationMode::Independent);
     }
 
     #[test]
     fn only_another_domain_confirms_a_loss() {
-        for (by, standing) in [(3, Standing::Pledged), (2, Standing::Replicated)] {
+        for (by, replication_mode) in [(3, ReplicationMode::CrossDomain), (2, ReplicationMode::Replicated)] {
             let mut ledger = cut_off(ledger(&[1, 2, 0]), &[1]);
             ledger.confirm_lost(id(by));
-            assert_eq!(ledger.update_standing(None, Stamp(30)), standing);
+            assert_eq!(ledger.update_mode(None, Stamp(30)), replication_mode);
         }
     }
 
     #[test]
-    fn a_pledge_outlasts_the_third_domain_until_the_second_has_responded() {
-        for (has_responded, standing) in [(false, Standing::Fenced), (true, Standing::Independent)] {
+    fn cross_domain_mode_outlasts_the_third_domain_until_the_second_has_responded() {
+        for (has_responded, replication_mode) in
+            [(false, ReplicationMode::Fenced), (true, ReplicationMode::Independent)]
+        {
             let mut ledger = ledger(&[1, 2]);
-            ledger.update_standing(None, Stamp(2));
-            end(&mut ledger, 1, End::Crashed, 5);
+            ledger.update_mode(None, Stamp(2));
+            end(&mut ledger, 1, LogFate::Crashed, 5);
             if has_responded {
                 ledger.confirm_lost(id(2));
             }
-            assert_eq!(cut_off(ledger, &[2]).update_standing(None, Stamp(30)), standing);
+            assert_eq!(cut_off(ledger, &[2]).update_mode(None, Stamp(30)), replication_mode);
         }
     }
 
     #[test]
-    fn a_new_server_inherits_the_pledge_of_a_neighbour() {
-        assert_eq!(cut_off(ledger(&[0, 1]), &[2]).update_standing(None, Stamp(30)), Standing::Fenced);
+    fn a_new_server_inherits_the_mode_of_a_neighbour() {
+        assert_eq!(cut_off(ledger(&[0, 1]), &[2]).update_mode(None, Stamp(30)), ReplicationMode::Fenced);
         let mut ledger = ledger(&[0, 1]);
         ledger.confirm_lost(id(2));
-        assert_eq!(ledger.update_standing(None, Stamp(30)), Standing::Replicated);
+        assert_eq!(ledger.update_mode(None, Stamp(30)), ReplicationMode::Replicated);
     }
 
     #[test]
@@ -373,8 +384,8 @@ mod tests {
             for server in [1, 2] {
                 ledger.observe(id(server), Observation { was_listed, ..observation(server, server.into()) });
             }
-            ledger.update_standing(None, Stamp(30));
-            ledger.update_standing(Some(Lookup { began: Stamp(lookup), is_exhaustive: true }), Stamp(40));
+            ledger.update_mode(None, Stamp(30));
+            ledger.update_mode(Some(Lookup { began: Stamp(lookup), is_exhaustive: true }), Stamp(40));
             assert_eq!(
                 (ledger.is_fenced(), ledger.missed_until.0),
                 (is_fenced, if is_fenced { 30 } else { 40 })
@@ -395,7 +406,7 @@ mod tests {
                 ledger.describe(id(server), None, Some(10 - age_us.cast_signed()));
             }
             let began = Stamp(10 + after_us);
-            ledger.update_standing(Some(Lookup { began, is_exhaustive }), began);
+            ledger.update_mode(Some(Lookup { began, is_exhaustive }), began);
             assert_eq!(ledger.is_fenced(), is_fenced, "{age_us} {after_us} {is_exhaustive}");
         }
     }
@@ -404,19 +415,33 @@ mod tests {
     fn a_silent_server_counts_as_crashed_only_if_it_cannot_be_flushing() {
         let site = ledger(&[1]).instances[&id(1)].site;
         let silent = Sighting { id: id(1), is_linked: false, ran_until: Stamp(1), lost: None, site };
-        let unpledged = Sighting { site: site.map(|it| Site { is_pledged: false, ..it }), ..silent };
-        for (case, standing, by, sighting, also_silent, has_crashed) in [
-            ("with its neighbour", Standing::Pledged, 3, silent, 2, true),
-            ("with another domain", Standing::Pledged, 3, silent, 4, false),
-            ("no pledge here", Standing::Replicated, 3, silent, 1, false),
-            ("no pledge there", Standing::Pledged, 3, unpledged, 1, false),
-            ("lost there", Standing::Pledged, 3, Sighting { lost: Some(Stamp(5)), ..silent }, 1, false),
-            ("linked there", Standing::Pledged, 3, Sighting { is_linked: true, ..silent }, 1, false),
-            ("a witness in its domain", Standing::Pledged, 2, silent, 1, false),
-            ("a witness in this domain", Standing::Pledged, 4, silent, 1, false),
+        let replicated = Sighting { site: site.map(|it| Site { is_cross_domain: false, ..it }), ..silent };
+        for (case, replication_mode, by, sighting, also_silent, has_crashed) in [
+            ("with its neighbour", ReplicationMode::CrossDomain, 3, silent, 2, true),
+            ("with another domain", ReplicationMode::CrossDomain, 3, silent, 4, false),
+            ("another mode here", ReplicationMode::Replicated, 3, silent, 1, false),
+            ("another mode there", ReplicationMode::CrossDomain, 3, replicated, 1, false),
+            (
+                "lost there",
+                ReplicationMode::CrossDomain,
+                3,
+                Sighting { lost: Some(Stamp(5)), ..silent },
+                1,
+                false,
+            ),
+            (
+                "linked there",
+                ReplicationMode::CrossDomain,
+                3,
+                Sighting { is_linked: true, ..silent },
+                1,
+                false,
+            ),
+            ("a reporter in its domain", ReplicationMode::CrossDomain, 2, silent, 1, false),
+            ("a reporter in this domain", ReplicationMode::CrossDomain, 4, silent, 1, false),
         ] {
             let mut ledger = ledger(&[1, 1, 2, 0]);
-            ledger.observe(id(1), Observation { standing, ..observation(1, 1) });
+            ledger.observe(id(1), Observation { replication_mode, ..observation(1, 1) });
             ledger.set_linked(id(1), false, Stamp(10));
             ledger.sight(id(by), sighting, Stamp(11));
             let ledger = cut_off(ledger, &[1, also_silent]);
@@ -429,13 +454,16 @@ mod tests {
         for (until, horizons) in [(Some(0), [0, 0, 20]), (Some(5), [0, 5, 20]), (None, [0, 10, 20])] {
             let mut ledger = ledger(&[1, 1, 2]);
             ledger.note_single_domain(id(1), until.map(Stamp));
-            assert_eq!([1, 2, 3].map(|it| end(&mut ledger, it, End::Crashed, 10 * u64::from(it))), horizons);
+            assert_eq!(
+                [1, 2, 3].map(|it| end(&mut ledger, it, LogFate::Crashed, 10 * u64::from(it))),
+                horizons
+            );
         }
     }
 
     #[test]
     fn a_backup_covers_only_the_ends_that_its_keeper_knew_of() {
-        let handover = |successor| End::HandedOver { successor: id(successor), began: Stamp(20) };
+        let handover = |successor| LogFate::HandedOver { successor: id(successor), began: Stamp(20) };
         for (began, omitted, successor, horizon) in
             [(15, 3, 4, 0), (5, 3, 4, 10), (15, 2, 4, 10), (15, 3, 1, 10)]
         {
@@ -443,7 +471,7 @@ mod tests {
             end(&mut ledger, 2, handover(1), 10);
             ledger.note_backup(id(1), Backup { began: Stamp(began), omitted: vec![id(omitted)] });
             end(&mut ledger, 3, handover(successor), 20);
-            assert_eq!(end(&mut ledger, 1, End::Crashed, 30), horizon);
+            assert_eq!(end(&mut ledger, 1, LogFate::Crashed, 30), horizon);
         }
     }
 }

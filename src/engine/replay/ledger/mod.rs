@@ -22,7 +22,7 @@ pub(crate) use self::domains::{Backup, Lookup, Observation, Site};
 pub(crate) use self::sightings::Sighting;
 use super::clock::Stamp;
 use super::session::verdict::Horizon;
-use crate::base::domain::{Place, Standing};
+use crate::base::domain::{Place, ReplicationMode};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::router::Replica;
@@ -32,15 +32,15 @@ use crate::engine::router::Replica;
 const MAX_INSTANCES: usize = 4096;
 /// For this time after an end, in microseconds, logs may have messages of the instance.
 const RECENT_US: u64 = 400_000_000;
-/// For this time, in microseconds, an end without a farewell does not count as a crash yet. A server that has just started can miss the
-/// farewell, and learns of the handover from the others.
-const FAREWELL_US: u64 = 600_000;
+/// For this time, in microseconds, an end without a handover notice does not count as a crash yet. A server that has just started can miss the
+/// handover notice, and learns of the handover from the others.
+const HANDOVER_NOTICE_US: u64 = 600_000;
 /// Servers that are declared lost within this time, in microseconds, count as one outage.
 const OUTAGE_US: u64 = 60_000_000;
 
-/// How an instance has ended.
+/// What has become of the log of an instance that has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum End {
+pub(crate) enum LogFate {
     /// Its process has ended without a handover.
     Crashed,
     /// `successor` has its log, except for the messages of servers that were alive at the stamp `began`.
@@ -52,11 +52,11 @@ enum Status {
     #[default]
     Alive,
     /// With the stamp at which the end was detected.
-    Ended(End, Stamp),
+    Ended(LogFate, Stamp),
     /// It had not responded by this stamp, and no server had a link to it.
     Lost(Stamp),
     /// It has not responded either, but another server had a link to it at this stamp. This server gives no positions meanwhile.
-    Severed(Stamp),
+    Unreachable(Stamp),
 }
 
 /// The servers that share an IP address, and the stamp after which their messages have a copy elsewhere.
@@ -73,13 +73,13 @@ pub(crate) struct Host {
 struct Instance {
     status: Status,
     /// A reported end, and when it was detected. It takes effect when the link has closed, because frames may still arrive until then.
-    reported: Option<(End, Stamp)>,
+    reported: Option<(LogFate, Stamp)>,
     /// The stamp from which it counts as crashed, unless another end is reported.
     crashed_from: Option<Stamp>,
-    /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a farewell does not count.
+    /// The stamp by which it was gone: its link here had ended, and its end was first noticed. The wait for a handover notice does not count.
     gone: Stamp,
-    /// Whether its farewell has arrived here, and with it all its messages for this server.
-    has_sent_farewell: bool,
+    /// Whether its handover notice has arrived here, and with it all its messages for this server.
+    has_announced_handover: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     is_linked: bool,
@@ -91,9 +91,9 @@ struct Instance {
     /// The latest stamp at which it is known to have run.
     ran_until: Stamp,
     /// While it has no link here: the servers that have one, by their latest responses.
-    witnesses: Vec<InstanceId>,
-    /// The servers that have none either, last heard it pledged, and have not declared it lost.
-    seconders: Vec<InstanceId>,
+    reached_by: Vec<InstanceId>,
+    /// The servers without a link to it that last saw it in cross-domain mode, and have not declared it lost.
+    cross_domain_reporters: Vec<InstanceId>,
     /// The linked servers whose ledgers count it as recently crashed.
     crash_reporters: Vec<InstanceId>,
     /// Whether rounds have completed without it while it ran, and it has not responded since.
@@ -116,7 +116,7 @@ struct Instance {
 impl Instance {
     /// Whether it has not counted as ended yet.
     fn may_run(&self) -> bool {
-        matches!(self.status, Status::Alive | Status::Severed(_))
+        matches!(self.status, Status::Alive | Status::Unreachable(_))
     }
 
     /// Whether the two share a host or a domain that has the second copies of its messages elsewhere.
@@ -131,7 +131,7 @@ impl Instance {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) id: InstanceId,
-    pub(crate) ended: Option<(End, Stamp)>,
+    pub(crate) ended: Option<(LogFate, Stamp)>,
     /// For an instance that has ended: the stamp by which it was gone.
     pub(crate) gone: Stamp,
     pub(crate) has_replay: Option<bool>,
@@ -162,8 +162,8 @@ pub(crate) struct Ledger {
     last_end: Stamp,
     /// The same for an end without a handover.
     last_crash: Stamp,
-    /// See [`set_rumoured`](Self::set_rumoured).
-    rumoured: Vec<InstanceId>,
+    /// See [`set_gossiped`](Self::set_gossiped).
+    gossiped: Vec<InstanceId>,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
     last_single_copy: Stamp,
     /// The host of the last end, if that was a crash. Its stamp also covers the ends elsewhere.
@@ -176,10 +176,10 @@ pub(crate) struct Ledger {
     domain_ends: Option<DomainEnds>,
     /// The place of this server, if its domain is named.
     own: Option<Place>,
-    is_pledged: bool,
+    is_cross_domain: bool,
     /// Whether a server in another domain has ever responded.
     has_heard_outside: bool,
-    standing: Standing,
+    replication_mode: ReplicationMode,
 }
 
 impl Ledger {
@@ -203,9 +203,9 @@ impl Ledger {
             instance.crashed_from = None;
             match instance.status {
                 // After a handover, a late handshake can still succeed, but carries no messages.
-                Status::Alive | Status::Ended(End::HandedOver { .. }, _) => {}
-                Status::Ended(End::Crashed, _) | Status::Lost(_) => self.revive(id, now),
-                Status::Severed(_) => (instance.status, self.missed_until) = (Status::Alive, now),
+                Status::Alive | Status::Ended(LogFate::HandedOver { .. }, _) => {}
+                Status::Ended(LogFate::Crashed, _) | Status::Lost(_) => self.revive(id, now),
+                Status::Unreachable(_) => (instance.status, self.missed_until) = (Status::Alive, now),
             }
         }
         self.settle(id, now);
@@ -215,14 +215,14 @@ impl Ledger {
         let instance = self.instance(id);
         (instance.has_closed_port, instance.has_certainly_ended) = (false, false);
         instance.ran_until = instance.ran_until.max(now);
-        instance.witnesses = Vec::new();
-        instance.seconders = Vec::new();
+        instance.reached_by = Vec::new();
+        instance.cross_domain_reporters = Vec::new();
         if let Some(site) = &mut instance.site {
             site.single_domain_until = None;
         }
-        instance.reported.take_if(|(end, _)| *end == End::Crashed);
-        let was_passed =
-            instance.is_owing || matches!(instance.status, Status::Lost(_) | Status::Ended(End::Crashed, _));
+        instance.reported.take_if(|(end, _)| *end == LogFate::Crashed);
+        let was_passed = instance.is_owing
+            || matches!(instance.status, Status::Lost(_) | Status::Ended(LogFate::Crashed, _));
         if instance.first_link.is_none() {
             instance.first_link = Some(now);
             // It may not have known this server, and then its link reports no gap.
@@ -233,45 +233,45 @@ impl Ledger {
     /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
     pub(crate) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
         self.instances.entry(id).and_modify(|instance| instance.has_certainly_ended = true);
-        self.await_farewell(id, now);
+        self.await_handover_notice(id, now);
     }
 
     /// The same for a port that was found closed at a stamp. That counts once, because a firewall can imitate it.
     pub(crate) fn port_closed(&mut self, id: InstanceId, at: Stamp) {
         if self.instances.get_mut(&id).is_some_and(|it| !std::mem::replace(&mut it.has_closed_port, true)) {
-            self.await_farewell(id, at);
+            self.await_handover_notice(id, at);
         }
     }
 
-    fn await_farewell(&mut self, id: InstanceId, gone: Stamp) {
+    fn await_handover_notice(&mut self, id: InstanceId, gone: Stamp) {
         if let Some(instance) =
             self.instances.get_mut(&id).filter(|it| it.may_run() && it.crashed_from.is_none())
         {
-            instance.crashed_from = Some(gone.plus_us(FAREWELL_US));
+            instance.crashed_from = Some(gone.plus_us(HANDOVER_NOTICE_US));
             instance.gone = gone;
         }
     }
 
-    /// Restarts the waits for farewells, which a jump of the stamps would cut short.
+    /// Restarts the waits for handover notices, which a jump of the stamps would cut short.
     pub(crate) fn clock_jumped(&mut self, now: Stamp) {
         for from in self.instances.values_mut().filter_map(|instance| instance.crashed_from.as_mut()) {
-            *from = now.plus_us(FAREWELL_US);
+            *from = now.plus_us(HANDOVER_NOTICE_US);
         }
     }
 
     /// Notes the end that an instance has announced to this server.
-    pub(crate) fn farewell(&mut self, id: InstanceId, end: End, now: Stamp) {
+    pub(crate) fn note_handover(&mut self, id: InstanceId, end: LogFate, now: Stamp) {
         if let Some(instance) = self.instances.get_mut(&id) {
-            (instance.has_sent_farewell, instance.gone) = (true, now);
+            (instance.has_announced_handover, instance.gone) = (true, now);
         }
         self.report(id, (end, now), now);
     }
 
-    /// Marks instances as crashed if their farewell is overdue.
+    /// Marks instances as crashed if their handover notice is overdue.
     pub(crate) fn expire(&mut self, now: Stamp) {
         let is_due = |it: &Instance| it.may_run() && it.crashed_from.is_some_and(|from| from <= now);
         for id in self.instances.iter().filter(|(_, it)| is_due(it)).map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.report(id, (End::Crashed, now), now);
+            self.report(id, (LogFate::Crashed, now), now);
         }
     }
 
@@ -281,9 +281,9 @@ impl Ledger {
     }
 
     /// Notes the end of an instance. A handover replaces a crash.
-    fn report(&mut self, id: InstanceId, end: (End, Stamp), now: Stamp) {
+    fn report(&mut self, id: InstanceId, end: (LogFate, Stamp), now: Stamp) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
-        if instance.reported.is_none_or(|(before, _)| before == End::Crashed) {
+        if instance.reported.is_none_or(|(before, _)| before == LogFate::Crashed) {
             instance.reported = Some(end);
         }
         self.settle(id, now);
@@ -293,7 +293,7 @@ impl Ledger {
     /// process took its id. Returns whether this is new information.
     pub(crate) fn diverge(&mut self, id: InstanceId, now: Stamp) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
-        let is_new = !instance.has_sent_farewell && !std::mem::replace(&mut instance.has_diverged, true);
+        let is_new = !instance.has_announced_handover && !std::mem::replace(&mut instance.has_diverged, true);
         if is_new {
             self.horizon.lost_until = now;
         }
@@ -334,7 +334,7 @@ impl Ledger {
     pub(crate) fn forget_hosts(&mut self) {
         for instance in self.instances.values_mut() {
             instance.host = None;
-            if let Some(site) = instance.site.as_mut().filter(|site| !site.is_pledged) {
+            if let Some(site) = instance.site.as_mut().filter(|site| !site.is_cross_domain) {
                 site.single_domain_until = None;
             }
         }
@@ -351,7 +351,7 @@ impl Ledger {
         }
     }
 
-    /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not witnessed.
+    /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not seen.
     pub(crate) fn merge(&mut self, record: Record, now: Stamp) {
         let Record { id, ended, gone, has_replay, epoch, host, site } = record;
         let known = self.instances.get(&id);
@@ -373,7 +373,7 @@ impl Ledger {
                 let instance = self.instance(id);
                 (instance.status, instance.gone) = (Status::Ended(end, stamp), gone);
                 if has_replay != Some(false) {
-                    self.note_end(id, gone, end == End::Crashed);
+                    self.note_end(id, gone, end == LogFate::Crashed);
                 }
             }
             Some(end) => self.report(id, end, now),
@@ -387,7 +387,7 @@ impl Ledger {
         let Some(instance) = self.instances.get_mut(&record.id) else { return };
         let mut reporters = std::mem::take(&mut instance.crash_reporters);
         reporters.retain(|it| *it != from && self.is_linked(*it));
-        if matches!(record.ended, Some((End::Crashed, at)) if now.us_since(at) < RECENT_US) {
+        if matches!(record.ended, Some((LogFate::Crashed, at)) if now.us_since(at) < RECENT_US) {
             reporters.push(from);
         }
         self.instance(record.id).crash_reporters = reporters;
@@ -398,7 +398,7 @@ impl Ledger {
         self.instances.iter().filter(move |(_, instance)| instance.version > after).filter_map(
             |(id, instance)| {
                 let ended = match instance.status {
-                    Status::Alive | Status::Severed(_) => None,
+                    Status::Alive | Status::Unreachable(_) => None,
                     Status::Ended(end, stamp) => Some((end, stamp)),
                     Status::Lost(_) => return None,
                 };
@@ -430,7 +430,7 @@ impl Ledger {
     pub(crate) fn recently_ended(&self, now: Stamp) -> HashSet<InstanceId> {
         let is_recent = |instance: &Instance| match instance.status {
             Status::Alive => false,
-            Status::Severed(_) => true,
+            Status::Unreachable(_) => true,
             Status::Ended(_, stamp) | Status::Lost(stamp) => stamp.plus_us(RECENT_US) > now,
         };
         self.instances.iter().filter(|(_, instance)| is_recent(instance)).map(|(id, _)| *id).collect()
@@ -444,7 +444,7 @@ impl Ledger {
             Status::Ended(..) => instance.gone,
             Status::Lost(at) => at,
             // The client is told.
-            Status::Severed(_) => Stamp::ZERO,
+            Status::Unreachable(_) => Stamp::ZERO,
         };
         let unaware =
             self.instances.iter().filter(|(_, it)| until(it) >= join && it.has_replay != Some(false));
@@ -455,8 +455,8 @@ impl Ledger {
     /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
     pub(crate) fn relayed_after(&self, stamp: Stamp) -> HashSet<InstanceId> {
         let is_relayed = |instance: &Instance| match instance.status {
-            Status::Alive | Status::Severed(_) => instance.is_owing,
-            Status::Ended(..) => !instance.has_sent_farewell && instance.gone > stamp,
+            Status::Alive | Status::Unreachable(_) => instance.is_owing,
+            Status::Ended(..) => !instance.has_announced_handover && instance.gone > stamp,
             Status::Lost(at) => at > stamp,
         };
         let relayed = self.instances.iter().filter(|(_, instance)| is_relayed(instance));
@@ -464,7 +464,7 @@ impl Ledger {
     }
 
     pub(crate) fn has_crashed(&self, id: InstanceId) -> bool {
-        self.instances.get(&id).is_some_and(|it| matches!(it.status, Status::Ended(End::Crashed, _)))
+        self.instances.get(&id).is_some_and(|it| matches!(it.status, Status::Ended(LogFate::Crashed, _)))
     }
 
     pub(crate) fn is_alive(&self, id: InstanceId) -> bool {
@@ -507,17 +507,25 @@ impl Ledger {
     fn settle(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
         // A crash was a mistake if the instance has run since.
-        instance.reported.take_if(|(end, at)| *end == End::Crashed && instance.ran_until > *at);
+        instance.reported.take_if(|(end, at)| *end == LogFate::Crashed && instance.ran_until > *at);
         let Some((end, _)) = instance.reported.filter(|_| instance.may_run() && !instance.is_linked) else {
             return;
         };
-        let Instance { has_replay, has_sent_farewell, single_copy_until, gone, host, site, is_owing, .. } =
-            *instance;
-        if end == End::Crashed && self.may_be_firewalled(id) {
+        let Instance {
+            has_replay,
+            has_announced_handover,
+            single_copy_until,
+            gone,
+            host,
+            site,
+            is_owing,
+            ..
+        } = *instance;
+        if end == LogFate::Crashed && self.may_be_firewalled(id) {
             return;
         }
-        let host = host.filter(|_| end == End::Crashed);
-        let is_handed_over = matches!(end, End::HandedOver { began, .. } if !self.has_crash_since(began));
+        let host = host.filter(|_| end == LogFate::Crashed);
+        let is_handed_over = matches!(end, LogFate::HandedOver { began, .. } if !self.has_crash_since(began));
         match has_replay {
             _ if is_handed_over => {}
             Some(true) => {
@@ -529,15 +537,15 @@ impl Ledger {
             Some(false) => self.horizon.unkept_until = now,
             None => self.horizon.lost_until = now,
         }
-        if is_owing && !has_sent_farewell {
+        if is_owing && !has_announced_handover {
             self.missed_until = now;
         }
         tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon, "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
         self.instance(id).backup = None;
-        self.crashes += u64::from(!has_sent_farewell);
+        self.crashes += u64::from(!has_announced_handover);
         if has_replay != Some(false) {
-            self.note_end(id, gone, end == End::Crashed);
+            self.note_end(id, gone, end == LogFate::Crashed);
             self.horizon.last_end = self.horizon.last_end.max(gone);
         }
         self.touch(id);
@@ -589,15 +597,15 @@ impl Ledger {
                 && instance.crash_reporters.iter().any(|it| other.crash_reporters.contains(it));
             is_elsewhere
                 && !is_decided
-                && matches!(other.status, Status::Ended(End::Crashed, _))
+                && matches!(other.status, Status::Ended(LogFate::Crashed, _))
                 && other.gone > *ran_until
         })
     }
 
     fn has_crash_since(&self, began: Stamp) -> bool {
         self.instances.values().any(|instance| match instance.status {
-            Status::Ended(End::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
-            Status::Alive | Status::Severed(_) | Status::Ended(End::HandedOver { .. }, _) => false,
+            Status::Ended(LogFate::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
+            Status::Alive | Status::Unreachable(_) | Status::Ended(LogFate::HandedOver { .. }, _) => false,
         })
     }
 
@@ -607,7 +615,7 @@ impl Ledger {
             return true;
         }
         let ended = |(id, instance): (&InstanceId, &Instance)| match instance.status {
-            Status::Alive | Status::Severed(_) => None,
+            Status::Alive | Status::Unreachable(_) => None,
             Status::Ended(_, stamp) | Status::Lost(stamp) => Some((stamp, *id)),
         };
         let oldest = self.instances.iter().filter_map(ended).min();

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{End, Instance, Ledger, OUTAGE_US, RECENT_US, Site, Status};
+use super::{Instance, Ledger, LogFate, OUTAGE_US, RECENT_US, Site, Status};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
@@ -27,10 +27,10 @@ impl Ledger {
     /// The instances without a link that may be running, for which a round asks the others.
     pub(crate) fn absent(&self, now: Stamp) -> Vec<InstanceId> {
         let may_run = |instance: &Instance| match instance.status {
-            Status::Alive | Status::Severed(_) => true,
+            Status::Alive | Status::Unreachable(_) => true,
             Status::Lost(_) if instance.counted_place().is_some() => true,
-            Status::Lost(at) | Status::Ended(End::Crashed, at) => now.us_since(at) < RECENT_US,
-            Status::Ended(End::HandedOver { .. }, _) => false,
+            Status::Lost(at) | Status::Ended(LogFate::Crashed, at) => now.us_since(at) < RECENT_US,
+            Status::Ended(LogFate::HandedOver { .. }, _) => false,
         };
         self.instances.iter().filter(|(_, it)| !it.is_linked && may_run(it)).map(|(id, _)| *id).collect()
     }
@@ -65,24 +65,24 @@ impl Ledger {
             return;
         };
         instance.ran_until = instance.ran_until.max(ran_until);
-        instance.witnesses.retain(|witness| *witness != from);
-        instance.seconders.retain(|seconder| *seconder != from);
+        instance.reached_by.retain(|reporter| *reporter != from);
+        instance.cross_domain_reporters.retain(|reporter| *reporter != from);
         if instance.is_linked {
             return;
         }
         instance.inherit(site);
-        let is_seconded = !is_linked && lost.is_none() && site.is_some_and(|site| site.is_pledged);
-        instance.seconders.extend((is_seconded && instance.may_run()).then_some(from));
-        instance.witnesses.extend(is_linked.then_some(from));
+        let confirms_mode = !is_linked && lost.is_none() && site.is_some_and(|site| site.is_cross_domain);
+        instance.cross_domain_reporters.extend((confirms_mode && instance.may_run()).then_some(from));
+        instance.reached_by.extend(is_linked.then_some(from));
         let (status, ran_until, is_stranger) =
             (instance.status, instance.ran_until, instance.first_link.is_none());
         match (status, lost) {
             (Status::Lost(_), _) if is_linked => self.revive(id, now),
-            (Status::Lost(at) | Status::Ended(End::Crashed, at), _) if ran_until > at => {
+            (Status::Lost(at) | Status::Ended(LogFate::Crashed, at), _) if ran_until > at => {
                 self.revive(id, now);
             }
             // This server never had a link to the instance, so it adopts the finding instead of waiting for its own resume window.
-            (Status::Alive, Some(at)) if is_stranger && ran_until <= at && !self.has_witness(id) => {
+            (Status::Alive, Some(at)) if is_stranger && ran_until <= at && !self.is_reached_by_others(id) => {
                 self.lose(id, at)
             }
             // The same for its end, which the DNS may show only to a server that knew its age.
@@ -96,11 +96,11 @@ impl Ledger {
     }
 
     /// Notes which instances gossip hears although they have no link here. It stands in for the sightings of older servers.
-    pub(crate) fn set_rumoured(&mut self, ids: Vec<InstanceId>, now: Stamp) {
+    pub(crate) fn set_gossiped(&mut self, ids: Vec<InstanceId>, now: Stamp) {
         for id in ids.iter().copied().filter(|id| self.is_lost(*id)).collect::<Vec<_>>() {
             self.revive(id, now);
         }
-        self.rumoured = ids;
+        self.gossiped = ids;
     }
 
     /// Notes that an origin was running at a stamp. Returns whether positions may have passed messages that it still has to send.
@@ -125,9 +125,9 @@ impl Ledger {
         if !self.is_alive(id) {
             return;
         }
-        if self.has_witness(id) {
+        if self.is_reached_by_others(id) {
             let instance = self.instance(id);
-            (instance.status, instance.is_owing) = (Status::Severed(now), true);
+            (instance.status, instance.is_owing) = (Status::Unreachable(now), true);
             self.missed_until = now;
             tracing::debug!(?id, ?now, "only other servers have a link to an instance");
         } else if !self.presume_crash(id, now) {
@@ -135,12 +135,12 @@ impl Ledger {
         }
     }
 
-    /// Gives up on the severed instances to which no server has had a link for `window_us`.
-    pub(crate) fn check_severed(&mut self, window_us: u64, now: Stamp) {
-        for id in self.severed().collect::<Vec<_>>() {
-            if self.has_witness(id) {
-                self.instance(id).status = Status::Severed(now);
-            } else if matches!(self.instance(id).status, Status::Severed(at) if now.us_since(at) >= window_us)
+    /// Gives up on the unreachable instances to which no server has had a link for `window_us`.
+    pub(crate) fn check_unreachable(&mut self, window_us: u64, now: Stamp) {
+        for id in self.unreachable().collect::<Vec<_>>() {
+            if self.is_reached_by_others(id) {
+                self.instance(id).status = Status::Unreachable(now);
+            } else if matches!(self.instance(id).status, Status::Unreachable(at) if now.us_since(at) >= window_us)
                 && !self.presume_crash(id, now)
             {
                 self.lose(id, now);
@@ -149,8 +149,8 @@ impl Ledger {
     }
 
     /// The instances that run, and that rounds no longer wait for.
-    pub(crate) fn severed(&self) -> impl Iterator<Item = InstanceId> {
-        self.instances.iter().filter(|(_, it)| matches!(it.status, Status::Severed(_))).map(|(id, _)| *id)
+    pub(crate) fn unreachable(&self) -> impl Iterator<Item = InstanceId> {
+        self.instances.iter().filter(|(_, it)| matches!(it.status, Status::Unreachable(_))).map(|(id, _)| *id)
     }
 
     /// An instance that had counted as ended is running, so positions were given without its messages. Rounds wait for it again.
@@ -158,7 +158,7 @@ impl Ledger {
         let instance = self.instance(id);
         (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
         instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
-        instance.seconders = Vec::new();
+        instance.cross_domain_reporters = Vec::new();
         instance.crash_reporters = Vec::new();
         self.horizon.lost_until = now;
         tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
@@ -166,8 +166,8 @@ impl Ledger {
         self.settle(id, now);
     }
 
-    pub(super) fn has_witness(&self, id: InstanceId) -> bool {
-        self.rumoured.contains(&id) || self.instances[&id].witnesses.iter().any(|it| self.is_linked(*it))
+    pub(super) fn is_reached_by_others(&self, id: InstanceId) -> bool {
+        self.gossiped.contains(&id) || self.instances[&id].reached_by.iter().any(|it| self.is_linked(*it))
     }
 
     fn lose(&mut self, id: InstanceId, at: Stamp) {

@@ -14,7 +14,7 @@ fn ledger() -> Ledger {
 }
 
 /// Returns the horizon of lost messages.
-fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
+fn end(ledger: &mut Ledger, id: InstanceId, end: LogFate, now: u64) -> u64 {
     ledger.note_running(id, Stamp(now - 1));
     ledger.report(id, (end, Stamp(now)), Stamp(now));
     assert!(ledger.is_alive(id), "its link is still up");
@@ -23,14 +23,14 @@ fn end(ledger: &mut Ledger, id: InstanceId, end: End, now: u64) -> u64 {
     ledger.horizon.lost_until.0
 }
 
-fn handover(began: u64) -> End {
-    End::HandedOver { successor: C, began: Stamp(began) }
+fn handover(began: u64) -> LogFate {
+    LogFate::HandedOver { successor: C, began: Stamp(began) }
 }
 
 #[test]
 fn handovers_and_a_single_crash_lose_nothing() {
     let mut ledger = ledger();
-    assert_eq!(end(&mut ledger, A, End::Crashed, 10), 0);
+    assert_eq!(end(&mut ledger, A, LogFate::Crashed, 10), 0);
     assert_eq!([end(&mut ledger, B, handover(19), 20), end(&mut ledger, C, handover(19), 21)], [0; 2]);
 }
 
@@ -38,7 +38,10 @@ fn handovers_and_a_single_crash_lose_nothing() {
 fn a_crash_loses_messages_older_than_the_previous_end() {
     let mut ledger = ledger();
     end(&mut ledger, A, handover(9), 10);
-    assert_eq!([end(&mut ledger, B, End::Crashed, 20), end(&mut ledger, C, End::Crashed, 30)], [10, 20]);
+    assert_eq!(
+        [end(&mut ledger, B, LogFate::Crashed, 20), end(&mut ledger, C, LogFate::Crashed, 30)],
+        [10, 20]
+    );
 }
 
 /// A ledger in which A, B and C are on these hosts, and had no replica elsewhere until these stamps.
@@ -51,7 +54,7 @@ fn placed(hosts: [(u8, u64); 3]) -> Ledger {
 }
 
 fn crash_all(mut ledger: Ledger) -> [u64; 3] {
-    [(A, 10), (B, 20), (C, 30)].map(|(id, now)| end(&mut ledger, id, End::Crashed, now))
+    [(A, 10), (B, 20), (C, 30)].map(|(id, now)| end(&mut ledger, id, LogFate::Crashed, now))
 }
 
 #[test]
@@ -75,13 +78,13 @@ fn a_restarted_worker_learns_the_host_from_the_others() {
         old.set_linked(A, false, Stamp(10));
         old.set_linked(B, false, Stamp(10));
         if has_ended {
-            old.report(A, (End::Crashed, Stamp(11)), Stamp(11));
+            old.report(A, (LogFate::Crashed, Stamp(11)), Stamp(11));
         }
         let mut new = Ledger::default();
         old.records(0).for_each(|record| new.merge(record, Stamp(12)));
         new.process_ended(A, Stamp(13));
         new.process_ended(B, Stamp(13));
-        new.expire(Stamp(13 + FAREWELL_US));
+        new.expire(Stamp(13 + HANDOVER_NOTICE_US));
         assert_eq!((new.alive().count(), new.horizon.lost_until.0), (1, 0));
     }
 }
@@ -90,7 +93,7 @@ fn a_restarted_worker_learns_the_host_from_the_others() {
 fn a_handover_within_a_host_counts_as_an_end() {
     let mut ledger = placed([(1, 0); 3]);
     end(&mut ledger, A, handover(9), 10);
-    assert_eq!(end(&mut ledger, C, End::Crashed, 20), 10);
+    assert_eq!(end(&mut ledger, C, LogFate::Crashed, 20), 10);
 }
 
 #[test]
@@ -109,19 +112,22 @@ fn single_copies_are_lost_only_with_their_server() {
     for (crashed, lost_until) in [(A, 5), (B, 0)] {
         let mut ledger = ledger();
         ledger.merge_horizon(A, Horizon { single_copy_until: Stamp(5), ..Horizon::default() });
-        assert_eq!((ledger.safe_position().0, end(&mut ledger, crashed, End::Crashed, 10)), (5, lost_until));
+        assert_eq!(
+            (ledger.safe_position().0, end(&mut ledger, crashed, LogFate::Crashed, 10)),
+            (5, lost_until)
+        );
     }
 }
 
 #[test]
 fn a_handover_does_not_cover_a_server_that_crashed_meanwhile() {
     let mut ledger = ledger();
-    end(&mut ledger, A, End::Crashed, 10);
+    end(&mut ledger, A, LogFate::Crashed, 10);
     assert_eq!(end(&mut ledger, B, handover(9), 11), 10);
 }
 
 #[test]
-fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
+fn a_missed_handover_notice_is_no_crash_if_another_server_received_it() {
     let mut ledger = ledger();
     for id in [A, B] {
         ledger.set_linked(id, false, Stamp(10));
@@ -143,7 +149,7 @@ fn a_missed_farewell_is_no_crash_if_another_server_received_it() {
     );
     ledger.set_linked(A, true, Stamp(40));
     assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until.0, ledger.crashes), (false, 0, 1));
-    ledger.expire(Stamp(10 + FAREWELL_US));
+    ledger.expire(Stamp(10 + HANDOVER_NOTICE_US));
     assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until.0), (false, 12));
 }
 
@@ -153,14 +159,17 @@ fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
     old.records(0).for_each(|record| new.merge(record, Stamp(5)));
     old.set_linked(A, false, Stamp(10));
     old.process_ended(A, Stamp(11));
-    old.expire(Stamp(11 + FAREWELL_US));
-    old.records(0).for_each(|record| new.merge(record, Stamp(2 * FAREWELL_US)));
+    old.expire(Stamp(11 + HANDOVER_NOTICE_US));
+    old.records(0).for_each(|record| new.merge(record, Stamp(2 * HANDOVER_NOTICE_US)));
     // Its successor links.
-    new.process_ended(A, Stamp(2 * FAREWELL_US));
+    new.process_ended(A, Stamp(2 * HANDOVER_NOTICE_US));
     assert!(new.records(0).any(|record| record.id == A && record.gone.0 == 11));
     for mut ledger in [old, new] {
-        ledger.set_linked(B, true, Stamp(2 * FAREWELL_US));
-        assert_eq!((ledger.safe_position().0, end(&mut ledger, B, End::Crashed, 3 * FAREWELL_US)), (11, 11));
+        ledger.set_linked(B, true, Stamp(2 * HANDOVER_NOTICE_US));
+        assert_eq!(
+            (ledger.safe_position().0, end(&mut ledger, B, LogFate::Crashed, 3 * HANDOVER_NOTICE_US)),
+            (11, 11)
+        );
     }
 }
 
@@ -179,19 +188,19 @@ fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
     let (mut ledger, id) = (ledger(), InstanceId([4; 6]));
     ledger.set_linked(id, true, Stamp(1));
     ledger.describe(id, Some(false), None);
-    assert_eq!((end(&mut ledger, id, End::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
-    assert_eq!(end(&mut ledger, A, End::Crashed, 20), 0, "it had no copies");
+    assert_eq!((end(&mut ledger, id, LogFate::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
+    assert_eq!(end(&mut ledger, A, LogFate::Crashed, 20), 0, "it had no copies");
 }
 
 #[test]
-fn a_new_server_whose_clock_lags_still_waits_for_a_missed_farewell() {
+fn a_new_server_whose_clock_lags_still_waits_for_a_missed_handover_notice() {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(10));
     ledger.process_ended(A, Stamp(10));
-    ledger.clock_jumped(Stamp(5 * FAREWELL_US));
-    ledger.expire(Stamp(5 * FAREWELL_US));
+    ledger.clock_jumped(Stamp(5 * HANDOVER_NOTICE_US));
+    ledger.expire(Stamp(5 * HANDOVER_NOTICE_US));
     assert!(ledger.is_alive(A));
-    ledger.expire(Stamp(6 * FAREWELL_US));
+    ledger.expire(Stamp(6 * HANDOVER_NOTICE_US));
     assert!(!ledger.is_alive(A));
 }
 
@@ -202,7 +211,7 @@ fn a_new_server_inherits_the_last_end() {
     old.records(0).for_each(|record| new.merge(record, Stamp(15)));
     assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until.0 == 0);
     assert_eq!(old.records(old.version).count(), 0);
-    new.report(B, (End::Crashed, Stamp(20)), Stamp(20));
+    new.report(B, (LogFate::Crashed, Stamp(20)), Stamp(20));
     assert_eq!(new.horizon.lost_until.0, 10);
 }
 
@@ -214,7 +223,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
         ledger.merge(
             Record {
                 id: id(number),
-                ended: Some((End::Crashed, Stamp(number))),
+                ended: Some((LogFate::Crashed, Stamp(number))),
                 gone: Stamp(number),
                 has_replay: None,
                 epoch: None,
@@ -238,14 +247,14 @@ fn horizons(ledger: &Ledger) -> [u64; 2] {
 }
 
 /// A ledger that has given up on A at 10, while B had a link to it.
-fn severed() -> Ledger {
+fn unreachable() -> Ledger {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     assert_eq!(ledger.absent(Stamp(5)), [A]);
     ledger.sight(B, sighting(A, true, 6), Stamp(6));
     ledger.give_up(A, Stamp(10));
     assert_eq!(
-        (Vec::from_iter(ledger.severed()), ledger.lost().count(), horizons(&ledger)),
+        (Vec::from_iter(ledger.unreachable()), ledger.lost().count(), horizons(&ledger)),
         (vec![A], 0, [0, 10])
     );
     ledger
@@ -253,25 +262,25 @@ fn severed() -> Ledger {
 
 #[test]
 fn a_broken_link_costs_only_the_clients_of_its_servers_at_its_start_and_its_end() {
-    let mut relinked = severed();
-    relinked.check_severed(50, Stamp(100));
+    let mut relinked = unreachable();
+    relinked.check_unreachable(50, Stamp(100));
     relinked.set_linked(A, true, Stamp(110));
-    let mut crashed = severed();
-    crashed.report(A, (End::Crashed, Stamp(110)), Stamp(110));
+    let mut crashed = unreachable();
+    crashed.report(A, (LogFate::Crashed, Stamp(110)), Stamp(110));
     for ledger in [relinked, crashed] {
-        assert_eq!((ledger.severed().count(), horizons(&ledger)), (0, [0, 110]));
+        assert_eq!((ledger.unreachable().count(), horizons(&ledger)), (0, [0, 110]));
     }
 }
 
 #[test]
-fn a_severed_server_is_lost_when_nobody_has_had_a_link_for_the_resume_window() {
-    let (mut unlinked, mut without_witness) = (severed(), severed());
+fn an_unreachable_server_is_lost_when_nobody_has_had_a_link_for_the_resume_window() {
+    let (mut unlinked, mut without_reporter) = (unreachable(), unreachable());
     unlinked.sight(B, sighting(A, false, 8), Stamp(11));
-    without_witness.set_linked(B, false, Stamp(11));
-    for mut ledger in [unlinked, without_witness] {
-        ledger.check_severed(50, Stamp(59));
-        assert_eq!(ledger.severed().count(), 1);
-        ledger.check_severed(50, Stamp(60));
+    without_reporter.set_linked(B, false, Stamp(11));
+    for mut ledger in [unlinked, without_reporter] {
+        ledger.check_unreachable(50, Stamp(59));
+        assert_eq!(ledger.unreachable().count(), 1);
+        ledger.check_unreachable(50, Stamp(60));
         assert_eq!((Vec::from_iter(ledger.lost()), horizons(&ledger)), (vec![A], [60, 60]));
     }
 }
@@ -281,16 +290,16 @@ fn gossip_stands_in_for_the_sightings_of_older_servers() {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     ledger.give_up(A, Stamp(10));
-    ledger.set_rumoured(vec![A], Stamp(11));
+    ledger.set_gossiped(vec![A], Stamp(11));
     assert!(ledger.is_alive(A));
     ledger.give_up(A, Stamp(20));
-    assert_eq!((ledger.severed().count(), horizons(&ledger)), (1, [11, 20]));
+    assert_eq!((ledger.unreachable().count(), horizons(&ledger)), (1, [11, 20]));
 }
 
 #[test]
 fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_reported() {
     let ends: [fn(&mut Ledger); 2] =
-        [|it| it.give_up(A, Stamp(10)), |it| it.report(A, (End::Crashed, Stamp(10)), Stamp(10))];
+        [|it| it.give_up(A, Stamp(10)), |it| it.report(A, (LogFate::Crashed, Stamp(10)), Stamp(10))];
     for (end, responds) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
         let mut ledger = ledger();
         ledger.set_linked(A, false, Stamp(5));
@@ -307,7 +316,7 @@ fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_repo
             ledger.responded(A);
         }
         assert_eq!(ledger.note_running(A.event_origin(), Stamp(12)), !responds);
-        ledger.report(A, (End::Crashed, Stamp(30)), Stamp(30));
+        ledger.report(A, (LogFate::Crashed, Stamp(30)), Stamp(30));
         assert_eq!(ledger.missed_until.0 == 30, !responds);
     }
 }
@@ -315,7 +324,7 @@ fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_repo
 #[test]
 fn a_crash_that_was_reported_in_error_is_forgotten() {
     let mut ledger = ledger();
-    ledger.report(A, (End::Crashed, Stamp(10)), Stamp(10));
+    ledger.report(A, (LogFate::Crashed, Stamp(10)), Stamp(10));
     ledger.note_running(A, Stamp(11));
     ledger.set_linked(A, false, Stamp(20));
     assert!(ledger.is_alive(A));
@@ -325,9 +334,9 @@ fn a_crash_that_was_reported_in_error_is_forgotten() {
 fn connected_clients_are_told_of_a_second_end_unless_both_were_handovers() {
     for (first, second, missed_until) in [
         (handover(9), handover(19), 0),
-        (handover(9), End::Crashed, 10),
-        (End::Crashed, handover(19), 10),
-        (End::Crashed, End::Crashed, 10),
+        (handover(9), LogFate::Crashed, 10),
+        (LogFate::Crashed, handover(19), 10),
+        (LogFate::Crashed, LogFate::Crashed, 10),
     ] {
         let mut ledger = ledger();
         end(&mut ledger, A, first, 10);
@@ -356,12 +365,12 @@ fn of_two_hosts_that_close_their_ports_together_one_counts_as_silent_until_its_r
         ledger.set_linked(id, false, Stamp(10));
         ledger.port_closed(id, Stamp(10));
     }
-    ledger.expire(Stamp(10 + FAREWELL_US));
+    ledger.expire(Stamp(10 + HANDOVER_NOTICE_US));
     let [silent] = ledger.alive().filter(|id| *id != C).collect::<Vec<_>>()[..] else {
         panic!("one of the two")
     };
-    ledger.process_ended(silent, Stamp(20 + FAREWELL_US));
-    ledger.expire(Stamp(20 + FAREWELL_US));
+    ledger.process_ended(silent, Stamp(20 + HANDOVER_NOTICE_US));
+    ledger.expire(Stamp(20 + HANDOVER_NOTICE_US));
     assert!(!ledger.is_alive(silent));
 }
 
@@ -394,7 +403,7 @@ fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
         ledger.set_linked(D, false, Stamp(2));
         let mut waits_after = |from, crashed: &[InstanceId]| {
             for id in [C, D] {
-                let ended = crashed.contains(&id).then_some((End::Crashed, Stamp(10)));
+                let ended = crashed.contains(&id).then_some((LogFate::Crashed, Stamp(10)));
                 let host = Some(Host { ip: [10, 0, 0, id.0[0]].into(), until: Stamp::ZERO });
                 let record = Record {
                     id,

@@ -15,7 +15,7 @@ use crate::engine::replay::backfill::Fetched;
 use crate::engine::replay::backfill::absorb::Selection;
 use crate::engine::replay::backfill::{Queries, Query};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{End, Record};
+use crate::engine::replay::ledger::{LogFate, Record};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::offset::{Encoded, Offset};
 use crate::engine::replay::session::verdict::{Cursor, Floor, Incomplete, Loss};
@@ -251,7 +251,7 @@ impl Replay {
                 || peers.iter().any(|peer| instance_of(peer) == id);
             if !is_known {
                 let gone = Stamp::of_clock(known_us, epoch).min(now);
-                let ended = Some((End::Crashed, gone));
+                let ended = Some((LogFate::Crashed, gone));
                 state.ledger.merge(
                     Record {
                         id,

@@ -50,7 +50,7 @@ impl Replay {
     pub(in crate::engine::replay) async fn keep_backup(self: Arc<Self>, from: Arc<Peer>, reply: Reply) {
         let backup = self.with_state(|state, began| Backup {
             began,
-            omitted: state.ledger.alive().chain(state.ledger.severed()).collect(),
+            omitted: state.ledger.alive().chain(state.ledger.unreachable()).collect(),
         });
         if self.fetch_log(&from).await {
             send_batch(&reply, &[Part::BackedUp(backup)]).await;

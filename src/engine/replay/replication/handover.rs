@@ -14,7 +14,7 @@ use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
 use crate::engine::replay::backfill::exchange::{Kind, Part, send_batch};
-use crate::engine::replay::ledger::End;
+use crate::engine::replay::ledger::LogFate;
 use crate::engine::replay::{instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
@@ -52,13 +52,13 @@ impl Replay {
         }
         let Ok(Some(end)) = timeout_at(deadline, self.find_successor(is_leaving)).await else { return };
         let peers = self.router.peers();
-        let farewells: Vec<_> = peers
+        let notices: Vec<_> = peers
             .iter()
             .filter(|peer| peer.knows(Extension::Replay))
             .filter_map(|peer| self.request(peer, Kind::HandedOver(end)))
             .collect();
         // The drain waits for every queued frame, so nobody has to wait for the responses.
-        drop(farewells);
+        drop(notices);
     }
 
     /// Fetches the log of a server that drains.
@@ -91,7 +91,7 @@ impl Replay {
     }
 
     /// Offers the log to one server after the other, until one accepts. Earlier offers stay open, because all servers may be slow.
-    async fn find_successor(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<End> {
+    async fn find_successor(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool) -> Option<LogFate> {
         let (until, mut offered, mut offers) = (Instant::now() + SEARCH_TIME, Vec::new(), JoinSet::new());
         let accepted = Arc::new(AtomicUsize::new(0));
         loop {
@@ -124,8 +124,8 @@ impl Replay {
         }
     }
 
-    /// Returns this server's [`End`], if the successor has received everything. `accepted` counts the successors that are fetching the log.
-    async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<End> {
+    /// Returns this server's [`LogFate`], if the successor has received everything. `accepted` counts the successors that are fetching the log.
+    async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<LogFate> {
         let predecessors = self.state.lock().handover.predecessors.clone();
         let mut request = self.request(&successor, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
@@ -134,7 +134,9 @@ impl Replay {
         let parts = request.next(read).await.map(|(_, parts)| parts);
         accepted.fetch_sub(1, Ordering::Relaxed);
         match parts?[..] {
-            [Part::TakenOver(began)] => Some(End::HandedOver { successor: instance_of(&successor), began }),
+            [Part::TakenOver(began)] => {
+                Some(LogFate::HandedOver { successor: instance_of(&successor), began })
+            }
             _ => None,
         }
     }
