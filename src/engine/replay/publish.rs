@@ -3,26 +3,21 @@
 //! Invariant: a message is numbered, logged, delivered and queued for other servers under one lock. So each client gets the messages of an
 //! origin in the order of their numbers, and gets each one either live or from the log.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use socketioxide_core::Value;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::clock::Stamp;
-use super::log::emitters::Continuity;
+use super::log::Message;
 use super::log::offset::{Encoded, Offset};
-use super::log::{Entry, Message};
 use super::session::SessionState;
-use super::session::catch_up::form;
 use super::session::verdict::Incomplete;
-use super::{Admission, SessionId, State, client_hash, room_keys};
-use crate::base::hash::HashSet;
+use super::{Gate, client_hash, room_keys};
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::Replay;
-use crate::engine::router::{Copies, Receipt, Replica};
+use crate::engine::router::{Copies, Receipt};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
 use crate::quic::wire::extensions::Extension;
@@ -54,67 +49,6 @@ pub(crate) struct Publication<'a, 'h> {
     pub(crate) fan_out: FanOut,
 }
 
-/// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
-pub(crate) struct Gate<'a> {
-    pub(super) replay: &'a Replay,
-    pub(super) state: &'a mut State,
-    pub(super) entry: Arc<Entry>,
-    /// Whether a backfill has already fetched the message. Then clients with replay have received it.
-    pub(super) is_repeat: bool,
-    pub(super) is_late: bool,
-    /// The message for each [`Version`](super::Version).
-    forms: [Option<Value>; 2],
-}
-
-impl Gate<'_> {
-    pub(crate) fn offset(&self) -> Offset {
-        self.entry.message.offset
-    }
-
-    /// Sends the message to a client that the adapter has selected, if the gate admits it. `has_joined` is whether the client had joined
-    /// when the message was emitted. The adapter sends the plain event if the result is [`Admission::Plain`].
-    pub(crate) fn deliver(&mut self, id: SessionId, has_joined: bool) -> Admission {
-        let message = &self.entry.message;
-        let Some(session) = self.state.sessions.get_mut(id) else { return Admission::Plain };
-        let admission = session.admit(message, self.is_late);
-        if (self.is_repeat && !session.needs_repeat(message))
-            || !(admission == Admission::Always || (admission == Admission::IfJoined && has_joined))
-        {
-            return admission;
-        }
-        let event = &mut self.forms[usize::from(session.version.has_legacy_formats())];
-        if event.is_none() {
-            *event = form(message, session.version);
-        }
-        if let Some(event) = event
-            && !session.send_live(event.clone())
-        {
-            self.replay.with_session(self.state, id, |session, cx| session.hold(message.offset, cx));
-        }
-        admission
-    }
-
-    /// The ids of the clients with replay that are in the message's rooms, or are joining them.
-    #[cfg(feature = "socketioxide")]
-    pub(crate) fn members(&self) -> impl Iterator<Item = &str> {
-        self.state.sessions.members_of(&self.entry.message.rooms).map(|(_, session)| &*session.id)
-    }
-
-    /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
-    /// `has_joins` is whether the adapter has yet to execute a join command.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn held(&self, has_joins: bool) -> Option<Vec<&str>> {
-        let message = &self.entry.message;
-        let members = || self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
-        let has_it = |session: &SessionState| self.is_repeat && !session.needs_repeat(message);
-        if self.is_repeat && !has_joins && members().all(has_it) {
-            return None;
-        }
-        let held = members().filter(|it| has_it(it) || it.admit(message, self.is_late) == Admission::Held);
-        Some(held.filter(|session| !session.is_stand_in).map(|session| &*session.id).collect())
-    }
-}
-
 impl Replay {
     /// Emits a Socket.IO event: logs it, calls `deliver` for local clients, and sends it to other servers. `deliver` gets a gate if the
     /// message is logged.
@@ -127,37 +61,25 @@ impl Replay {
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let with_trailer = || BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
         if is_replayable(header) && self.is_enabled() && !matches!(source, Source::Unkept) {
-            let mut state = self.state.lock();
-            let now_us = self.router.clock.now_us();
-            let offset = match source {
-                _ if self.router.config.is_emitter => {
-                    Offset { origin: state.own.event_origin(), number: state.emitted + 1 }
-                }
-                Source::Numbered(offset) => offset,
-                Source::Event => {
-                    Offset { origin: state.own.event_origin(), number: state.clock.next(now_us).0 }
-                }
-                Source::Adapter | Source::Unkept => {
-                    Offset { origin: state.own, number: state.clock.next(now_us).0 }
-                }
-            };
+            let mut state = self.lock();
+            let offset = state.next_offset(source, self.router.config.is_emitter);
             if let Some(wire) = encoded.with_trailer(Some(offset)) {
                 let mut trailed = with_trailer();
                 let Some(stamp) = offset.stamp() else {
-                    state.emitted = offset.number;
+                    state.note_emitted(offset);
                     trailed.flags |= if offset.number == 1 { FIRST_MESSAGE } else { 0 };
                     return (deliver(None), self.router.emit(ns, route, trailed, &wire));
                 };
                 let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
-                let logged = state.log.add(message, self.log_time_ms());
+                let logged = state.log_message(message);
                 let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
                 let (delivered, (receipt, placement)) = fan_out.run(
-                    || self.deliver_logged(&mut state, logged, None, deliver),
+                    || state.deliver_logged(logged, None, deliver),
                     || self.router.emit_copies(ns, route, trailed, &wire, copies),
                 );
                 state.ledger.note_copies(placement.replica, stamp);
                 state.replicas.add(placement.responsive, offset.origin, stamp);
-                state.note_activity(now_us);
+                state.note_activity();
                 return (delivered, receipt);
             }
         }
@@ -200,78 +122,27 @@ impl Replay {
             let is_dropped = |session: &SessionState| is_reserved || !session.can_read(header.kind, &plain);
             self.with_state(|state, _| {
                 if is_reserved || state.sessions.may_reject(header.kind, &plain) {
-                    self.report_drop(state, &room_keys(&ns, &header.rooms), Incomplete::Lost, is_dropped);
+                    state.report_drop(&room_keys(&ns, &header.rooms), Incomplete::Lost, is_dropped);
                 }
             });
             return deliver(&plain, None);
         };
-        let mut state = self.state.lock();
-        let now_us = self.router.clock.now_us();
+        let mut state = self.lock();
         let mut message = message(&ns, offset, Stamp(offset.number), header, plain.clone());
         if offset.stamp().is_some() {
-            state.observe(message.stamp, now_us);
-            let is_owed = state.ledger.note_running(offset.origin, message.stamp);
-            if is_owed && message.stamp <= state.rounds.settled() && !state.log.contains(&message) {
-                // This server had gone on without the origin, so a cursor or a position that has passed the message proves nothing.
-                self.report_before(&mut state, &message.rooms, message.loss(Incomplete::Lost), |session| {
-                    session.is_addressed(&message)
-                        && session.admit(&message, late_us.is_some()) == Admission::Held
-                });
-            }
+            state.note_stamped(&message, late_us.is_some());
         } else {
-            message.arrival = state.clock.next(now_us);
-            let age_us = late_us.map_or(0, |late_us| now_us.saturating_sub(late_us));
-            message.stamp =
-                message.arrival.minus_us(age_us).minus_us(from.before_start_us.load(Ordering::Relaxed));
-            // An emitter sends every message to every server.
-            let replica = if state.ledger.has_replica() {
-                self.router.best_replica().max(Replica::SameHost)
-            } else {
-                Replica::None
-            };
-            state.ledger.note_copies(replica, message.arrival);
+            let delay_us = late_us.map_or(0, |late_us| state.time.us.saturating_sub(late_us));
+            let age_us = delay_us.saturating_add(from.before_start_us.load(Ordering::Relaxed));
+            state.stamp_on_arrival(&mut message, age_us, || self.router.best_replica());
         }
         let logged = if from.slot == PeerSlot::EMITTER {
-            self.log_from_emitter(&mut state, from, header.flags, message)
+            let follows = from.lacks(Extension::Retention) && state.follows_on_link(&message, header.flags);
+            state.log_from_emitter(message, follows, || !self.router.peers().is_empty())
         } else {
-            // Retention starts at arrival, however late the message is: a client may have disconnected only now.
-            state.log.add(message, self.log_time_ms())
+            state.log_message(message)
         };
-        self.deliver_logged(&mut state, logged, late_us, |gate| deliver(&plain, gate))
-    }
-
-    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the clients.
-    fn log_from_emitter(
-        &self,
-        state: &mut State,
-        from: &Peer,
-        flags: u8,
-        message: Message,
-    ) -> (Arc<Entry>, bool) {
-        let Message { offset, arrival: now, .. } = message;
-        state.clock_sync.note_use();
-        // The numbers of an older emitter are not consecutive, but its link keeps the order and reports gaps.
-        let follows = from.lacks(Extension::Retention)
-            && (state.emitters.mark_direct(offset.origin, now) || flags & FIRST_MESSAGE != 0);
-        let previous = if follows { 0 } else { offset.number.saturating_sub(1) };
-        match state.emitters.accept(offset, previous, now) {
-            Continuity::Known(arrival) => {
-                // An emitter that was paused before it saw the acknowledgement sends the message again to new servers, however much later.
-                let age_ms = (now.us_since(arrival) / 1000).cast_signed();
-                let message = Message { arrival, stamp: message.stamp.min(arrival), ..message };
-                // It expires at once only if older clients may have forgotten it, because a jump of the stamps inflates the age.
-                let is_forgotten =
-                    u128::from(age_ms.cast_unsigned()) > super::MissedConfig::LONGEST.as_millis();
-                let (entry, is_new) =
-                    state.log.add(message, self.log_time_ms() - if is_forgotten { age_ms } else { 0 });
-                return (entry, is_new && age_ms < self.time_ms());
-            }
-            Continuity::Hole => self.repair(state, HashSet::from_iter([offset.origin])),
-            Continuity::Next => {}
-        }
-        let (entry, is_new) = state.log.add(message, self.log_time_ms());
-        state.emitters.journal(&entry);
-        (entry, is_new)
+        state.deliver_logged(logged, late_us, |gate| deliver(&plain, gate))
     }
 
     /// Records a broadcast that no log has, so that a replay across it is [`Unkept`](Incomplete::Unkept). An empty `rooms` means the whole
@@ -286,7 +157,7 @@ impl Replay {
                 return;
             }
         }
-        self.state.lock().add_loss(&room_keys(ns, rooms), Incomplete::Unkept, self.router.clock.now_us());
+        self.lock().add_loss(&room_keys(ns, rooms), Incomplete::Unkept);
     }
 
     /// The same for a broadcast of this server. A flush passes the record on, because no replica has the message.
@@ -294,56 +165,9 @@ impl Replay {
         if !self.is_enabled() || self.router.config.is_emitter {
             return self.record_unkept(ns, rooms);
         }
-        let state = &mut *self.state.lock();
-        let stamp = state.add_loss(&room_keys(ns, rooms), Incomplete::Unkept, self.router.clock.now_us());
+        let state = &mut *self.lock();
+        let stamp = state.add_loss(&room_keys(ns, rooms), Incomplete::Unkept);
         state.replicas.add(None, state.own, stamp);
-    }
-
-    /// The number for a message that Node.js delivers before it publishes it. No watermark passes it until it is
-    /// [released](Self::release_stamp).
-    #[cfg(feature = "bridge")]
-    pub(crate) fn reserve_stamp(&self) -> u64 {
-        self.state.lock().clock.reserve(self.router.clock.now_us()).0
-    }
-
-    /// The messages up to a reserved stamp are published, or have failed.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn release_stamp(&self, stamp: u64) {
-        self.state.lock().clock.release(Stamp(stamp));
-    }
-
-    fn deliver_logged<T>(
-        &self,
-        state: &mut State,
-        (entry, is_new): (Arc<Entry>, bool),
-        late_us: Option<u64>,
-        deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
-    ) -> T {
-        let message = &entry.message;
-        if is_new && state.sessions.may_reject(message.kind, &message.payload) {
-            // A gated client is told when its replay reaches the message.
-            self.report_drop(state, &message.rooms, Incomplete::Lost, |session| {
-                !session.can_read(message.kind, &message.payload)
-                    && session.is_addressed(message)
-                    && session.admit(message, late_us.is_some()) != Admission::Held
-            });
-        }
-        let mut gate = Gate {
-            replay: self,
-            state,
-            entry,
-            is_repeat: !is_new,
-            is_late: late_us.is_some(),
-            forms: [None, None],
-        };
-        let delivered = deliver(Some(&mut gate));
-        state.log.evict();
-        delivered
-    }
-
-    /// The clock by which messages expire.
-    pub(super) fn log_time_ms(&self) -> i64 {
-        self.router.clock.now_ms().cast_signed()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Server-wide counters since startup, and the rate limits for log lines about losses and other warnings.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ pub(crate) struct Counters {
     /// How often a client was omitted from a watched room's list, because the list was full.
     pub(crate) clients_left_out: AtomicU64,
     /// Replays of a room, by [`REPLAY_VERDICTS`].
-    pub(crate) replays: [AtomicU64; REPLAY_VERDICTS.len()],
+    pub(crate) replays: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
     /// Handshakes with a malformed `roomcast` field.
     pub(crate) replay_malformed: AtomicU64,
     /// Links that ended because the other server violated the protocol.

@@ -160,7 +160,7 @@ impl Replay {
             stamp,
             horizon: state.ledger.horizon,
             has_replay: self.is_enabled(),
-            was_apart: state.was_apart_from(peer),
+            was_apart: state.was_apart_from(&self.view(peer)),
             knows_emitters: !state.emitters.is_empty(),
             kind,
         });

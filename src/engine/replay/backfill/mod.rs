@@ -4,6 +4,8 @@ pub(super) mod absorb;
 pub(super) mod exchange;
 mod fetch;
 pub(super) mod preload;
+mod requester;
+mod responder;
 pub(super) mod rounds;
 mod serve;
 

@@ -103,6 +103,10 @@ impl Ledger {
         Self { own: own.domain.map(|_| own), ..Self::default() }
     }
 
+    pub(crate) fn mode(&self) -> ReplicationMode {
+        self.replication_mode
+    }
+
     pub(crate) fn is_fenced(&self) -> bool {
         self.replication_mode == ReplicationMode::Fenced
     }

@@ -144,6 +144,26 @@ pub(crate) struct Record {
     pub(crate) site: Option<Site>,
 }
 
+impl Record {
+    /// An instance with a log, of which nothing else is known.
+    pub(crate) fn with_log(id: InstanceId) -> Self {
+        Self {
+            id,
+            ended: None,
+            gone: Stamp::ZERO,
+            has_replay: Some(true),
+            epoch: None,
+            host: None,
+            site: None,
+        }
+    }
+
+    /// An instance with a log that has ended without a handover.
+    pub(crate) fn crashed(id: InstanceId, gone: Stamp, epoch: i64) -> Self {
+        Self { ended: Some((LogFate::Crashed, gone)), gone, epoch: Some(epoch), ..Self::with_log(id) }
+    }
+}
+
 /// All other instances that this server knows of. Methods that take `now` take the current stamp.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {

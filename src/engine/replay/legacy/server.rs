@@ -15,10 +15,11 @@ use crate::engine::replay::backfill::Fetched;
 use crate::engine::replay::backfill::absorb::Selection;
 use crate::engine::replay::backfill::{Queries, Query};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{LogFate, Record};
-use crate::engine::replay::log::Message;
+use crate::engine::replay::ledger::Record;
 use crate::engine::replay::log::offset::{Encoded, Offset};
+use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::session::verdict::{Cursor, Floor, Incomplete, Loss};
+use crate::engine::replay::state::peers::PeerView;
 use crate::engine::replay::{State, instance_of};
 use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone};
 use crate::peers::peer::Peer;
@@ -100,14 +101,6 @@ pub(crate) fn decode(bytes: &[u8]) -> Vec<Message> {
 }
 
 impl Replay {
-    /// Records the properties of an older server that are known without a request.
-    pub(in crate::engine::replay) fn describe_legacy(&self, state: &mut State, peer: &Peer) {
-        let version = peer.extensions().and_then(|extensions| extensions.version.as_deref());
-        let has_replay = version.is_some_and(|version| version.starts_with("0.2."));
-        peer.set_replica(has_replay);
-        state.ledger.describe(instance_of(peer), Some(has_replay), self.legacy_epoch(state, peer));
-    }
-
     /// Responds to a backfill of a 0.2.0 server. A loss in the room and the horizon both count as evicted there.
     pub(in crate::engine::replay) fn serve_legacy(&self, payload: &[u8], reply: &Reply) {
         if !self.is_enabled() {
@@ -117,29 +110,7 @@ impl Replay {
             return reply.end_as(EndStatus::Failed);
         };
         let (room, cursor) = (RoomKey(room), Cursor::from_iter(cursor));
-        let (about, entries, epoch) = self.with_state(|State { log, ledger, clock, .. }, now| {
-            let epoch = clock.epoch.as_epoch();
-            // That server knows by itself which messages are too old.
-            let losses =
-                log.losses(room).filter(|loss| loss.reason != Incomplete::Expired).map(|loss| loss.stamp);
-            let dropped = losses
-                .chain([ledger.horizon.lost_until, ledger.horizon.unkept_until])
-                .max()
-                .filter(|stamp| *stamp > Stamp::ZERO);
-            let clock = |record: Record| {
-                let known_us = record.ended.map_or(now, |(_, stamp)| stamp).on_clock(epoch);
-                Some((record.id, Clock { ahead_us: epoch.saturating_sub(record.epoch?), known_us }))
-            };
-            let mut clocks: Vec<_> = ledger.records(0).filter_map(clock).collect();
-            clocks.sort_by_key(|(_, clock)| std::cmp::Reverse(clock.known_us));
-            clocks.truncate(MAX_CLOCKS);
-            let about = Part::About { dropped_us: dropped.map(|stamp| stamp.on_clock(epoch)), clocks };
-            let entries = log
-                .lists(room)
-                .iter()
-                .flat_map(|list| list.after(cursor.get(&list.origin).copied(), Floor::default()));
-            (about, entries.cloned().collect::<Vec<_>>(), epoch)
-        });
+        let (about, entries, epoch) = self.lock().legacy_response(room, &cursor);
         let messages =
             entries.iter().filter_map(|entry| LegacyMessage::of(&entry.message, epoch)).map(Part::Message);
         reply.respond_with_list(parts(std::iter::once(about).chain(messages).collect()));
@@ -165,8 +136,18 @@ impl Replay {
                 let missing =
                     request.all(|body| decode_body::<Vec<Part>>(body), |_, more| parts.extend(more)).await;
                 let room = RoomKey(query.room);
-                let losses =
-                    missing.is_empty().then(|| self.read_legacy(peer, ns, parts, &mut messages))??;
+                if !missing.is_empty() {
+                    return None;
+                }
+                let losses = self.with_state(|state, now| {
+                    if parts.is_empty() {
+                        // A server with the namespace that does not respond keeps nothing.
+                        let has_namespace = self.router.rooms.routes.has_clients(peer.slot, ns.everyone());
+                        return Some(Vec::from_iter(has_namespace.then(|| loss(now, Incomplete::Unkept))));
+                    }
+                    let peers: Vec<_> = self.router.peers().iter().map(|peer| instance_of(peer)).collect();
+                    state.read_legacy(&self.view(peer), &peers, parts, &mut messages)
+                })?;
                 fetched.losses.extend(losses.into_iter().map(|loss| (room, loss)));
             }
             let (id, own) = (instance_of(peer), self.origin());
@@ -197,79 +178,83 @@ impl Replay {
             )
             .ok()
     }
+}
 
-    /// Adds the messages of a response to `messages`, and returns its losses. `None` while the clock of the peer is not measured.
+impl State {
+    /// The first part of a response, its messages, and the epoch of their times.
+    fn legacy_response(&mut self, room: RoomKey, cursor: &Cursor) -> (Part, Vec<Arc<Entry>>, i64) {
+        let now = self.now();
+        let Self { log, ledger, clock, .. } = self;
+        let epoch = clock.epoch.as_epoch();
+        // That server knows by itself which messages are too old.
+        let losses =
+            log.losses(room).filter(|loss| loss.reason != Incomplete::Expired).map(|loss| loss.stamp);
+        let dropped = losses
+            .chain([ledger.horizon.lost_until, ledger.horizon.unkept_until])
+            .max()
+            .filter(|stamp| *stamp > Stamp::ZERO);
+        let clock = |record: Record| {
+            let known_us = record.ended.map_or(now, |(_, stamp)| stamp).on_clock(epoch);
+            Some((record.id, Clock { ahead_us: epoch.saturating_sub(record.epoch?), known_us }))
+        };
+        let mut clocks: Vec<_> = ledger.records(0).filter_map(clock).collect();
+        clocks.sort_by_key(|(_, clock)| std::cmp::Reverse(clock.known_us));
+        clocks.truncate(MAX_CLOCKS);
+        let about = Part::About { dropped_us: dropped.map(|stamp| stamp.on_clock(epoch)), clocks };
+        let entries = log
+            .lists(room)
+            .iter()
+            .flat_map(|list| list.after(cursor.get(&list.origin).copied(), Floor::default()));
+        (about, entries.cloned().collect::<Vec<_>>(), epoch)
+    }
+
+    /// Adds the messages of a response to `messages`, and returns its losses. `None` while the clock of the server is not measured.
     fn read_legacy(
-        &self,
-        peer: &Peer,
-        ns: &NamespaceId,
+        &mut self,
+        from: &PeerView<'_>,
+        peers: &[InstanceId],
         parts: Vec<Part>,
         messages: &mut Vec<(Message, u32)>,
     ) -> Option<Vec<Loss>> {
-        self.with_state(|state, now| {
-            let loss = |stamp, reason| Loss { stamp, offset: None, reason };
-            if parts.is_empty() {
-                // A server with the namespace that does not respond keeps nothing.
-                let has_namespace = self.router.rooms.routes.has_clients(peer.slot, ns.everyone());
-                return Some(has_namespace.then(|| loss(now, Incomplete::Unkept)).into_iter().collect());
-            }
-            let epoch = self.legacy_epoch(state, peer)?;
-            state.ledger.describe(instance_of(peer), None, Some(epoch));
-            let oldest = now.minus_us(self.time_us());
-            let mut losses = vec![loss(oldest, Incomplete::Expired)];
-            for part in parts {
-                match part {
-                    Part::About { dropped_us, clocks } => {
-                        losses.extend(
-                            dropped_us.map(|at_us| loss(Stamp::of_clock(at_us, epoch), Incomplete::Evicted)),
-                        );
-                        self.learn_clocks(state, clocks, epoch, now);
-                    }
-                    Part::Message(message) => {
-                        let age_ms = |message: &Message| {
-                            u32::try_from(now.us_since(message.stamp) / 1000).unwrap_or(u32::MAX)
-                        };
-                        messages.extend(
-                            message
-                                .into_message(epoch)
-                                .map(|message| (age_ms(&message), message))
-                                .map(|(age, it)| (it, age)),
-                        );
-                    }
+        let now = self.now();
+        let epoch = self.legacy_epoch(from)?;
+        self.ledger.describe(from.id, None, Some(epoch));
+        let mut losses = vec![loss(now.minus_us(self.retention_us()), Incomplete::Expired)];
+        for part in parts {
+            match part {
+                Part::About { dropped_us, clocks } => {
+                    losses.extend(
+                        dropped_us.map(|at_us| loss(Stamp::of_clock(at_us, epoch), Incomplete::Evicted)),
+                    );
+                    self.learn_clocks(clocks, peers, epoch, now);
+                }
+                Part::Message(message) => {
+                    let Some(message) = message.into_message(epoch) else { continue };
+                    let age_ms = u32::try_from(now.us_since(message.stamp) / 1000).unwrap_or(u32::MAX);
+                    messages.push((message, age_ms));
                 }
             }
-            Some(losses)
-        })
+        }
+        Some(losses)
     }
 
     /// Adds the servers that ended before this one learned of them. Clients may have their tickets.
-    fn learn_clocks(&self, state: &mut State, clocks: Vec<(InstanceId, Clock)>, epoch: i64, now: Stamp) {
-        let peers = self.router.peers();
+    fn learn_clocks(
+        &mut self,
+        clocks: Vec<(InstanceId, Clock)>,
+        peers: &[InstanceId],
+        epoch: i64,
+        now: Stamp,
+    ) {
         for (id, Clock { ahead_us, known_us }) in clocks.into_iter().take(MAX_CLOCKS) {
-            let is_known = id == state.own
-                || state.ledger.contains(id)
-                || peers.iter().any(|peer| instance_of(peer) == id);
-            if !is_known {
+            if id != self.own && !self.ledger.contains(id) && !peers.contains(&id) {
                 let gone = Stamp::of_clock(known_us, epoch).min(now);
-                let ended = Some((LogFate::Crashed, gone));
-                state.ledger.merge(
-                    Record {
-                        id,
-                        ended,
-                        gone,
-                        has_replay: Some(true),
-                        epoch: Some(epoch.saturating_sub(ahead_us)),
-                        host: None,
-                        site: None,
-                    },
-                    now,
-                );
+                self.ledger.merge(Record::crashed(id, gone, epoch.saturating_sub(ahead_us)), now);
             }
         }
     }
+}
 
-    /// The stamp at which the monotonic clock of a peer was 0, as heartbeats have measured it.
-    fn legacy_epoch(&self, state: &State, peer: &Peer) -> Option<i64> {
-        Some(state.clock.epoch.as_epoch().saturating_sub(self.router.rooms.routes.difference_us(peer.slot)?))
-    }
+fn loss(stamp: Stamp, reason: Incomplete) -> Loss {
+    Loss { stamp, offset: None, reason }
 }

@@ -40,6 +40,17 @@ pub(crate) struct Handover {
     predecessors: Vec<InstanceId>,
 }
 
+impl Handover {
+    /// The log of a server has arrived. Returns false if that is too late for this server's own handover.
+    fn adopt(&mut self, server: InstanceId, predecessors: Vec<InstanceId>) -> bool {
+        if !self.is_draining {
+            self.predecessors.extend(predecessors.into_iter().chain([server]));
+            self.predecessors.drain(..self.predecessors.len().saturating_sub(MAX_PREDECESSORS));
+        }
+        !self.is_draining
+    }
+}
+
 impl Replay {
     /// Hands the log over, and notifies the other servers. `is_leaving` returns whether a server has announced that it leaves.
     pub(crate) async fn hand_over(self: &Arc<Self>, is_leaving: impl Fn(&NodeId) -> bool, deadline: Instant) {
@@ -75,16 +86,7 @@ impl Replay {
         }
         let began = self.with_state(|_, now| now);
         let is_taken_over = self.fetch_log(&from).await
-            && self.with_state(|state, _| {
-                if !state.handover.is_draining {
-                    state.handover.predecessors.extend(predecessors.into_iter().chain([instance_of(&from)]));
-                    state
-                        .handover
-                        .predecessors
-                        .drain(..state.handover.predecessors.len().saturating_sub(MAX_PREDECESSORS));
-                }
-                !state.handover.is_draining
-            });
+            && self.with_state(|state, _| state.handover.adopt(instance_of(&from), predecessors));
         if is_taken_over {
             send_batch(&reply, &[Part::TakenOver(began)]).await;
         }
@@ -126,7 +128,7 @@ impl Replay {
 
     /// Returns this server's [`LogFate`], if the successor has received everything. `accepted` counts the successors that are fetching the log.
     async fn offer_log(self: Arc<Self>, successor: Arc<Peer>, accepted: Arc<AtomicUsize>) -> Option<LogFate> {
-        let predecessors = self.state.lock().handover.predecessors.clone();
+        let predecessors = self.lock().handover.predecessors.clone();
         let mut request = self.request(&successor, Kind::TakeOver { predecessors })?;
         let read = |body: &bytes::Bytes| decode_body::<Vec<Part>>(body);
         request.next(read).await?;

@@ -35,12 +35,12 @@ pub(in crate::engine) enum Remedy {
 impl Replay {
     /// The batch that covers this server's messages so far. `None` without replay.
     pub(in crate::engine) fn close_batch(&self) -> Option<u64> {
-        self.is_enabled().then(|| self.state.lock().replicas.close_batch())
+        self.is_enabled().then(|| self.lock().replicas.close_batch())
     }
 
     /// How distant a replica has to be, and the replicas that have not confirmed their part of a batch. `None` stands for messages without one.
     pub(in crate::engine) fn unconfirmed(&self, batch: u64) -> (Replica, Vec<Option<Arc<Peer>>>) {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.lock();
         let required = self.settle_replicas(state);
         (required, state.replicas.unconfirmed(batch).map(Option::<&_>::cloned).collect())
     }
@@ -51,7 +51,7 @@ impl Replay {
 
     /// Applies a remedy to the messages that no replica at the `required` distance will confirm, unless there are none or one is under way.
     pub(in crate::engine) fn begin_remedy(self: &Arc<Self>, remedy: Remedy, required: Replica) {
-        let state = &mut *self.state.lock();
+        let state = &mut *self.lock();
         let can_confirm = |peer: &Peer| peer.is_responsive() && self.router.distance(peer) >= required;
         let Some(range) = state.replicas.begin_copy(can_confirm) else { return };
         if matches!(remedy, Remedy::Notice(_)) {
@@ -68,7 +68,7 @@ impl Replay {
     /// Forgets the messages that are confirmed. Returns how distant a replica has to be for that.
     pub(in crate::engine::replay) fn settle_replicas(&self, state: &mut State) -> Replica {
         let required = self.router.required_replica();
-        let expired = state.clock.now(self.router.clock.now_us()).minus_us(self.time_us());
+        let expired = state.now().minus_us(state.retention_us());
         // A jump of the stamps makes messages seem older than they are.
         let expired = if state.ledger.horizon.clock_jump > expired { Stamp::ZERO } else { expired };
         state.replicas.settle(|peer| self.router.distance(peer) >= required, expired);
@@ -85,7 +85,7 @@ impl Replay {
         let Some(response) = self.response_to(&from, Kind::FetchRange(range)).await else { return };
         self.add_losses(&response.losses).await;
         self.absorb(response.messages, Selection::Rooms(instance_of(&from))).await;
-        if !self.state.lock().handover.is_draining {
+        if !self.lock().handover.is_draining {
             send_batch(&reply, &[Part::Accepted]).await;
         }
     }
@@ -104,7 +104,7 @@ impl Replay {
         if !has_succeeded {
             sleep(CHECK_PAUSE).await;
         }
-        self.state.lock().replicas.end_copy(has_succeeded);
+        self.lock().replicas.end_copy(has_succeeded);
         self.router.flush_progress.notify_waiters();
     }
 

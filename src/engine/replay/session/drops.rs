@@ -1,82 +1,57 @@
-//! Tells connected clients of messages that they will never get: those that a server has dropped, and those that it may not have received.
+//! Tells connected clients of messages that they will never get: those that a server has dropped, and those that it may not have received (pure).
 //!
 //! Invariant: the report precedes every later message and position on the connection, or else marked tickets do, and the horizon covers the loss.
+
+use std::time::Duration;
 
 use super::verdict::{Incomplete, Loss};
 use super::{Room, SessionState};
 use crate::base::hash::HashSet;
-#[cfg(feature = "bridge")]
-use crate::base::ids::NamespaceId;
 use crate::base::ids::RoomKey;
-use crate::engine::replay::Replay;
+use crate::engine::replay::backfill::Need;
+use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::timers::Timer;
+use crate::engine::replay::state::timers::Timer;
 use crate::engine::replay::{SessionId, State};
-#[cfg(feature = "bridge")]
-use crate::engine::replay::{backfill::exchange::Kind, room_keys};
-#[cfg(feature = "bridge")]
-use crate::quic::wire::extensions::Extension;
 
-/// The most rooms in one report to another server.
-#[cfg(feature = "bridge")]
-const ROOMS_PER_REQUEST: usize = 16_384;
 /// A link notices a clock jump within this time, in microseconds. A link that is silent for longer has ended.
 const JUMP_NOTICED_US: u64 = 5_000_000;
 
-impl Replay {
-    /// This server could not send a broadcast, which only its own clients have got.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn on_unsent(&self, ns: &NamespaceId, rooms: &[&str]) {
-        self.record_own_unkept(ns, rooms);
-        let keys = room_keys(ns, rooms);
-        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Substitute)) {
-            for rooms in keys.chunks(ROOMS_PER_REQUEST) {
-                drop(self.request(peer, Kind::Unsent(rooms.to_vec())));
-            }
-        }
-    }
-
-    /// An adapter that delivers by itself could not read a broadcast. Later messages may be on their way to its clients already.
-    #[cfg(feature = "bridge")]
-    pub(crate) fn on_unreadable(&self, ns: &NamespaceId, rooms: &[&str]) {
-        if self.is_enabled() {
-            let state = &mut *self.state.lock();
-            let rooms = room_keys(ns, rooms);
-            state.add_loss(&rooms, Incomplete::Lost, self.router.clock.now_us());
-            self.report_drop(state, &rooms, Incomplete::Lost, |_| true);
-        }
-    }
-
+impl State {
     /// Another server could not send a broadcast to these rooms. Such messages are too large to be frequent, so there is no rate limit,
     /// which would involve the clients of all other rooms.
-    pub(in crate::engine::replay) fn report_unkept(&self, state: &mut State, rooms: &[u64]) {
-        if self.is_enabled() {
-            state.add_loss(rooms, Incomplete::Unkept, self.router.clock.now_us());
-            let ids = state.sessions.members_where(rooms, |_| true);
-            self.report_to(state, ids, rooms, Incomplete::Unkept);
-        }
+    pub(crate) fn report_unkept(&mut self, rooms: &[u64]) {
+        self.add_loss(rooms, Incomplete::Unkept);
+        let ids = self.sessions.members_where(rooms, |_| true);
+        self.report_to(ids, rooms, Incomplete::Unkept);
+    }
+
+    /// An emitter's messages were lost. It has no log from which a client that is away could get them.
+    pub(crate) fn note_emitter_gap(&mut self) {
+        self.ledger.horizon.lost_until = self.next_stamp();
+        self.apply(Input::Checkpoint);
     }
 
     /// Notifies every client that messages were lost.
-    pub(in crate::engine::replay) fn report_gap(&self, state: &mut State) {
-        self.report_gap_until(state, Stamp(u64::MAX));
-        if state.has_unreported_gap {
-            self.mark_tickets(state, state.sessions.ids());
+    pub(crate) fn report_gap(&mut self) {
+        self.report_gap_until(Stamp(u64::MAX));
+        if self.has_unreported_gap {
+            self.mark_tickets(self.sessions.ids());
         }
     }
 
     /// Sends the report that the rate limit has delayed. The horizon covers that gap, so a client that has first joined later lacks nothing.
-    pub(in crate::engine::replay) fn report_delayed_gap(&self, state: &mut State) {
-        self.report_gap_until(state, state.ledger.horizon.lost_until);
+    pub(crate) fn report_delayed_gap(&mut self) {
+        self.report_gap_until(self.ledger.horizon.lost_until);
     }
 
-    fn report_gap_until(&self, state: &mut State, until: Stamp) {
-        state.log.whole_after = state.clock.next(self.router.clock.now_us());
-        if !self.may_report(state) {
+    fn report_gap_until(&mut self, until: Stamp) {
+        self.log.whole_after = self.next_stamp();
+        if !self.may_report() {
             return;
         }
-        for id in state.sessions.ids() {
-            self.with_session(state, id, |session, cx| {
+        for id in self.sessions.ids() {
+            self.with_session(id, |session, cx| {
                 if session.rooms.values().any(|room| room.is_marked || room.range.since <= until) {
                     session.report_gap(Incomplete::Lost, cx);
                 }
@@ -84,40 +59,39 @@ impl Replay {
         }
     }
 
-    fn mark_tickets(&self, state: &mut State, ids: Vec<SessionId>) {
+    fn mark_tickets(&mut self, ids: Vec<SessionId>) {
         for id in ids {
-            if state.sessions.get_mut(id).is_some_and(|it| it.rooms.values().any(|room| !room.is_marked)) {
-                self.with_session(state, id, SessionState::mark_tickets);
+            if self.sessions.get_mut(id).is_some_and(|it| it.rooms.values().any(|room| !room.is_marked)) {
+                self.with_session(id, SessionState::mark_tickets);
             }
         }
     }
 
     /// Notifies the members of some rooms for which a message was dropped.
-    pub(in crate::engine::replay) fn report_drop(
-        &self,
-        state: &mut State,
+    pub(crate) fn report_drop(
+        &mut self,
         rooms: &[u64],
         reason: Incomplete,
         is_dropped: impl Fn(&SessionState) -> bool,
     ) {
-        let ids = state.sessions.members_where(rooms, is_dropped);
+        let ids = self.sessions.members_where(rooms, is_dropped);
         if ids.is_empty() {
             return;
         }
-        if state.has_unreported_gap {
-            self.report_gap_until(state, Stamp(u64::MAX));
-        } else if self.may_report(state) {
-            return self.report_to(state, ids, rooms, reason);
+        if self.has_unreported_gap {
+            self.report_gap_until(Stamp(u64::MAX));
+        } else if self.may_report() {
+            return self.report_to(ids, rooms, reason);
         }
-        if state.has_unreported_gap {
-            self.mark_tickets(state, ids);
+        if self.has_unreported_gap {
+            self.mark_tickets(ids);
         }
     }
 
-    fn report_to(&self, state: &mut State, ids: Vec<SessionId>, rooms: &[u64], reason: Incomplete) {
+    fn report_to(&mut self, ids: Vec<SessionId>, rooms: &[u64], reason: Incomplete) {
         let rooms: HashSet<_> = rooms.iter().copied().map(RoomKey).collect();
         for id in ids {
-            self.with_session(state, id, |session, cx| {
+            self.with_session(id, |session, cx| {
                 session.report_loss(reason, |key, _| rooms.contains(&key), cx)
             });
         }
@@ -125,9 +99,8 @@ impl Replay {
 
     /// Reports the drop of a message from the past, to sorted rooms. It needs no rate limit, because a client that has been told since its
     /// stamp is not told again.
-    pub(in crate::engine::replay) fn report_before(
-        &self,
-        state: &mut State,
+    pub(crate) fn report_before(
+        &mut self,
         rooms: &[u64],
         loss: Loss,
         is_dropped: impl Fn(&SessionState) -> bool,
@@ -135,42 +108,45 @@ impl Replay {
         let is_affected = |key: RoomKey, room: &Room| {
             rooms.binary_search(&key.0).is_ok() && room.proof.told.max(room.range.since) < loss.stamp
         };
-        for id in state.sessions.members_where(rooms, is_dropped) {
-            self.with_session(state, id, |session, cx| session.report_loss(loss.reason, is_affected, cx));
+        for id in self.sessions.members_where(rooms, is_dropped) {
+            self.with_session(id, |session, cx| session.report_loss(loss.reason, is_affected, cx));
         }
     }
 
     /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them. A room that is
     /// already marked for that gets its one report when it goes live.
-    pub(in crate::engine::replay) fn report_misdated_joins(&self, state: &mut State, now: Stamp) {
+    pub(crate) fn on_clock_jump(&mut self) {
+        let now = self.now();
+        self.ledger.horizon.clock_jump = now;
         let is_recent = |_, room: &Room| {
             !room.is_resumed
                 && !room.is_join_misdated
                 && !room.proof.has_holes()
                 && now.us_since(room.joined.max(room.range.since)) < JUMP_NOTICED_US
         };
-        for id in state.sessions.ids() {
-            self.with_session(state, id, |session, cx| session.report_loss(Incomplete::Lost, is_recent, cx));
+        for id in self.sessions.ids() {
+            self.with_session(id, |session, cx| session.report_loss(Incomplete::Lost, is_recent, cx));
         }
+        self.apply(Input::Request(Need::Replay));
     }
 
     /// The others give up on a server that stalls for the resume window. If they end before it wakes, nobody tells it of the gap.
-    pub(in crate::engine::replay) fn check_stall(&self, state: &mut State, now: Stamp) {
-        let stalled = self.router.clock.active.stalled_for();
-        let stall = stalled.saturating_sub(std::mem::replace(&mut state.stalled, stalled));
-        if stall >= self.link.resume_window && state.ledger.alive().next().is_some() {
-            state.ledger.horizon.lost_until = now;
-            self.report_gap(state);
+    /// `stalled` is the total of all stalls.
+    pub(crate) fn check_stall(&mut self, stalled: Duration, now: Stamp) {
+        let stall = stalled.saturating_sub(std::mem::replace(&mut self.stalled, stalled));
+        if stall >= self.settings.resume_window && self.ledger.alive().next().is_some() {
+            self.ledger.horizon.lost_until = now;
+            self.report_gap();
         }
     }
 
     /// Limits the reports to one a second. Otherwise the driver notifies the clients of all rooms at the end of that second.
-    fn may_report(&self, state: &mut State) -> bool {
-        state.has_unreported_gap = !state.timers.fire(Timer::GapReport, self.router.clock.now_ms());
-        if state.has_unreported_gap {
+    fn may_report(&mut self) -> bool {
+        self.has_unreported_gap = !self.timers.fire(Timer::GapReport, self.time.ms);
+        if self.has_unreported_gap {
             // A client that leaves before the report has a cursor beyond the lost messages.
-            state.ledger.horizon.lost_until = state.clock.next(self.router.clock.now_us());
+            self.ledger.horizon.lost_until = self.next_stamp();
         }
-        !state.has_unreported_gap
+        !self.has_unreported_gap
     }
 }

@@ -43,8 +43,8 @@ impl Session {
         }
         let version = request.version;
         let id = replay.with_state(|state, _| {
-            state.note_activity(replay.router.clock.now_us());
-            let (sessions, cx) = replay.sessions(state);
+            state.note_activity();
+            let (sessions, cx) = state.sessions();
             sessions.insert(SessionState::new(ns, client, request, target, &cx))
         });
         let session = Self { replay: Arc::clone(replay), id, version };
@@ -89,7 +89,7 @@ impl Session {
     pub(crate) fn connected(&self) -> Option<Vec<socketioxide_core::Value>> {
         let events = self.replay.with_state(|state, now| {
             let held = state.held_at_connect(self.id, now);
-            self.replay.with_session(state, self.id, |session, cx| {
+            state.with_session(self.id, |session, cx| {
                 session.connect(cx);
                 session.flush();
                 session.resume_namespace(held?, cx)
@@ -148,14 +148,14 @@ impl Session {
             end(Err(Incomplete::Pending));
         }
         if is_loop {
-            self.replay.begin_prefetch(&mut self.replay.state.lock(), self.id);
+            self.replay.lock().begin_prefetch(self.id);
         }
         gated.unwrap_or_default()
     }
 
     /// A join has been announced to the cluster.
     pub(crate) fn joined(&self, rooms: &[RoomName]) {
-        self.replay.take_prefetched(&mut self.replay.state.lock(), self.id, rooms);
+        self.replay.lock().take_prefetched(self.id, rooms);
         self.change(&[], |session, cx| {
             rooms.iter().for_each(|room| session.joined(room));
             session.wake_waiters(cx);
@@ -197,12 +197,12 @@ impl Session {
     /// Ends the session. Further calls do nothing.
     pub(crate) fn close(&self) {
         // The session may hold the last reference to its adapter, so it is dropped without the lock.
-        let session = self.replay.state.lock().sessions.remove(self.id);
+        let session = self.replay.lock().sessions.remove(self.id);
         drop(session);
     }
 
     fn step(&self) {
-        self.replay.state.lock().sessions.request_step(self.id);
+        self.replay.lock().sessions.request_step(self.id);
         self.replay.wake.notify_one();
     }
 
@@ -212,8 +212,8 @@ impl Session {
         rooms: &[RoomName],
         change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
     ) -> Option<T> {
-        let mut state = self.replay.state.lock();
-        let (result, memberships) = self.replay.with_session(&mut state, self.id, |session, cx| {
+        let mut state = self.replay.lock();
+        let (result, memberships) = state.with_session(self.id, |session, cx| {
             let result = change(session, cx);
             session.flush();
             let keys = rooms.iter().map(|room| session.key(room));

@@ -5,8 +5,10 @@
 //! [`proof`](self::proof) has the rules, [`delivery`](self::delivery) applies the gates, and [`catch_up`](self::catch_up) opens them.
 
 pub(super) mod catch_up;
+pub(super) mod context;
 pub(super) mod delivery;
 mod drops;
+pub(super) mod gate;
 pub(super) mod handle;
 #[cfg(feature = "bridge")]
 pub(super) mod overflow;

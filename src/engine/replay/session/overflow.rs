@@ -1,4 +1,4 @@
-//! A binding's queue had no space for a broadcast. Its recipients catch up from the log, or else are told once, and only for its rooms.
+//! A binding's queue had no space for a broadcast. Its recipients catch up from the log, or else are told once, and only for its rooms (pure).
 //!
 //! Invariant: a verdict stands for a later drop only while it is still in the queue, so that the client reloads after both.
 
@@ -7,9 +7,7 @@ use std::num::NonZeroU32;
 use super::{SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
-use crate::engine::replay::publish::is_replayable;
-use crate::engine::replay::{Admission, Context, Gate, Incomplete, Replay, SessionId, State, room_keys};
-use crate::quic::wire::BroadcastHeader;
+use crate::engine::replay::{Admission, Context, Gate, Incomplete, SessionId, State};
 
 /// The circumstances of a drop.
 #[derive(Clone, Copy)]
@@ -19,39 +17,28 @@ pub(crate) struct Overflow {
     pub(crate) reason: Incomplete,
 }
 
-impl Replay {
+impl State {
     /// Reports a dropped message. `direct` are the clients that it names by their ids. No replay covers that, so they are told for the namespace.
+    /// `unlogged` are its rooms, if their members cannot catch up from the log.
     pub(crate) fn on_overflow(
-        &self,
+        &mut self,
         ns: &NamespaceId,
-        header: &BroadcastHeader<'_>,
         direct: &[SessionId],
-        gate: Option<&mut Gate<'_>>,
+        unlogged: &[u64],
         overflow: Overflow,
     ) {
-        let report = |state: &mut State, ids: &[SessionId], rooms: &HashSet<RoomKey>| {
-            for id in ids {
-                self.with_session(state, *id, |session, cx| session.report_overflow(rooms, overflow, cx));
-            }
-        };
-        let namespace = HashSet::from_iter([ns.everyone()]);
-        if let Some(gate) = gate {
-            return report(gate.state, direct, &namespace);
-        }
-        if !self.is_enabled() {
-            return;
-        }
-        let state = &mut *self.state.lock();
-        report(state, direct, &namespace);
-        if is_replayable(header) {
-            let rooms = room_keys(ns, &header.rooms);
-            let untold = |room: &u64| {
-                state.sessions.members_where(&[*room], |it| it.is_untold(RoomKey(*room), overflow))
-            };
-            let mut ids: Vec<_> = rooms.iter().flat_map(untold).collect();
-            ids.sort_unstable();
-            ids.dedup();
-            report(state, &ids, &rooms.into_iter().map(RoomKey).collect());
+        self.report_overflow(direct, &HashSet::from_iter([ns.everyone()]), overflow);
+        let untold =
+            |room: &u64| self.sessions.members_where(&[*room], |it| it.is_untold(RoomKey(*room), overflow));
+        let mut ids: Vec<_> = unlogged.iter().flat_map(untold).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        self.report_overflow(&ids, &unlogged.iter().copied().map(RoomKey).collect(), overflow);
+    }
+
+    fn report_overflow(&mut self, ids: &[SessionId], rooms: &HashSet<RoomKey>, overflow: Overflow) {
+        for id in ids {
+            self.with_session(*id, |session, cx| session.report_overflow(rooms, overflow, cx));
         }
     }
 }
@@ -66,7 +53,7 @@ impl Gate<'_> {
                 && session.admit(message, self.is_late) != Admission::Held
         });
         for id in ids {
-            self.replay.with_session(self.state, id, |session, cx| {
+            self.state.with_session(id, |session, cx| {
                 session.hold_origin_from(message.offset, cx);
                 // The adapter's next message does not wait for a pending control.
                 session.flush();

@@ -1,4 +1,4 @@
-//! Lets the calls of `rejoin` in a loop share one backfill.
+//! Lets the calls of `rejoin` in a loop share one backfill (pure).
 //!
 //! Each call waits for its verdict, so each would need a round of its own. From the second call on, a *stand-in* rejoins all other rooms for
 //! which the client has tickets. It is a session that never connects, like that of a client in a middleware, so the usual rules keep its proof
@@ -15,7 +15,8 @@ use super::{ReplayTarget, Room, SessionState, Stage};
 use crate::base::ids::RoomKey;
 use crate::engine::replay::backfill::Progress;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::{Context, Replay, SessionId, State};
+use crate::engine::replay::state::Output;
+use crate::engine::replay::{Context, SessionId, State};
 use crate::quic::wire::PayloadKind;
 
 /// Calls of `rejoin` are a loop while each begins within this time of the previous one. Its stand-in ends with it.
@@ -37,55 +38,54 @@ struct Nobody {
     opens_envelopes: bool,
 }
 
-impl Replay {
+impl State {
     /// Begins the prefetch of a session that is in a loop, unless it has one.
-    pub(in crate::engine::replay) fn begin_prefetch(&self, state: &mut State, id: SessionId) {
-        if state.prefetches.contains_key(&id) || !state.legacy_peers.is_empty() {
+    pub(crate) fn begin_prefetch(&mut self, id: SessionId) {
+        if self.prefetches.contains_key(&id) || !self.legacy_peers.is_empty() {
             return;
         }
-        let (sessions, cx) = self.sessions(state);
+        let (sessions, cx) = self.sessions();
         let Some(session) = sessions.get_mut(id).filter(|session| !session.claims.is_empty()) else { return };
         let stand_in = session.stand_in(&cx);
         let rooms: Vec<_> = stand_in.rooms.iter().map(|(key, room)| (*key, room.name.clone())).collect();
         let prefetch = Prefetch { stand_in: sessions.insert(stand_in), began: cx.now };
         for (key, _) in &rooms {
-            sessions.set_member(*key, prefetch.stand_in, true);
-            self.router.rooms.subscribe(*key, 1);
+            self.sessions.set_member(*key, prefetch.stand_in, true);
+            self.output(Output::Subscribe(*key));
         }
-        state.prefetches.insert(id, prefetch);
-        self.with_session(state, prefetch.stand_in, |stand_in, _| {
+        self.prefetches.insert(id, prefetch);
+        self.with_session(prefetch.stand_in, |stand_in, _| {
             rooms.iter().for_each(|(_, name)| stand_in.joined(name));
         });
     }
 
     /// Gives rooms that a client has just rejoined the proof of its stand-in. The others get a round as usual.
-    pub(in crate::engine::replay) fn take_prefetched(
-        &self,
-        state: &mut State,
-        id: SessionId,
-        names: &[RoomName],
-    ) {
-        let Some(&Prefetch { stand_in, began }) = state.prefetches.get(&id) else { return };
-        let (sessions, cx) = self.sessions(state);
+    pub(crate) fn take_prefetched(&mut self, id: SessionId, names: &[RoomName]) {
+        let Some(&Prefetch { stand_in, began }) = self.prefetches.get(&id) else { return };
+        let (sessions, cx) = self.sessions();
         let Some(session) = sessions.get_mut(id) else { return };
         let is_due = |room: &Room| room.stage == Stage::Joining && room.catch_up.is_some();
         let keys = names.iter().map(|name| session.key(name));
         let keys: Vec<RoomKey> = keys.filter(|key| session.rooms.get(key).is_some_and(is_due)).collect();
         let mut is_spoiled = cx.ledger.missed_until >= began;
         let mut proofs = Vec::new();
+        let mut taken = Vec::new();
         for key in &keys {
             let Some(room) = sessions.get_mut(stand_in).and_then(|it| it.rooms.remove(key)) else { continue };
             sessions.set_member(*key, stand_in, false);
-            self.router.rooms.subscribe(*key, -1);
+            taken.push(*key);
             is_spoiled |= room.proof.has_holes();
             proofs.extend(room.proof.progress.filter(|progress| is_current(progress, &cx)));
         }
+        taken.into_iter().for_each(|key| self.output(Output::Unsubscribe(key)));
         if is_spoiled {
-            return self.end_prefetch(state, id);
+            return self.end_prefetch(id);
         }
         // The rooms of one call are in order together, so they need the same round.
         let is_shared = proofs.len() == keys.len() && proofs.iter().all(|it| Arc::ptr_eq(it, &proofs[0]));
-        let Some(session) = sessions.get_mut(id).filter(|_| is_shared && !keys.is_empty()) else { return };
+        let Some(session) = self.sessions.get_mut(id).filter(|_| is_shared && !keys.is_empty()) else {
+            return;
+        };
         for (key, progress) in keys.iter().zip(proofs) {
             let Some(room) = session.rooms.get_mut(key) else { continue };
             if progress.is_complete {
@@ -93,24 +93,25 @@ impl Replay {
             }
             room.proof.progress = Some(progress);
         }
-        sessions.request_step(id);
-        self.wake.notify_one();
+        self.sessions.request_step(id);
+        self.wake();
     }
 
     /// Ends the stand-ins of the loops that are over.
-    pub(in crate::engine::replay) fn expire_prefetches(&self, state: &mut State, now_ms: u64) {
-        for id in Vec::from_iter(state.prefetches.keys().copied()) {
+    pub(crate) fn expire_prefetches(&mut self) {
+        let now_ms = self.time.ms;
+        for id in Vec::from_iter(self.prefetches.keys().copied()) {
             let is_running = |it: &mut SessionState| it.has_recent_rejoin(now_ms) || !it.waiters.is_empty();
-            if !state.sessions.get_mut(id).is_some_and(is_running) {
-                self.end_prefetch(state, id);
+            if !self.sessions.get_mut(id).is_some_and(is_running) {
+                self.end_prefetch(id);
             }
         }
     }
 
-    fn end_prefetch(&self, state: &mut State, id: SessionId) {
-        let stand_in = state.prefetches.remove(&id).and_then(|it| state.sessions.remove(it.stand_in));
+    fn end_prefetch(&mut self, id: SessionId) {
+        let stand_in = self.prefetches.remove(&id).and_then(|it| self.sessions.remove(it.stand_in));
         for key in stand_in.iter().flat_map(|session| session.rooms.keys()) {
-            self.router.rooms.subscribe(*key, -1);
+            self.output(Output::Unsubscribe(*key));
         }
     }
 }

@@ -1,14 +1,21 @@
 //! One session against a log, without a server: [`session`](super), [`delivery`](super::delivery) and [`catch_up`](super::catch_up).
 
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::Mutex;
+use ring::hmac;
 use serde_json::{Value as Json, json};
 use socketioxide_core::Value;
 
 use super::catch_up::Next;
+use super::*;
 use crate::engine::replay::backfill::Progress;
+use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::Message;
+use crate::engine::replay::log::emitters::Emitters;
 use crate::engine::replay::log::offset::origin_name;
 use crate::engine::replay::log::tests::message;
-use crate::engine::replay::*;
+use crate::engine::replay::{Admission, clock, log, offset};
 use crate::engine::router::counters::REPLAY_VERDICTS;
 use crate::quic::wire::PayloadKind;
 

@@ -1,0 +1,149 @@
+//! What this server asks for in a backfill, and what it learns about the cluster from a response (pure).
+
+use std::mem::take;
+
+use super::Query;
+use super::exchange::{Kind, Part, Status};
+use crate::base::domain::ReplicationMode;
+use crate::base::ids::{InstanceId, RoomKey};
+use crate::engine::replay::State;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::{Host, Ledger, Record, Sighting};
+use crate::engine::replay::log::Message;
+use crate::engine::replay::log::emitters::Summary;
+use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::session::verdict::Loss;
+use crate::engine::replay::state::peers::{Contact, PeerView};
+use crate::quic::wire::extensions::Extension;
+
+/// The parts of a complete response.
+#[derive(Default)]
+pub(crate) struct Response {
+    pub(super) status: Option<Status>,
+    records: Vec<Record>,
+    sightings: Vec<Sighting>,
+    pub(crate) losses: Vec<(RoomKey, Loss)>,
+    /// Each with its age in milliseconds.
+    pub(crate) messages: Vec<(Message, u32)>,
+    pub(super) emitters_version: Option<u64>,
+    pub(super) emitters: Vec<Summary>,
+    single_host_until: Option<Stamp>,
+    single_domain_until: Option<Stamp>,
+}
+
+impl Response {
+    pub(super) fn add(&mut self, part: Part) {
+        match part {
+            Part::Status(status) => self.status = Some(status),
+            Part::Server(record) => self.records.push(record),
+            Part::Loss(room, loss) => self.losses.push((RoomKey(room), loss)),
+            Part::Message(message, age_ms) => self.messages.push((message, age_ms)),
+            Part::EmittersVersion(version) => self.emitters_version = Some(version),
+            Part::Emitter(summary) => self.emitters.push(summary),
+            Part::Arrival(stamp) => {
+                self.messages.last_mut().into_iter().for_each(|(message, _)| message.arrival = stamp);
+            }
+            Part::SingleHostUntil(stamp) => self.single_host_until = Some(stamp),
+            Part::Host(host) => self.records.last_mut().into_iter().for_each(|it| it.host = Some(host)),
+            Part::Sighting(sighting) => self.sightings.push(sighting),
+            Part::SingleDomainUntil(stamp) => self.single_domain_until = Some(stamp),
+            Part::ServerSite(site) => {
+                if let Some(record) = self.records.last_mut() {
+                    record.site = Some(site);
+                }
+            }
+            Part::SightingSite(site) => {
+                if let Some(sighting) = self.sightings.last_mut() {
+                    sighting.site = Some(site);
+                }
+            }
+            Part::Accepted | Part::TakenOver(_) | Part::BackedUp(_) => {}
+        }
+    }
+}
+
+impl State {
+    /// The request for a server. It leaves out the messages of the `alive` ones, and of the unreachable ones, which no other log has whole.
+    pub(super) fn fetch(
+        &self,
+        peer: &PeerView<'_>,
+        alive: &[InstanceId],
+        queries: Option<Vec<Query>>,
+        now: Stamp,
+    ) -> Kind {
+        let id = peer.id;
+        let Contact { ledger_version: version, emitters_version, .. } =
+            self.contacts.get(&id).copied().unwrap_or_default();
+        let others = alive.iter().copied().filter(|server| *server != id);
+        let alive = others.chain([self.own]).chain(self.ledger.unreachable()).collect();
+        if peer.knows(Extension::Witness) {
+            Kind::FetchWithSightings {
+                version,
+                emitters_version,
+                alive,
+                queries,
+                absent: self.ledger.absent(now),
+            }
+        } else if peer.knows(Extension::Retention) {
+            Kind::FetchWithEmitters { version, emitters_version, alive, queries }
+        } else {
+            Kind::Fetch { version, alive, queries }
+        }
+    }
+
+    /// Takes the status, the sightings and the records out of a response, and merges them.
+    pub(super) fn merge_response(&mut self, from: &PeerView<'_>, response: &mut Response) {
+        let Some(status) = response.status.take() else { return };
+        let PeerView { id, observation, .. } = *from;
+        self.merge(id, status, take(&mut response.sightings), take(&mut response.records));
+        let until = response.single_host_until.filter(|_| !self.handover.is_draining);
+        self.ledger.place(id, until.map(|until| Host { ip: observation.place.ip, until }));
+        self.ledger.observe(id, observation);
+        let holds =
+            !self.handover.is_draining || observation.replication_mode >= ReplicationMode::CrossDomain;
+        self.ledger.note_single_domain(id, response.single_domain_until.filter(|_| holds));
+    }
+
+    /// The offsets after which to fetch the journals of emitters. A new server fetches none: the backfills of its clients bring what their
+    /// rooms need.
+    pub(super) fn missing_journals(&self, summaries: &[Summary]) -> Vec<Offset> {
+        let is_new = self.rounds.settled() == Stamp::ZERO && self.sessions.is_empty();
+        summaries.iter().filter(|_| !is_new).filter_map(|summary| self.emitters.behind(summary)).collect()
+    }
+
+    /// Merges another server's view of the cluster.
+    fn merge(
+        &mut self,
+        from: InstanceId,
+        status: Status,
+        sightings: Vec<Sighting>,
+        mut records: Vec<Record>,
+    ) {
+        self.observe(status.stamp);
+        let now = self.now();
+        self.ledger.merge_horizon(from, status.horizon);
+        self.ledger.describe(from, Some(status.has_replay), Some(status.epoch));
+        self.contacts.entry(from).or_default().ledger_version = status.version;
+        self.ledger.note_running(from, status.stamp);
+        self.ledger.responded(from);
+        let settled = self.rounds.settled();
+        let is_unseen = |ledger: &Ledger, id, end: Option<Stamp>| {
+            u64::from(settled > Stamp::ZERO && end > Some(settled) && !ledger.contains(id))
+        };
+        for sighting in sightings.into_iter().filter(|sighting| sighting.id != self.own) {
+            self.ledger.unseen_ends += is_unseen(&self.ledger, sighting.id, sighting.lost);
+            self.ledger.sight(from, sighting, now);
+        }
+        self.ledger.confirm_lost(from);
+        // The rule for crashes depends on the order of the ends.
+        records.sort_by_key(|record| record.ended.map(|(_, stamp)| stamp));
+        for record in records.into_iter().filter(|record| record.id != self.own) {
+            self.ledger.unseen_ends += is_unseen(&self.ledger, record.id, record.ended.map(|_| record.gone));
+            self.ledger.merge_from(from, record, now);
+        }
+        // That server issues positions that omit the messages of a running server.
+        if status.lost.iter().any(|id| *id == self.own || self.ledger.is_linked(*id)) {
+            self.ledger.horizon.lost_until = now;
+        }
+    }
+}

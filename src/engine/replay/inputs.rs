@@ -1,0 +1,94 @@
+//! Passes the events of links, membership and the shutdown to the [`State`](super::State).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::backfill::exchange::Kind;
+use super::backfill::rounds::Input;
+use super::{Replay, instance_of, is_linked};
+use crate::base::ids::{InstanceId, PeerSlot};
+use crate::engine::router::Replica;
+use crate::peers::peer::Peer;
+use crate::quic::wire::extensions::Extension;
+
+impl Replay {
+    /// Messages from another server or an emitter were lost. Every connected client is notified before it gets a later message.
+    pub(crate) fn on_gap(&self, from: &Peer) {
+        let mut state = self.lock();
+        if from.slot == PeerSlot::EMITTER {
+            state.note_emitter_gap();
+        }
+        if self.is_enabled() {
+            state.report_gap();
+        }
+    }
+
+    /// The process of a peer has ended. Without a handover before, that is a crash. If a closed port is the evidence, `closed_for` is the time
+    /// since it was found.
+    pub(crate) fn peer_ended(&self, peer: &Peer, closed_for: Option<Duration>) {
+        if self.is_enabled() {
+            let id = instance_of(peer);
+            self.with_state(|state, now| {
+                state.ledger.set_linked(id, is_linked(peer), now);
+                match closed_for.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)) {
+                    Some(age_us) => state.ledger.port_closed(id, now.minus_us(age_us)),
+                    None => state.ledger.process_ended(id, now),
+                }
+            });
+            self.wake.notify_one();
+        }
+    }
+
+    /// Whether this server or another one has found that a peer has crashed.
+    pub(crate) fn knows_crash(&self, peer: &Peer) -> bool {
+        self.lock().ledger.has_crashed(instance_of(peer))
+    }
+
+    /// Tells the other servers of a gap in an emitter's messages. It may not reach them before they drain, or before it ends.
+    pub(crate) fn relay_gap(&self, emitter: &Peer) {
+        if !self.is_active.load(Ordering::SeqCst) {
+            return;
+        }
+        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Retention)) {
+            drop(self.request(peer, Kind::EmitterGap(instance_of(emitter))));
+        }
+    }
+
+    /// Messages to another server were lost, so some may have no second copy.
+    pub(in crate::engine) fn on_copies_lost(&self, to: &Arc<Peer>) {
+        self.with_state(|state, now| {
+            state.ledger.note_copies(Replica::None, now);
+            state.replicas.on_gap(to);
+        });
+    }
+
+    /// A server has not confirmed in time that it knows of new rooms.
+    pub(in crate::engine) fn on_unordered(&self, from: &Peer) {
+        if self.is_enabled() && from.slot != PeerSlot::EMITTER {
+            self.lock().hold_unproven(instance_of(from));
+        }
+    }
+
+    /// The clock of this server or of a peer has jumped.
+    pub(in crate::engine) fn on_clock_jump(&self) {
+        self.lock().on_clock_jump();
+    }
+
+    /// An instance has sent a handshake after a newer one has replaced it.
+    pub(crate) fn on_displaced(&self, id: InstanceId) {
+        self.lock().on_displaced(id);
+    }
+
+    /// This server has another incarnation now.
+    pub(crate) fn renew_origin(&self, own: InstanceId) {
+        self.lock().renew_origin(own);
+    }
+
+    /// This server is about to close its clients. Gives each its position as soon as possible, and begins the backup of the log.
+    pub(crate) fn on_leaving(&self) {
+        let mut state = self.lock();
+        state.handover.is_leaving = true;
+        state.apply(Input::Checkpoint);
+    }
+}

@@ -1,0 +1,127 @@
+//! The boundary of the pure [`State`]: the lock gives it the time, and executes its outputs.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::Ordering;
+
+use parking_lot::MutexGuard;
+
+use super::clock::Stamp;
+use super::ledger::Observation;
+use super::state::peers::PeerView;
+use super::state::{Output, Time};
+use super::{Replay, State, instance_of, is_linked};
+use crate::base::domain::ReplicationMode;
+use crate::engine::MissingReason;
+use crate::peers::peer::Peer;
+use crate::quic::wire::extensions::Extension;
+
+/// Dropping it executes the outputs, and then releases the lock.
+pub(super) struct Locked<'a> {
+    replay: &'a Replay,
+    state: MutexGuard<'a, State>,
+}
+
+/// Only this file can take the lock, so no change misses the time or leaves an output behind.
+pub(super) struct StateLock(parking_lot::Mutex<State>);
+
+impl StateLock {
+    pub(super) fn new(state: State) -> Self {
+        Self(state.into())
+    }
+
+    /// For a value that does not depend on the time.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.0.lock())
+    }
+}
+
+impl Replay {
+    pub(super) fn lock(&self) -> Locked<'_> {
+        let mut state = self.state.0.lock();
+        state.time = Time { us: self.router.clock.now_us(), ms: self.router.clock.now_ms() };
+        Locked { replay: self, state }
+    }
+
+    /// Locks the state, and reads the current stamp.
+    pub(super) fn with_state<T>(&self, change: impl FnOnce(&mut State, Stamp) -> T) -> T {
+        let mut state = self.lock();
+        let now = state.now();
+        change(&mut state, now)
+    }
+
+    /// Call it with the lock, so that the state sees no view after a newer one.
+    pub(super) fn view<'a>(&self, peer: &'a Peer) -> PeerView<'a> {
+        let routes = &self.router.rooms.routes;
+        PeerView {
+            id: instance_of(peer),
+            extensions: peer.extensions(),
+            state: peer.state(),
+            link_ms: peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms),
+            added_us: peer.added_us,
+            legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),
+            observation: Observation {
+                place: peer.place(),
+                replication_mode: peer.replication_mode.get(),
+                seems_closed: peer.closed_port.lock().is_some()
+                    && peer.is_still_closed.load(Ordering::Relaxed),
+                was_listed: peer.was_in_seeds.load(Ordering::Relaxed),
+            },
+        }
+    }
+}
+
+impl Locked<'_> {
+    fn execute(&self, output: Output) {
+        let Replay { router, wake, link, .. } = self.replay;
+        match output {
+            Output::Wake => wake.notify_one(),
+            Output::Subscribe(room) => router.rooms.subscribe(room, 1),
+            Output::Unsubscribe(room) => router.rooms.subscribe(room, -1),
+            Output::Mode(mode) => self.publish_mode(mode),
+            Output::Lagging(server) => {
+                let Some(peer) = self.replay.linked_peer(server) else { return };
+                tracing::warn!(
+                    node = %router.id,
+                    peer = %peer.id,
+                    "a server has a link, but has not responded within {:?}, so clients are told \"lost\": check both for a lack of CPU time or bandwidth",
+                    link.resume_window
+                );
+            }
+        }
+    }
+
+    fn publish_mode(&self, mode: ReplicationMode) {
+        let Replay { router, directory, .. } = self.replay;
+        if mode == ReplicationMode::Fenced {
+            tracing::error!(node = %router.id, "flushes of this server fail, and returning clients are told \"lost\": {}", MissingReason::Fenced);
+        } else if router.is_fenced() {
+            tracing::warn!(node = %router.id, "this server is no longer fenced");
+        }
+        router.replication_mode.set(mode);
+        router.flush_progress.notify_waiters();
+        router.wake_links();
+        directory.emitters().iter().for_each(|emitter| emitter.wake.notify_one());
+    }
+}
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        for output in self.state.take_outputs() {
+            self.execute(output);
+        }
+    }
+}
+
+impl Deref for Locked<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for Locked<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+}

@@ -1,0 +1,74 @@
+//! The view of the server that a session has during an update (pure).
+
+use std::sync::atomic::AtomicU64;
+
+use ring::hmac;
+
+use super::Room;
+use super::protocol::{Control, RoomName, Version};
+use super::ticket::{self, Since, Ticket};
+use super::verdict::{Incomplete, Loss, ReplayRange};
+use crate::base::ids::{InstanceId, NamespaceId};
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::Ledger;
+use crate::engine::replay::log::ReplayLog;
+use crate::engine::replay::log::emitters::Emitters;
+use crate::peers::peer::count;
+
+/// The shared state that a session reads during an update.
+pub(crate) struct Context<'a> {
+    pub(crate) own: InstanceId,
+    /// The current stamp, and the clock for timeouts.
+    pub(crate) now: Stamp,
+    pub(crate) now_ms: u64,
+    /// The stamp at which the monotonic clock of this server was 0.
+    pub(crate) epoch: Stamp,
+    pub(crate) log: &'a ReplayLog,
+    pub(crate) ledger: &'a Ledger,
+    pub(crate) settled: Stamp,
+    /// See [`Emitters::covered`].
+    pub(crate) covered: Option<Stamp>,
+    pub(crate) emitters: &'a Emitters,
+    pub(crate) has_legacy_peer: bool,
+    pub(crate) keys: &'a [hmac::Key],
+    pub(crate) verdicts: &'a [AtomicU64],
+}
+
+impl Context<'_> {
+    /// Whether a loss is of an emitter's messages that the client's coverage includes. A server that was stalled gets them late, and its
+    /// record has that time.
+    pub(crate) fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
+        let arrival = loss.offset.and_then(|offset| self.emitters.arrived_by(offset));
+        arrival.is_some_and(|arrival| arrival <= range.floor().emitters)
+    }
+
+    pub(crate) fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
+        let (issuer, since) = if version.has_legacy_formats() || self.has_legacy_peer {
+            (self.own, Since::IssuerClock(room.range.since.on_clock(self.epoch.as_epoch())))
+        } else {
+            (if room.is_marked { ticket::MARKED } else { self.own }, Since::Stamp(room.range.since))
+        };
+        Ticket { issuer, since }.sign(self.keys, ns.path(), room.name.as_deref())
+    }
+
+    pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
+        if id == self.own { Some(self.epoch.as_epoch()) } else { self.ledger.epoch(id) }
+    }
+
+    pub(crate) fn vouches_for(&self, id: InstanceId) -> bool {
+        id == self.own || self.ledger.vouches_for(id)
+    }
+
+    /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.
+    pub(crate) fn give_verdict(&self, control: &mut Control, room: &RoomName, reason: Option<Incomplete>) {
+        let queued = control.rejoined.entry(room.clone()).or_default();
+        if queued.is_none() {
+            *queued = reason;
+            self.count(reason);
+        }
+    }
+
+    pub(crate) fn count(&self, reason: Option<Incomplete>) {
+        count(&self.verdicts[reason.map_or(0, |reason| reason as usize + 1)], 1);
+    }
+}

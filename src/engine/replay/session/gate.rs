@@ -1,0 +1,95 @@
+//! The delivery of a logged message to the local clients with replay (pure).
+
+use std::sync::Arc;
+
+use socketioxide_core::Value;
+
+use super::catch_up::form;
+use crate::engine::replay::log::Entry;
+use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::{Admission, Incomplete, SessionId, State};
+
+/// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
+pub(crate) struct Gate<'a> {
+    pub(in crate::engine::replay) state: &'a mut State,
+    pub(super) entry: Arc<Entry>,
+    /// Whether a backfill has already fetched the message. Then clients with replay have received it.
+    pub(super) is_repeat: bool,
+    pub(super) is_late: bool,
+    /// The message for each [`Version`](super::protocol::Version).
+    forms: [Option<Value>; 2],
+}
+
+impl Gate<'_> {
+    pub(crate) fn offset(&self) -> Offset {
+        self.entry.message.offset
+    }
+
+    /// Sends the message to a client that the adapter has selected, if the gate admits it. `has_joined` is whether the client had joined
+    /// when the message was emitted. The adapter sends the plain event if the result is [`Admission::Plain`].
+    pub(crate) fn deliver(&mut self, id: SessionId, has_joined: bool) -> Admission {
+        let message = &self.entry.message;
+        let Some(session) = self.state.sessions.get_mut(id) else { return Admission::Plain };
+        let admission = session.admit(message, self.is_late);
+        if (self.is_repeat && !session.needs_repeat(message))
+            || !(admission == Admission::Always || (admission == Admission::IfJoined && has_joined))
+        {
+            return admission;
+        }
+        let event = &mut self.forms[usize::from(session.version.has_legacy_formats())];
+        if event.is_none() {
+            *event = form(message, session.version);
+        }
+        if let Some(event) = event
+            && !session.send_live(event.clone())
+        {
+            self.state.with_session(id, |session, cx| session.hold(message.offset, cx));
+        }
+        admission
+    }
+
+    /// The ids of the clients with replay that are in the message's rooms, or are joining them.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn members(&self) -> impl Iterator<Item = &str> {
+        self.state.sessions.members_of(&self.entry.message.rooms).map(|(_, session)| &*session.id)
+    }
+
+    /// For an adapter that delivers by itself: the ids of the clients with replay that must not get the message. `None` stands for all.
+    /// `has_joins` is whether the adapter has yet to execute a join command.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn held(&self, has_joins: bool) -> Option<Vec<&str>> {
+        let message = &self.entry.message;
+        let members = || self.state.sessions.members_of(&message.rooms).map(|(_, session)| session);
+        let has_it = |session: &super::SessionState| self.is_repeat && !session.needs_repeat(message);
+        if self.is_repeat && !has_joins && members().all(has_it) {
+            return None;
+        }
+        let held = members().filter(|it| has_it(it) || it.admit(message, self.is_late) == Admission::Held);
+        Some(held.filter(|session| !session.is_stand_in).map(|session| &*session.id).collect())
+    }
+}
+
+impl State {
+    /// Takes the result of adding a message to the log.
+    pub(crate) fn deliver_logged<T>(
+        &mut self,
+        (entry, is_new): (Arc<Entry>, bool),
+        late_us: Option<u64>,
+        deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
+    ) -> T {
+        let message = &entry.message;
+        if is_new && self.sessions.may_reject(message.kind, &message.payload) {
+            // A gated client is told when its replay reaches the message.
+            self.report_drop(&message.rooms, Incomplete::Lost, |session| {
+                !session.can_read(message.kind, &message.payload)
+                    && session.is_addressed(message)
+                    && session.admit(message, late_us.is_some()) != Admission::Held
+            });
+        }
+        let mut gate =
+            Gate { state: self, entry, is_repeat: !is_new, is_late: late_us.is_some(), forms: [None, None] };
+        let delivered = deliver(Some(&mut gate));
+        self.log.evict();
+        delivered
+    }
+}

@@ -1,0 +1,224 @@
+//! Everything that the replay lock covers, and the outputs of its decisions (pure).
+
+mod messages;
+pub(super) mod peers;
+pub(super) mod schedule;
+pub(super) mod timers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use ring::hmac;
+
+use self::peers::Contact;
+use self::timers::TimerTable;
+use super::backfill::preload::Preload;
+use super::backfill::rounds::{Input, Rounds};
+use super::clock::{LogicalClock, Stamp};
+use super::ledger::Ledger;
+use super::log::ReplayLog;
+use super::log::emitters::Emitters;
+use super::replication::handover::Handover;
+use super::replication::replicas::Replicas;
+use super::session::SessionState;
+use super::session::prefetch::Prefetch;
+use super::session::table::Sessions;
+use super::{Context, MissedConfig, SessionId};
+use crate::base::domain::{Place, ReplicationMode};
+use crate::base::hash::{HashMap, HashSet};
+use crate::base::ids::{InstanceId, RoomKey};
+use crate::engine::router::counters::REPLAY_VERDICTS;
+
+/// - **Inputs:** set [`time`](Self::time), and then call any number of methods. Each part of replay has its own `impl` block.
+/// - **Outputs:** execute those of [`take_outputs`](Self::take_outputs) in order, before the lock is released.
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) settings: Settings,
+    pub(crate) time: Time,
+    outputs: Vec<Output>,
+    /// The server's counters of verdicts.
+    verdicts: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
+    /// This instance.
+    pub(crate) own: InstanceId,
+    pub(crate) clock: LogicalClock,
+    clock_sync: ClockSync,
+    pub(crate) log: ReplayLog,
+    pub(crate) ledger: Ledger,
+    pub(crate) sessions: Sessions,
+    pub(crate) rounds: Rounds,
+    pub(crate) emitters: Emitters,
+    pub(crate) handover: Handover,
+    pub(crate) replicas: Replicas,
+    pub(crate) preload: Preload,
+    /// By the session of their client.
+    pub(crate) prefetches: BTreeMap<SessionId, Prefetch>,
+    pub(crate) timers: TimerTable,
+    pub(crate) contacts: HashMap<InstanceId, Contact>,
+    /// The linked servers of 0.2.0 or older.
+    pub(crate) legacy_peers: HashSet<InstanceId>,
+    /// When this server first published or issued a ticket, on its monotonic clock.
+    active_since_us: Option<u64>,
+    /// Whether messages were lost too soon after the last report to the clients.
+    pub(crate) has_unreported_gap: bool,
+    /// For how long this process had been stalled in total when the driver last looked.
+    pub(crate) stalled: Duration,
+    /// In an emitter: the number of its last message.
+    emitted: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Settings {
+    /// [`MissedConfig::time`].
+    pub(crate) retention: Duration,
+    /// The keys for tickets. `None` until the server starts.
+    pub(crate) keys: Option<Vec<hmac::Key>>,
+    pub(crate) resume_window: Duration,
+    /// See [`VERDICT_MS`](super::backfill::rounds::VERDICT_MS).
+    pub(crate) verdict_ms: u64,
+}
+
+/// The [clock of the server](crate::base::clock) when the lock was taken.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Time {
+    /// Monotonic time, for stamps.
+    pub(crate) us: u64,
+    /// Active time, for timeouts.
+    pub(crate) ms: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Output {
+    /// The driver has work sooner than it expects.
+    Wake,
+    /// Have the messages of a room routed here, although it may have no member.
+    Subscribe(RoomKey),
+    Unsubscribe(RoomKey),
+    /// Tell flushes, the status and the other servers of this server's new mode.
+    Mode(ReplicationMode),
+    /// Warn that rounds have given up on a server whose link is up.
+    Lagging(InstanceId),
+}
+
+/// Whether this server has compared its clock with that of another one.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum ClockSync {
+    #[default]
+    Unused,
+    /// It has given stamps to messages or tickets without that.
+    Unsynced,
+    Synced,
+}
+
+impl State {
+    pub(crate) fn new(
+        own: InstanceId,
+        place: Place,
+        clock: LogicalClock,
+        settings: Settings,
+        verdicts: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
+    ) -> Self {
+        let log = ReplayLog::new(MissedConfig::default().memory_bytes);
+        Self { settings, verdicts, own, clock, log, ledger: Ledger::at(place), ..Self::default() }
+    }
+
+    pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    pub(crate) fn output(&mut self, output: Output) {
+        self.outputs.push(output);
+    }
+
+    pub(crate) fn wake(&mut self) {
+        self.output(Output::Wake);
+    }
+
+    /// See [`LogicalClock::now`].
+    pub(crate) fn now(&mut self) -> Stamp {
+        self.clock.now(self.time.us)
+    }
+
+    /// See [`LogicalClock::next`].
+    pub(crate) fn next_stamp(&mut self) -> Stamp {
+        self.clock.next(self.time.us)
+    }
+
+    /// The clock by which messages expire.
+    pub(crate) fn log_time_ms(&self) -> i64 {
+        self.time.ms.cast_signed()
+    }
+
+    pub(crate) fn retention_ms(&self) -> i64 {
+        i64::try_from(self.settings.retention.as_millis()).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) fn retention_us(&self) -> u64 {
+        self.retention_ms().cast_unsigned().saturating_mul(1000)
+    }
+
+    /// This server publishes, or issues a ticket.
+    pub(crate) fn note_activity(&mut self) {
+        self.clock_sync.note_use();
+        self.active_since_us.get_or_insert(self.time.us);
+    }
+
+    /// Moves the clock to a stamp of another server.
+    pub(crate) fn observe(&mut self, stamp: Stamp) {
+        let before = std::mem::replace(&mut self.clock_sync, ClockSync::Synced);
+        if self.clock.observe(stamp, self.time.us) {
+            let now = self.now();
+            self.ledger.clock_jumped(now);
+            if before == ClockSync::Unsynced {
+                // Its messages so far may be older than positions that the cluster has given out.
+                self.ledger.horizon.lost_until = now;
+            } else if before == ClockSync::Synced {
+                self.ledger.horizon.clock_jump = now;
+            }
+        }
+    }
+
+    /// Updates a session, and schedules its follow-up work. `None` if it is closed.
+    pub(crate) fn with_session<T>(
+        &mut self,
+        id: SessionId,
+        change: impl FnOnce(&mut SessionState, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let (sessions, cx) = self.sessions();
+        let (result, follow_up) = sessions.update(id, cx.now_ms, |session| change(session, &cx))?;
+        if let Some(need) = follow_up.need {
+            self.apply(Input::Request(need));
+        }
+        if follow_up.has_new_retry {
+            self.wake();
+        }
+        Some(result)
+    }
+
+    pub(crate) fn sessions(&mut self) -> (&mut Sessions, Context<'_>) {
+        let cx = Context {
+            own: self.own,
+            now: self.now(),
+            now_ms: self.time.ms,
+            epoch: self.clock.epoch,
+            log: &self.log,
+            ledger: &self.ledger,
+            settled: self.rounds.settled(),
+            covered: self.emitters.covered(),
+            emitters: &self.emitters,
+            has_legacy_peer: !self.legacy_peers.is_empty(),
+            keys: self.settings.keys.as_deref().unwrap_or_default(),
+            verdicts: &*self.verdicts,
+        };
+        (&mut self.sessions, cx)
+    }
+}
+
+impl ClockSync {
+    fn note_use(&mut self) {
+        if *self == Self::Unused {
+            *self = Self::Unsynced;
+        }
+    }
+}

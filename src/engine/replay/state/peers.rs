@@ -1,0 +1,129 @@
+//! Keeps the ledger in step with the peers and with their requests (pure).
+
+use super::State;
+use crate::base::hash::HashMap;
+use crate::base::ids::InstanceId;
+use crate::engine::replay::backfill::exchange::Request;
+use crate::engine::replay::backfill::rounds::Input;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::{LogFate, Observation, Record};
+use crate::peers::peer::LinkState;
+use crate::quic::wire::extensions::{Extension, Extensions};
+
+/// A snapshot of a [`Peer`](crate::peers::peer::Peer).
+pub(crate) struct PeerView<'a> {
+    pub(crate) id: InstanceId,
+    /// `None` before its first link.
+    pub(crate) extensions: Option<&'a Extensions>,
+    pub(crate) state: LinkState,
+    /// When its link came up, if it has one.
+    pub(crate) link_ms: Option<u64>,
+    /// Since when broadcasts are queued for it.
+    pub(crate) added_us: u64,
+    /// For a server of 0.2.0 or older: how far its monotonic clock is ahead, once heartbeats have measured that.
+    pub(crate) legacy_clock_us: Option<i64>,
+    pub(crate) observation: Observation,
+}
+
+/// The state of the exchange with a live server.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Contact {
+    /// The versions of its ledger and of its [`Emitters`] that this server has merged.
+    pub(crate) ledger_version: u64,
+    pub(crate) emitters_version: u64,
+    pub(crate) has_requested: bool,
+    /// For a server of 0.3.0 or older: when its last link came up.
+    pub(crate) link_ms: Option<u64>,
+}
+
+impl PeerView<'_> {
+    pub(crate) fn is_linked(&self) -> bool {
+        self.link_ms.is_some()
+    }
+
+    pub(crate) fn knows(&self, extension: Extension) -> bool {
+        self.extensions.is_some_and(|extensions| extensions.has(extension))
+    }
+}
+
+impl State {
+    /// Takes all peers. Call it regularly, and when a link has changed.
+    pub(crate) fn observe_peers(&mut self, peers: &[PeerView<'_>], now: Stamp) {
+        let had_legacy = !self.legacy_peers.is_empty();
+        // A peer that has gone may still be listed beside its successor.
+        let linked: HashMap<_, _> =
+            peers.iter().filter(|peer| peer.is_linked()).map(|peer| (peer.id, peer)).collect();
+        for id in self.ledger.alive().filter(|id| !linked.contains_key(id)).collect::<Vec<_>>() {
+            self.ledger.set_linked(id, false, now);
+        }
+        for peer in linked.values() {
+            self.ledger.set_linked(peer.id, true, now);
+            self.adapt_to_version(peer);
+        }
+        for peer in peers.iter().filter(|peer| peer.extensions.is_some() && peer.state != LinkState::Gone) {
+            self.ledger.observe(peer.id, peer.observation);
+        }
+        self.ledger.expire(now);
+        self.legacy_peers.retain(|id| self.ledger.is_alive(*id));
+        self.contacts.retain(|id, _| self.ledger.is_alive(*id) || linked.contains_key(id));
+        self.fall_back_to_gossip(peers, now);
+        let window_us = u64::try_from(self.settings.resume_window.as_micros()).unwrap_or(u64::MAX);
+        self.ledger.check_unreachable(window_us, now);
+        self.ledger.check_leaving(now);
+        if !had_legacy && !self.legacy_peers.is_empty() {
+            self.apply(Input::Checkpoint);
+        }
+        self.apply(Input::Linked(linked.len()));
+    }
+
+    /// Merges what every request says about its server.
+    pub(crate) fn note_sender(&mut self, from: &PeerView<'_>, request: &Request) {
+        let id = from.id;
+        let now = self.now();
+        self.ledger.set_linked(id, from.is_linked(), now);
+        self.ledger.observe(id, from.observation);
+        self.ledger.note_running(id, request.stamp);
+        self.ledger.describe(id, Some(request.has_replay), None);
+        self.ledger.merge_horizon(id, request.horizon);
+        let is_first = !std::mem::replace(&mut self.contacts.entry(id).or_default().has_requested, true);
+        if request.was_apart && is_first {
+            self.log.whole_after = now;
+        }
+        if request.was_apart && self.was_apart_from(from) && self.ledger.diverge(id, now) {
+            self.report_gap();
+        }
+        self.wake();
+    }
+
+    /// Whether this server was active before it knew of a peer. If both were, each side's clients lack the messages of the other.
+    pub(crate) fn was_apart_from(&self, peer: &PeerView<'_>) -> bool {
+        self.active_since_us.is_some_and(|since_us| since_us < peer.added_us)
+    }
+
+    /// A server has sent its handover notice.
+    pub(crate) fn note_handover(&mut self, id: InstanceId, fate: LogFate, now: Stamp) {
+        if let LogFate::HandedOver { successor, .. } = fate
+            && successor != self.own
+        {
+            self.ledger.merge(Record::with_log(successor), now);
+        }
+        self.ledger.note_handover(id, fate, now);
+    }
+
+    /// An instance that a newer one has replaced still runs. It may have accepted messages that it can no longer send.
+    pub(crate) fn on_displaced(&mut self, id: InstanceId) {
+        let now = self.now();
+        if self.ledger.diverge(id, now) {
+            self.report_gap();
+        }
+    }
+
+    /// This server has another incarnation now. Clients may have tickets of the earlier one.
+    pub(crate) fn renew_origin(&mut self, own: InstanceId) {
+        let now = self.now();
+        let before = std::mem::replace(&mut self.own, own);
+        if before != own {
+            self.ledger.merge(Record::crashed(before, now, self.clock.epoch.as_epoch()), now);
+        }
+    }
+}
