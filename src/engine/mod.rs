@@ -59,8 +59,9 @@ use self::rpc::Rpc;
 pub(crate) use self::rpc::responses::ResponseStream;
 pub use self::rpc::responses::{Missing, MissingReason, TooManyRequests};
 pub(crate) use self::rpc::{CLOSE, OutgoingRequest, Reply, Request, Targets, everyone, servers};
-use crate::base::ids::{NodeId, PeerSlot};
+use crate::base::ids::NodeId;
 use crate::peers::config::LinkConfig;
+use crate::peers::liveness::{EndSignal, Evidence};
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::BroadcastHeader;
 
@@ -196,22 +197,17 @@ impl Engine {
     }
 
     /// Records that a peer's process has ended.
-    pub(crate) fn peer_ended(&self, peer: &Peer) {
-        peer.mark_ended();
+    pub(crate) fn peer_ended(&self, peer: &Peer, signal: EndSignal) {
+        peer.note(Evidence::End(signal));
         #[cfg(feature = "events")]
-        self.replay.peer_ended(peer, None);
+        self.replay.on_peer_ended(peer);
     }
 
     /// A probe has found the port of a peer closed. Call it regularly until the peer has a link again, because that may not prove its end yet.
     pub(crate) fn port_closed(&self, peer: &Arc<Peer>) {
-        if self.router.config.is_emitter || peer.slot == PeerSlot::EMITTER {
-            return self.peer_ended(peer);
-        }
-        let closed_for = crashes::confirm(&self.rpc, peer);
-        if closed_for.is_some() {
-            peer.mark_ended();
-            #[cfg(feature = "events")]
-            self.replay.peer_ended(peer, closed_for);
+        // An emitter gives no verdicts, so it needs no witness.
+        if self.router.config.is_emitter || crashes::confirm(&self.rpc, peer) {
+            self.peer_ended(peer, EndSignal::ClosedPort);
         }
     }
 
@@ -221,7 +217,7 @@ impl Engine {
     pub(crate) fn close_peer(&self, peer: &Arc<Peer>, has_left: bool) -> bool {
         let gap = peer.close();
         if has_left {
-            self.peer_ended(peer);
+            self.peer_ended(peer, EndSignal::Goodbye);
         } else {
             self.router.lost(peer, &gap, None);
         }

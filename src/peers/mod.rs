@@ -11,6 +11,7 @@ mod frame_reader;
 pub(crate) mod handshake;
 pub(crate) mod inbox;
 pub(crate) mod link;
+pub(crate) mod liveness;
 pub(crate) mod outbox;
 pub(crate) mod peer;
 pub(crate) mod reorder;

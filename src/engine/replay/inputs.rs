@@ -2,17 +2,23 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use super::backfill::exchange::Kind;
 use super::backfill::rounds::Input;
-use super::{Replay, instance_of, is_linked};
+use super::{Replay, instance_of};
 use crate::base::ids::{InstanceId, PeerSlot};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 
 impl Replay {
+    /// The [liveness](Peer::liveness) of a peer shows its end. The driver could miss that, because the peer may be retired at once.
+    pub(crate) fn on_peer_ended(&self, peer: &Peer) {
+        if self.is_enabled() {
+            self.lock().on_peer_ended(&self.view(peer));
+        }
+    }
+
     /// Messages from another server or an emitter were lost. Every connected client is notified before it gets a later message.
     pub(crate) fn on_gap(&self, from: &Peer) {
         let mut state = self.lock();
@@ -22,27 +28,6 @@ impl Replay {
         if self.is_enabled() {
             state.report_gap();
         }
-    }
-
-    /// The process of a peer has ended. Without a handover before, that is a crash. If a closed port is the evidence, `closed_for` is the time
-    /// since it was found.
-    pub(crate) fn peer_ended(&self, peer: &Peer, closed_for: Option<Duration>) {
-        if self.is_enabled() {
-            let id = instance_of(peer);
-            self.with_state(|state, now| {
-                state.ledger.set_linked(id, is_linked(peer), now);
-                match closed_for.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)) {
-                    Some(age_us) => state.ledger.port_closed(id, now.minus_us(age_us)),
-                    None => state.ledger.process_ended(id, now),
-                }
-            });
-            self.wake.notify_one();
-        }
-    }
-
-    /// Whether this server or another one has found that a peer has crashed.
-    pub(crate) fn knows_crash(&self, peer: &Peer) -> bool {
-        self.lock().ledger.has_crashed(instance_of(peer))
     }
 
     /// Tells the other servers of a gap in an emitter's messages. It may not reach them before they drain, or before it ends.

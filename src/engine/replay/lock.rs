@@ -12,6 +12,7 @@ use super::state::{Output, Time};
 use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
 use crate::engine::MissingReason;
+use crate::peers::liveness::Evidence;
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 
@@ -57,13 +58,12 @@ impl Replay {
             extensions: peer.extensions(),
             state: peer.state(),
             link_ms: peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms),
+            liveness: peer.liveness(),
             added_us: peer.added_us,
             legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),
             observation: Observation {
                 place: peer.place(),
                 replication_mode: peer.replication_mode.get(),
-                seems_closed: peer.closed_port.lock().is_some()
-                    && peer.is_still_closed.load(Ordering::Relaxed),
                 was_listed: peer.was_in_seeds.load(Ordering::Relaxed),
             },
         }
@@ -77,6 +77,11 @@ impl Locked<'_> {
             Output::Wake => wake.notify_one(),
             Output::Subscribe(room) => router.rooms.subscribe(room, 1),
             Output::Unsubscribe(room) => router.rooms.subscribe(room, -1),
+            Output::ReportCrashes => {
+                for peer in router.peers() {
+                    peer.note(Evidence::CrashReported(self.ledger.has_crashed(instance_of(&peer))));
+                }
+            }
             Output::Mode(mode) => self.publish_mode(mode),
             Output::Lagging(server) => {
                 let Some(peer) = self.replay.linked_peer(server) else { return };

@@ -684,8 +684,8 @@ impl Queues for Pushes<'_> {
         let farthest = add_farthest(replicas(), distance, room, targets);
         // The copy for a stalled server stays in its queue, where a crash of this server would lose it.
         let responsive = match farthest {
-            Some(peer) if peer.is_silent() => {
-                add_farthest(replicas().filter(|peer| !peer.is_silent()), distance, room, targets)
+            Some(peer) if peer.liveness().is_silent() => {
+                add_farthest(replicas().filter(|peer| !peer.liveness().is_silent()), distance, room, targets)
             }
             farthest => farthest,
         };

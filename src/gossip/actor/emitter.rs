@@ -62,7 +62,7 @@ impl Membership {
             let has_changed = lists.len() < before || !new.is_empty();
             lists.extend(new);
             if lists.is_empty() {
-                let crashed = self.peers.servers.values().filter(|it| it.has_crashed(it.peer.incarnation));
+                let crashed = self.peers.servers.values().filter(|it| it.peer.liveness().is_port_closed());
                 crashed.for_each(|entry| entry.peer.set_listed(false));
             } else if has_changed {
                 self.apply_lists(&lists, ctx);
@@ -91,7 +91,7 @@ impl Membership {
         let lists = || self.emitter.lists.iter().filter(|(by, _)| by.is_responsive());
         for entry in self.peers.servers.values() {
             let peer = &entry.peer;
-            if peer.is_silent()
+            if peer.liveness().is_silent()
                 && entry.removed_ms > peer.heard_ms()
                 && let Some(link) = peer.link()
                 && !lists().flat_map(|(_, members)| members).any(|(it, ttl)| ttl.is_none() && names(it, peer))
@@ -151,7 +151,7 @@ impl Membership {
             match listing {
                 Some(Listing { is_live: true, .. }) => peer.set_listed(true),
                 // ICMP errors are rate-limited, so this emitter may be the only process that has found the port closed.
-                _ if entry.has_crashed(peer.incarnation) && !is_needed => peer.set_listed(false),
+                _ if peer.liveness().is_port_closed() && !is_needed => peer.set_listed(false),
                 // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
                 _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}
                 away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),

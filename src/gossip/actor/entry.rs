@@ -2,21 +2,19 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::Addr;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::base::ids::Incarnation;
 use crate::base::tasks;
 use crate::gossip::table::Instance;
 use crate::peers::actor::PeerActor;
 use crate::peers::close::CloseCode;
 use crate::peers::connection::Link;
-use crate::peers::peer::IDLE_HEARTBEAT_MS;
-use crate::peers::peer::Peer;
+use crate::peers::liveness::Evidence;
+use crate::peers::peer::{IDLE_HEARTBEAT_MS, Peer};
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
 
@@ -37,17 +35,13 @@ pub(super) struct Entry {
     pub(super) listing_expires_ms: Option<u64>,
     /// In an emitter: when another server last removed it from its list.
     pub(super) removed_ms: u64,
-    /// Whether replay knows of its crash. Another server may have found that, while this one's probes got no answer.
-    pub(super) is_crash_known: bool,
+    /// See [`weigh_crash_report`](Self::weigh_crash_report). Another server may have found a crash, while this one's probes got no answer.
+    pub(super) trusts_crash_report: bool,
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
     unanswered: Unanswered,
     /// The last [`probe_port`].
     probe: Option<JoinHandle<()>>,
-    /// Whether [`probe_port`] has closed the link.
-    has_crashed: Arc<AtomicBool>,
-    /// Whether a firewall rejects port probes although the server is running.
-    is_firewalled: bool,
 }
 
 /// Counts the ticks in which a packet was expected on a link, but none arrived.
@@ -82,12 +76,10 @@ impl Entry {
             listed_until_ms: None,
             listing_expires_ms: None,
             removed_ms: 0,
-            is_crash_known: false,
+            trusts_crash_report: false,
             has_connected: false,
             unanswered: Unanswered::default(),
             probe: None,
-            has_crashed: Arc::default(),
-            is_firewalled: false,
         }
     }
 
@@ -104,30 +96,29 @@ impl Entry {
         self.peer.link().is_some()
     }
 
-    /// Whether the last link closed because this incarnation's process had terminated.
-    pub(super) fn has_crashed(&self, incarnation: Incarnation) -> bool {
-        self.peer.incarnation == incarnation && self.has_crashed.load(Ordering::Acquire)
+    /// Whether a server that seems dead stays in the member list.
+    pub(super) fn may_return(&self) -> bool {
+        !self.peer.has_ended() && !self.trusts_crash_report
     }
 
-    /// Records that a link is up. If a port probe had reported a crash, that was a false positive, so probing is disabled for this peer.
-    pub(super) fn link_up(&mut self, incarnation: Incarnation) {
-        self.is_crash_known = false;
-        if self.has_crashed(incarnation) {
-            self.has_crashed.store(false, Ordering::Release);
-            self.is_firewalled = true;
-        }
+    /// Trusts a reported crash only in the first half of the resume window. A later report may rest on the end of that window alone, and
+    /// such a server can still have clients.
+    pub(super) fn weigh_crash_report(&mut self, now_ms: u64, window_ms: u64) {
+        let is_timely = self.listing_end_ms(window_ms).saturating_sub(now_ms) > window_ms / 2;
+        self.trusts_crash_report =
+            (self.trusts_crash_report || is_timely) && self.peer.liveness().is_crash_reported();
     }
 
     /// Keeps probing a closed port that has no witness. A successor may open it, and be unable to link to this server.
     pub(super) fn reprobe(&mut self, runtime: &Handle, platform: &Arc<dyn Platform>) {
-        let is_unconfirmed = self.peer.closed_port.lock().is_some() && !self.peer.has_ended();
+        let is_unconfirmed = self.peer.liveness().inquiry().is_some() && !self.peer.has_ended();
         if !is_unconfirmed || self.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
             return;
         }
         let (peer, platform) = (Arc::clone(&self.peer), Arc::clone(platform));
         self.probe = Some(tasks::spawn_on(runtime, async move {
             let is_closed = is_refused(&*platform, peer.advertise, || peer.link().is_some()).await;
-            peer.is_still_closed.store(is_closed, Ordering::Relaxed);
+            peer.note(Evidence::Reprobed { is_closed });
             if is_closed {
                 tokio::time::sleep(REPROBE_PAUSE).await;
             }
@@ -147,20 +138,20 @@ impl Entry {
             self.unanswered.ticks = 0;
             false
         };
-        if !(is_due || is_requested) || self.is_firewalled {
+        if !(is_due || is_requested) || self.peer.liveness().is_firewalled() {
             return;
         }
         let Some(addr) = probed_address(self.peer.advertise, link.remote()) else { return };
-        let (peer, has_crashed) = (Arc::clone(&self.peer), Arc::clone(&self.has_crashed));
+        let peer = Arc::clone(&self.peer);
         let platform = Arc::clone(platform);
         self.probe = Some(tasks::spawn_on(runtime, async move {
             if !is_due {
                 // The link may be healthy, so its messages must not wait.
-                return probe_port(&*platform, addr, &link, &has_crashed).await;
+                return probe_port(&*platform, addr, &link, &peer).await;
             }
             // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
             link.pause(true);
-            probe_port(&*platform, addr, &link, &has_crashed).await;
+            probe_port(&*platform, addr, &link, &peer).await;
             link.pause(false);
             peer.wake.notify_one();
         }));
@@ -177,10 +168,10 @@ fn probed_address(advertised: SocketAddr, mut remote: SocketAddr) -> Option<Sock
 
 /// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout
 /// would detect the crash, which takes seconds.
-async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, has_crashed: &AtomicBool) {
+async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, peer: &Peer) {
     let (_, received) = link.packets();
     if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {
-        has_crashed.store(true, Ordering::Release);
+        peer.note(Evidence::PortClosed);
         link.close(CloseCode::Silent, "nobody listens at the port");
     }
 }

@@ -72,13 +72,15 @@ impl Handler<LinkChange> for Membership {
             Change::Up => self.link_up(instance, ctx),
             Change::Down(Ended { mut error, was_useful, end }) => {
                 let entry = self.peers.servers.get(&instance.id);
-                let has_crashed = entry.is_some_and(|entry| entry.has_crashed(instance.incarnation));
+                let is_port_closed = entry.is_some_and(|it| {
+                    it.peer.incarnation == peer.incarnation && it.peer.liveness().is_port_closed()
+                });
                 self.note_departure(
                     &peer,
                     &instance,
-                    if has_crashed { end.max(ExitKind::Vanished) } else { end },
+                    if is_port_closed { end.max(ExitKind::Vanished) } else { end },
                 );
-                if has_crashed {
+                if is_port_closed {
                     error = LinkError::Lost("the process of the other server has ended".into());
                     end_forwarding(peer, CloseCode::Stale);
                 }
@@ -89,7 +91,7 @@ impl Handler<LinkChange> for Membership {
                     _ => {}
                 }
                 self.router().event(Event::LinkDown { peer: instance.id.clone(), reason: error.to_string() });
-                self.apply(Input::LinkDown { instance, error, was_useful, has_crashed }, ctx);
+                self.apply(Input::LinkDown { instance, error, was_useful, is_port_closed }, ctx);
                 self.follow_lists(ctx);
                 self.dial(ctx);
             }
@@ -135,7 +137,9 @@ impl Membership {
 
     fn link_up(&mut self, instance: Instance, ctx: &mut Context<Self>) {
         let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.identity.id, &instance);
-        self.peers.servers.get_mut(id).into_iter().for_each(|entry| entry.link_up(incarnation));
+        if let Some(entry) = self.peers.servers.get_mut(id) {
+            entry.trusts_crash_report = false;
+        }
         if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
             tracing::debug!(%node, peer = %id, "a new connection replaced the link");
         } else {

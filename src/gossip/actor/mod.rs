@@ -329,7 +329,7 @@ impl Membership {
         let mut members: Vec<_> = live.into_iter().map(|entry| (known(entry), entry.has_connected)).collect();
         members.push((record(&identity.id, identity.incarnation, identity.advertise), true));
         // A server that is merely partitioned or stalled looks dead too.
-        let away = dead.into_iter().filter(|entry| !entry.peer.has_ended() && !entry.is_crash_known);
+        let away = dead.into_iter().filter(|entry| entry.may_return());
         let until_ms = |entry: &Entry| entry.listing_end_ms(self.resume_window_ms());
         self.deps.engine.directory.set(members, away.map(|entry| (known(entry), until_ms(entry))).collect());
         // Emitters get the new list at once, so that their messages reach a new server without delay.

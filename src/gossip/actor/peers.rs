@@ -20,6 +20,7 @@ use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{PeerActor, Retire};
 use crate::peers::close::CloseCode;
+use crate::peers::liveness::{EndSignal, Evidence};
 use crate::peers::peer::{LinkState, Peer, RetiredState};
 
 /// The maximum number of evicted peers remembered. Each crashed pod adds one, and most never return. The oldest is forgotten first.
@@ -95,7 +96,7 @@ impl Peers {
             let peer = Arc::clone(&old.peer);
             if peer.incarnation < instance.incarnation {
                 // Before its queue is closed, so that no flush fails for it.
-                peer.mark_ended();
+                peer.note(Evidence::End(EndSignal::Replacement));
                 if self.engine.router.config.is_emitter {
                     // The new incarnation gets the retained messages.
                     peer.set_listed(false);
@@ -103,7 +104,7 @@ impl Peers {
             }
             self.evict(old);
             if peer.incarnation < instance.incarnation {
-                self.engine.peer_ended(&peer);
+                self.engine.peer_ended(&peer, EndSignal::Replacement);
             }
         }
         let entry = self.start(instance, ctx);

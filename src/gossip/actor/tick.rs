@@ -1,5 +1,6 @@
 //! The periodic work of `Membership`: link checks, gossip polling, seed lookups, dials and queue expiry.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix::{ActorContext, AsyncContext, Context};
@@ -11,8 +12,9 @@ use crate::base::ids::NodeId;
 use crate::engine::servers;
 use crate::gossip::chitchat::Gossip;
 use crate::gossip::readiness::Readiness;
-use crate::gossip::table::{EndSignal, GossipEntry, Input};
+use crate::gossip::table::{GossipEntry, Input};
 use crate::peers::close::CloseCode;
+use crate::peers::liveness::{EndSignal, Evidence};
 use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
 
@@ -51,7 +53,7 @@ impl Membership {
         // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
             let is_silent = entry.peer.is_quiet(now_ms, SILENT_MS);
-            entry.peer.set_silent(is_silent);
+            entry.peer.note(Evidence::Silence(is_silent));
             silent.push(Input::Silent(entry.instance(), is_silent));
             let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
@@ -205,27 +207,26 @@ impl Membership {
             if self.deps.identity.domain.is_some() {
                 entry.reprobe(&self.deps.runtime, &self.deps.platform);
             }
-            let peer = &entry.peer;
+            let peer = &Arc::clone(&entry.peer);
             if !entry.is_linked() {
+                let before = (peer.has_ended(), entry.may_return());
+                let is_port_closed = peer.liveness().is_port_closed();
                 let back_ms = peer.heard_ms() + RECONNECT_MS;
-                if entry.has_crashed(peer.incarnation) && now_ms >= back_ms {
+                if is_port_closed && now_ms >= back_ms {
                     peer.ended(back_ms);
                 }
-                let had_ended = peer.has_ended();
-                match self.servers.end_of(&entry.instance()) {
-                    Some(EndSignal::Goodbye) => self.deps.engine.peer_ended(peer),
-                    None if !entry.has_crashed(peer.incarnation) => {}
-                    Some(EndSignal::ClosedPort) | None => self.deps.engine.port_closed(peer),
+                // The member table outlives a peer, and also has the goodbyes that gossip has passed on.
+                match self
+                    .servers
+                    .end_of(&entry.instance())
+                    .or(is_port_closed.then_some(EndSignal::ClosedPort))
+                {
+                    Some(EndSignal::ClosedPort) => self.deps.engine.port_closed(peer),
+                    Some(signal) => self.deps.engine.peer_ended(peer, signal),
+                    None => {}
                 }
-                has_new_end |= peer.has_ended() != had_ended;
-                #[cfg(feature = "events")]
-                if !peer.has_ended() {
-                    // A later finding may rest on the end of the resume window alone, and such a server can still have clients.
-                    let is_timely = entry.is_crash_known
-                        || entry.listing_end_ms(window_ms).saturating_sub(now_ms) > window_ms / 2;
-                    let is_known = is_timely && self.deps.engine.replay.knows_crash(peer);
-                    has_new_end |= std::mem::replace(&mut entry.is_crash_known, is_known) != is_known;
-                }
+                entry.weigh_crash_report(now_ms, window_ms);
+                has_new_end |= (peer.has_ended(), entry.may_return()) != before;
                 // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported
                 // immediately.
                 let is_displaced = *self.deps.engine.is_displaced.borrow();

@@ -8,6 +8,7 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Facts;
 use crate::gossip::member::{Member, MembersConfig};
 use crate::peers::close::CloseCode;
+use crate::peers::liveness::EndSignal;
 use crate::peers::peer::LinkState;
 
 /// Gossip reaches every server within this time.
@@ -33,14 +34,6 @@ pub(super) enum Detector {
     Alive,
     /// It reported the server alive before, but no longer does.
     Gone,
-}
-
-/// What shows that a server has terminated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum EndSignal {
-    /// A probe has found its port closed.
-    ClosedPort,
-    Goodbye,
 }
 
 /// The state of an id's newest incarnation, and the member that is listed under the id.

@@ -17,7 +17,6 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 pub(crate) use self::conflict::LocalNode;
-pub(crate) use self::entry::EndSignal;
 use self::entry::{Detector, LinkSignal, MemberEntry};
 pub(crate) use self::listing::Listing;
 pub(crate) use self::unlinked::{Absence, Unlinked};
@@ -28,6 +27,7 @@ use crate::gossip::member::{Conflict, Member, MembersConfig};
 use crate::gossip::table::dialer::Dialer;
 use crate::peers::LinkError;
 use crate::peers::close::CloseCode;
+use crate::peers::liveness::EndSignal;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::MemberRecord;
 
@@ -51,8 +51,8 @@ pub(crate) enum Input {
     LocalIncarnation { newest: Option<Incarnation>, links_ms: Vec<u64> },
     /// A link has come up.
     LinkUp(Instance),
-    /// A link has closed. If the server has left or crashed, it is dead immediately, regardless of gossip.
-    LinkDown { instance: Instance, error: LinkError, was_useful: bool, has_crashed: bool },
+    /// A link has closed. If the server has left or its port is closed, it is dead immediately, regardless of gossip.
+    LinkDown { instance: Instance, error: LinkError, was_useful: bool, is_port_closed: bool },
     /// The last link of a retired peer has ended.
     Retired(Instance),
     /// Only time has passed.
@@ -226,12 +226,12 @@ impl MemberTable {
                 self.settle(now.ms);
             }
             Input::LinkUp(instance) => self.link_up(&instance, now.ms),
-            Input::LinkDown { instance, error, was_useful, has_crashed } => {
+            Input::LinkDown { instance, error, was_useful, is_port_closed } => {
                 self.dialer.link_down(instance.addr, was_useful, now.ms);
-                if has_crashed || self.known(&instance).is_some_and(|server| server.leaving) {
+                if is_port_closed || self.known(&instance).is_some_and(|server| server.leaving) {
                     self.dialer.server_ended(instance.addr);
                 }
-                let mut end = has_crashed.then_some(EndSignal::ClosedPort);
+                let mut end = is_port_closed.then_some(EndSignal::ClosedPort);
                 if error == LinkError::Left {
                     end = Some(EndSignal::Goodbye);
                     self.dialer.left(instance.addr);

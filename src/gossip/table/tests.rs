@@ -50,7 +50,7 @@ fn gossip(view: Vec<GossipEntry>) -> Input {
 fn link_down(instance: Instance, end: Option<EndSignal>) -> Input {
     let error =
         if end == Some(EndSignal::Goodbye) { LinkError::Left } else { LinkError::Lost(String::new()) };
-    Input::LinkDown { instance, error, was_useful: true, has_crashed: end == Some(EndSignal::ClosedPort) }
+    Input::LinkDown { instance, error, was_useful: true, is_port_closed: end == Some(EndSignal::ClosedPort) }
 }
 
 /// The events that an input causes, as text.

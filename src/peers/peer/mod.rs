@@ -20,6 +20,7 @@ use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::connection::{DropCounter, Link};
 use crate::peers::inbox::Inbox;
+use crate::peers::liveness::{Evidence, Liveness};
 use crate::peers::outbox::{Gap, Next, Outbox};
 use crate::peers::reorder::ReorderBuffer;
 use crate::quic::endpoint::MAX_FORWARDED;
@@ -62,12 +63,8 @@ pub(crate) struct Peer {
     is_listed: AtomicBool,
     /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
     pub(crate) is_second_copy: AtomicBool,
-    /// Whether its process is known to have ended.
-    has_ended: AtomicBool,
-    /// Set from a probe that has found its port closed until its next link.
-    pub(crate) closed_port: Mutex<Option<ClosedPort>>,
-    /// Whether the latest probe since then has found it closed too.
-    pub(crate) is_still_closed: AtomicBool,
+    /// No other lock is taken while this one is held.
+    liveness: Mutex<Liveness>,
     /// Whether another server has found its port closed, so that this one has to probe it too.
     wants_probe: AtomicBool,
     /// The last frame that a successful flush of this server has covered.
@@ -84,7 +81,6 @@ pub(crate) struct Peer {
     heard_ms: AtomicU64,
     /// Until when an emitter counts as sending a backlog, on the same clock.
     pub(crate) burst_until_ms: AtomicU64,
-    is_silent: AtomicBool,
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
     pub(crate) difference_us: AtomicI64,
     /// The connection that forwards client requests whose sessions are on the peer. It is dialled on the first request.
@@ -120,16 +116,6 @@ impl RetiredState {
         }
         self.outbox.miss(messages, 0)
     }
-}
-
-/// The search for a witness of a crash.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ClosedPort {
-    pub(crate) since_ms: u64,
-    /// The number of questions so far, and whether some are in flight.
-    pub(crate) asked: usize,
-    pub(crate) is_asking: bool,
-    pub(crate) is_witnessed: bool,
 }
 
 /// The result of [`Peer::take`], apart from the frames.
@@ -175,9 +161,7 @@ impl Peer {
             was_in_seeds: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),
-            has_ended: AtomicBool::new(false),
-            closed_port: Mutex::default(),
-            is_still_closed: AtomicBool::new(false),
+            liveness: Mutex::default(),
             wants_probe: AtomicBool::new(false),
             flushed_until: AtomicU64::new(0),
             is_asked_to_flush: AtomicBool::new(false),
@@ -186,7 +170,6 @@ impl Peer {
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
             burst_until_ms: AtomicU64::new(0),
-            is_silent: AtomicBool::new(false),
             difference_us: AtomicI64::new(i64::MAX),
             for_forwarding: Arc::default(),
             forwarding_permits: Arc::new(Semaphore::new(MAX_FORWARDED as usize)),
@@ -385,27 +368,22 @@ impl Peer {
             && (silent_ms >= quiet_ms + IDLE_HEARTBEAT_MS || self.depth().2.is_some_and(has_waited))
     }
 
-    /// Whether membership has found the peer [quiet](Self::is_quiet) at its last tick.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.is_silent.load(Ordering::Relaxed)
+    pub(crate) fn liveness(&self) -> Liveness {
+        *self.liveness.lock()
     }
 
-    pub(crate) fn set_silent(&self, is_silent: bool) {
-        self.is_silent.store(is_silent, Ordering::Relaxed);
+    pub(crate) fn note(&self, evidence: Evidence) {
+        self.liveness.lock().note(evidence);
     }
 
-    /// Whether the peer has a link, and is not silent.
+    /// See [`Liveness::is_responsive`].
     pub(crate) fn is_responsive(&self) -> bool {
-        self.state().is_linked() && !self.is_silent()
+        self.liveness().is_responsive()
     }
 
-    /// Records that the peer has drained or crashed. A new link revokes that.
-    pub(crate) fn mark_ended(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-    }
-
+    /// See [`Liveness::end`].
     pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed)
+        self.liveness().end().is_some()
     }
 
     pub(crate) fn request_probe(&self) {
@@ -509,6 +487,7 @@ impl Peer {
         let gap = {
             let mut outbox = self.outbox.lock();
             self.state.store(LinkState::Gone as u8, Ordering::Release);
+            self.note(Evidence::LinkDown);
             outbox.clear()
         };
         self.changed.notify_waiters();
@@ -575,8 +554,6 @@ impl Peer {
         // Fails after the first link. All links to one incarnation have the same extensions.
         let _ = self.extensions.set(extensions.clone());
         self.is_forwarding_ended.store(false, Ordering::Relaxed);
-        self.has_ended.store(false, Ordering::Relaxed);
-        *self.closed_port.lock() = None;
         let mut outbox = self.outbox.lock();
         if self.lacks(Extension::LongHeaders) {
             // Long frames may have been queued before the extensions were known.
@@ -585,6 +562,7 @@ impl Peer {
         // The peer's hello has just arrived, so the link is not silent.
         self.mark_heard(link.since_ms);
         if self.state() != LinkState::Gone {
+            self.note(Evidence::LinkUp);
             self.state.store(LinkState::Syncing as u8, Ordering::Release);
         }
         self.link.store(Some(link));
@@ -599,6 +577,7 @@ impl Peer {
             if self.state() != LinkState::Gone {
                 self.state.store(LinkState::Down as u8, Ordering::Release);
             }
+            self.note(Evidence::LinkDown);
             self.link.store(None);
         }
         self.changed.notify_waiters();

@@ -35,8 +35,6 @@ pub(crate) struct Site {
 pub(crate) struct Observation {
     pub(crate) place: Place,
     pub(crate) replication_mode: ReplicationMode,
-    /// Whether its port is closed, with or without a witness.
-    pub(crate) seems_closed: bool,
     /// Whether the seeds have ever listed its address.
     pub(crate) was_listed: bool,
 }
@@ -113,8 +111,7 @@ impl Ledger {
 
     pub(crate) fn observe(&mut self, id: InstanceId, observation: Observation) {
         let Some(instance) = self.instances.get_mut(&id) else { return };
-        let Observation { place, replication_mode, seems_closed, was_listed } = observation;
-        instance.seems_closed = seems_closed;
+        let Observation { place, replication_mode, was_listed } = observation;
         if let Some(site) = &mut instance.site {
             site.was_listed |= was_listed;
         }
@@ -166,7 +163,8 @@ impl Ledger {
     pub(crate) fn update_mode(&mut self, lookup: Option<Lookup>, now: Stamp) -> ReplicationMode {
         let Some(own) = self.own else { return self.replication_mode };
         self.write_off(|instance| {
-            instance.seems_closed || lookup.is_some_and(|it| instance.was_dropped_by(it))
+            instance.liveness.inquiry().is_some_and(|it| it.is_still_closed)
+                || lookup.is_some_and(|it| instance.was_dropped_by(it))
         });
         let is_cross_domain_neighbour =
             |it: &Instance| it.is_in(own) && it.site.is_some_and(|site| site.is_cross_domain);
@@ -246,7 +244,10 @@ impl Ledger {
             return false;
         };
         let is_silent_elsewhere = |other: &Instance| {
-            other.may_run() && !other.is_linked && !other.has_certainly_ended && !other.is_in(place)
+            other.may_run()
+                && !other.is_linked
+                && !other.liveness.has_certainly_ended()
+                && !other.is_in(place)
         };
         let is_third = |other: &Instance| other.is_linked && !other.is_in(own) && !other.is_in(place);
         !instance.is_linked
@@ -297,12 +298,7 @@ mod tests {
 
     fn observation(server: u8, domain: u64) -> Observation {
         let place = Place { ip: [10, 0, 0, server].into(), domain: Some(DomainId(domain)) };
-        Observation {
-            place,
-            replication_mode: ReplicationMode::CrossDomain,
-            seems_closed: false,
-            was_listed: false,
-        }
+        Observation { place, replication_mode: ReplicationMode::CrossDomain, was_listed: false }
     }
 
     /// This server is in domain 0, and servers 1, 2 and so on are in these.

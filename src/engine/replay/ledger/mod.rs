@@ -26,6 +26,7 @@ use crate::base::domain::{Place, ReplicationMode};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::router::Replica;
+use crate::peers::liveness::{EndSignal, Evidence, Liveness};
 
 /// The maximum number of instances. Above it, the oldest ends are forgotten, and clients with a position from these servers get the verdict
 /// [`Lost`](super::Incomplete::Lost).
@@ -82,12 +83,11 @@ struct Instance {
     has_announced_handover: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
+    /// Whether the ledger has applied the start of a link, and not yet its end.
     is_linked: bool,
     first_link: Option<Stamp>,
-    /// Whether it has said goodbye here, or a newer process has its id. Other evidence of a crash can be a firewall's.
-    has_certainly_ended: bool,
-    /// Whether its port has proven to be closed since its last link.
-    has_closed_port: bool,
+    /// As last read from its peer, which the ledger outlives.
+    liveness: Liveness,
     /// The latest stamp at which it is known to have run.
     ran_until: Stamp,
     /// While it has no link here: the servers that have one, by their latest responses.
@@ -102,8 +102,6 @@ struct Instance {
     single_copy_until: Stamp,
     host: Option<Host>,
     site: Option<Site>,
-    /// See [`Observation`].
-    seems_closed: bool,
     backup: Option<Backup>,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
@@ -233,7 +231,7 @@ impl Ledger {
 
     fn link(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
-        (instance.has_closed_port, instance.has_certainly_ended) = (false, false);
+        instance.liveness.note(Evidence::LinkUp);
         instance.ran_until = instance.ran_until.max(now);
         instance.reached_by = Vec::new();
         instance.cross_domain_reporters = Vec::new();
@@ -250,23 +248,20 @@ impl Ledger {
         }
     }
 
-    /// Notes that the process of an instance has ended. [`expire`](Self::expire) makes that a crash, unless a handover is reported.
-    pub(crate) fn process_ended(&mut self, id: InstanceId, now: Stamp) {
-        self.instances.entry(id).and_modify(|instance| instance.has_certainly_ended = true);
-        self.await_handover_notice(id, now);
-    }
-
-    /// The same for a port that was found closed at a stamp. That counts once, because a firewall can imitate it.
-    pub(crate) fn port_closed(&mut self, id: InstanceId, at: Stamp) {
-        if self.instances.get_mut(&id).is_some_and(|it| !std::mem::replace(&mut it.has_closed_port, true)) {
-            self.await_handover_notice(id, at);
-        }
-    }
-
-    fn await_handover_notice(&mut self, id: InstanceId, gone: Stamp) {
-        if let Some(instance) =
-            self.instances.get_mut(&id).filter(|it| it.may_run() && it.crashed_from.is_none())
-        {
+    /// Reads the evidence of an instance's peer. An end begins the wait for a handover notice, after which [`expire`](Self::expire) counts a
+    /// crash. `now_ms` is on the clock of that evidence.
+    pub(crate) fn read_liveness(&mut self, id: InstanceId, liveness: Liveness, now: Stamp, now_ms: u64) {
+        let Some(instance) = self.instances.get_mut(&id) else { return };
+        let before = std::mem::replace(&mut instance.liveness, liveness);
+        let gone = match liveness.end() {
+            Some(EndSignal::Goodbye | EndSignal::Replacement) => now,
+            // It counts only once, because another server may since have shown that it was a firewall's.
+            Some(EndSignal::ClosedPort) if before.end().is_none() => {
+                now.minus_us(liveness.inquiry().map_or(0, |it| now_ms.saturating_sub(it.since_ms) * 1000))
+            }
+            Some(EndSignal::ClosedPort) | None => return,
+        };
+        if instance.may_run() && instance.crashed_from.is_none() {
             instance.crashed_from = Some(gone.plus_us(HANDOVER_NOTICE_US));
             instance.gone = gone;
         }
@@ -606,11 +601,8 @@ impl Ledger {
     /// A server that never had a link to the instance follows one that counts both as crashed, as it would have if that response had been
     /// its first. It has no evidence of its own, such as a newer process with the same id.
     fn may_be_firewalled(&self, id: InstanceId) -> bool {
-        let Some(instance @ Instance { host: Some(_), ran_until, has_certainly_ended: false, .. }) =
-            self.instances.get(&id)
-        else {
-            return false;
-        };
+        let is_uncertain = |it: &&Instance| it.host.is_some() && !it.liveness.has_certainly_ended();
+        let Some(instance) = self.instances.get(&id).filter(is_uncertain) else { return false };
         self.instances.values().any(|other| {
             let is_elsewhere = other.host.is_some() && !instance.fails_with(other);
             let is_decided = instance.first_link.is_none()
@@ -618,7 +610,7 @@ impl Ledger {
             is_elsewhere
                 && !is_decided
                 && matches!(other.status, Status::Ended(LogFate::Crashed, _))
-                && other.gone > *ran_until
+                && other.gone > instance.ran_until
         })
     }
 

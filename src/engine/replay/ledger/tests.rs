@@ -1,8 +1,15 @@
 use super::*;
+use crate::peers::liveness::tests::after;
 
 const A: InstanceId = InstanceId([1; 6]);
 const B: InstanceId = InstanceId([2; 6]);
 const C: InstanceId = InstanceId([3; 6]);
+
+impl Ledger {
+    fn signal(&mut self, id: InstanceId, signal: EndSignal, now: Stamp) {
+        self.read_liveness(id, after(&[Evidence::End(signal)]), now, 0);
+    }
+}
 
 fn ledger() -> Ledger {
     let mut ledger = Ledger::default();
@@ -82,8 +89,8 @@ fn a_restarted_worker_learns_the_host_from_the_others() {
         }
         let mut new = Ledger::default();
         old.records(0).for_each(|record| new.merge(record, Stamp(12)));
-        new.process_ended(A, Stamp(13));
-        new.process_ended(B, Stamp(13));
+        new.signal(A, EndSignal::Replacement, Stamp(13));
+        new.signal(B, EndSignal::Replacement, Stamp(13));
         new.expire(Stamp(13 + HANDOVER_NOTICE_US));
         assert_eq!((new.alive().count(), new.horizon.lost_until.0), (1, 0));
     }
@@ -131,7 +138,7 @@ fn a_missed_handover_notice_is_no_crash_if_another_server_received_it() {
     let mut ledger = ledger();
     for id in [A, B] {
         ledger.set_linked(id, false, Stamp(10));
-        ledger.process_ended(id, Stamp(10));
+        ledger.signal(id, EndSignal::Replacement, Stamp(10));
     }
     ledger.expire(Stamp(20));
     assert!(ledger.has_unlinked() && ledger.alive().count() == 3);
@@ -158,11 +165,11 @@ fn an_end_counts_from_its_detection_even_on_a_server_that_learns_of_it_later() {
     let (mut old, mut new) = (ledger(), Ledger::default());
     old.records(0).for_each(|record| new.merge(record, Stamp(5)));
     old.set_linked(A, false, Stamp(10));
-    old.process_ended(A, Stamp(11));
+    old.signal(A, EndSignal::Replacement, Stamp(11));
     old.expire(Stamp(11 + HANDOVER_NOTICE_US));
     old.records(0).for_each(|record| new.merge(record, Stamp(2 * HANDOVER_NOTICE_US)));
     // Its successor links.
-    new.process_ended(A, Stamp(2 * HANDOVER_NOTICE_US));
+    new.signal(A, EndSignal::Replacement, Stamp(2 * HANDOVER_NOTICE_US));
     assert!(new.records(0).any(|record| record.id == A && record.gone.0 == 11));
     for mut ledger in [old, new] {
         ledger.set_linked(B, true, Stamp(2 * HANDOVER_NOTICE_US));
@@ -196,7 +203,7 @@ fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
 fn a_new_server_whose_clock_lags_still_waits_for_a_missed_handover_notice() {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(10));
-    ledger.process_ended(A, Stamp(10));
+    ledger.signal(A, EndSignal::Replacement, Stamp(10));
     ledger.clock_jumped(Stamp(5 * HANDOVER_NOTICE_US));
     ledger.expire(Stamp(5 * HANDOVER_NOTICE_US));
     assert!(ledger.is_alive(A));
@@ -363,13 +370,13 @@ fn of_two_hosts_that_close_their_ports_together_one_counts_as_silent_until_its_r
     let mut ledger = placed([(1, 0), (2, 0), (3, 0)]);
     for id in [A, B] {
         ledger.set_linked(id, false, Stamp(10));
-        ledger.port_closed(id, Stamp(10));
+        ledger.signal(id, EndSignal::ClosedPort, Stamp(10));
     }
     ledger.expire(Stamp(10 + HANDOVER_NOTICE_US));
     let [silent] = ledger.alive().filter(|id| *id != C).collect::<Vec<_>>()[..] else {
         panic!("one of the two")
     };
-    ledger.process_ended(silent, Stamp(20 + HANDOVER_NOTICE_US));
+    ledger.signal(silent, EndSignal::Replacement, Stamp(20 + HANDOVER_NOTICE_US));
     ledger.expire(Stamp(20 + HANDOVER_NOTICE_US));
     assert!(!ledger.is_alive(silent));
 }

@@ -38,6 +38,8 @@ pub(crate) struct State {
     pub(crate) settings: Settings,
     pub(crate) time: Time,
     outputs: Vec<Output>,
+    /// The version of the ledger when the outputs were last taken.
+    reported_version: u64,
     /// The server's counters of verdicts.
     verdicts: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
     /// This instance.
@@ -95,6 +97,8 @@ pub(crate) enum Output {
     /// Have the messages of a room routed here, although it may have no member.
     Subscribe(RoomKey),
     Unsubscribe(RoomKey),
+    /// Tell each peer's [`Liveness`](crate::peers::liveness::Liveness) whether the ledger counts it as crashed.
+    ReportCrashes,
     /// Tell flushes, the status and the other servers of this server's new mode.
     Mode(ReplicationMode),
     /// Warn that rounds have given up on a server whose link is up.
@@ -124,6 +128,9 @@ impl State {
     }
 
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
+        if std::mem::replace(&mut self.reported_version, self.ledger.version) != self.ledger.version {
+            self.output(Output::ReportCrashes);
+        }
         std::mem::take(&mut self.outputs)
     }
 

@@ -1,12 +1,13 @@
 //! Keeps the ledger in step with the peers and with their requests (pure).
 
-use super::State;
+use super::{Output, State};
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::backfill::exchange::Request;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{LogFate, Observation, Record};
+use crate::peers::liveness::Liveness;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::{Extension, Extensions};
 
@@ -16,6 +17,7 @@ pub(crate) struct PeerView<'a> {
     /// `None` before its first link.
     pub(crate) extensions: Option<&'a Extensions>,
     pub(crate) state: LinkState,
+    pub(crate) liveness: Liveness,
     /// When its link came up, if it has one.
     pub(crate) link_ms: Option<u64>,
     /// Since when broadcasts are queued for it.
@@ -62,6 +64,7 @@ impl State {
         }
         for peer in peers.iter().filter(|peer| peer.extensions.is_some() && peer.state != LinkState::Gone) {
             self.ledger.observe(peer.id, peer.observation);
+            self.ledger.read_liveness(peer.id, peer.liveness, now, self.time.ms);
         }
         self.ledger.expire(now);
         self.legacy_peers.retain(|id| self.ledger.is_alive(*id));
@@ -74,6 +77,15 @@ impl State {
             self.apply(Input::Checkpoint);
         }
         self.apply(Input::Linked(linked.len()));
+        // For the peers that are newer than their record.
+        self.output(Output::ReportCrashes);
+    }
+
+    pub(crate) fn on_peer_ended(&mut self, peer: &PeerView<'_>) {
+        let now = self.now();
+        self.ledger.set_linked(peer.id, peer.is_linked(), now);
+        self.ledger.read_liveness(peer.id, peer.liveness, now, self.time.ms);
+        self.wake();
     }
 
     /// Merges what every request says about its server.

@@ -1,8 +1,6 @@
-//! Confirms a crash after a port probe has found a server's port closed: asks the witnesses that [`evidence`] needs, and serves as one.
+//! Confirms a crash after a port probe has found a server's port closed: asks the witnesses that [`judge`] needs, and serves as one.
 //!
 //! Invariant: each suspect has at most one question in flight.
-
-mod evidence;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +8,12 @@ use std::time::Duration;
 use smallvec::smallvec;
 use tokio::time::timeout;
 
-use self::evidence::{Finding, Server, State};
 use super::rpc::{OutgoingRequest, Reply, Rpc, Targets, everyone, servers};
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
-use crate::peers::peer::{ClosedPort, Peer};
+use crate::peers::liveness::Evidence;
+use crate::peers::liveness::witnesses::{Finding, Server, State, judge};
+use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body};
 
@@ -30,26 +29,24 @@ pub(super) fn register(rpc: &Arc<Rpc>) {
     rpc.handlers.on_internal(REQUEST, rpc, |rpc, _, _, payload, reply| serve(&rpc, payload, reply));
 }
 
-/// The time since a server's port was found closed, if that proves its crash. Call it regularly until the server has a link again.
-pub(super) fn confirm(rpc: &Arc<Rpc>, suspect: &Arc<Peer>) -> Option<Duration> {
+/// Whether a server's closed port proves its crash. Call it regularly until the server has a link again.
+pub(super) fn confirm(rpc: &Arc<Rpc>, suspect: &Arc<Peer>) -> bool {
     let router = &rpc.router;
-    let now_ms = router.clock.now_ms();
-    let port =
-        *suspect.closed_port.lock().get_or_insert(ClosedPort { since_ms: now_ms, ..ClosedPort::default() });
-    let closed_for = Duration::from_millis(now_ms.saturating_sub(port.since_ms));
+    suspect.note(Evidence::Inquiry { now_ms: router.clock.now_ms() });
     if suspect.has_ended() {
-        return Some(closed_for);
+        return true;
     }
+    let Some(inquiry) = suspect.liveness().inquiry() else { return false };
     let mut others = router.peers();
     others.retain(|other| !Arc::ptr_eq(other, suspect));
     let servers: Vec<_> = others.iter().map(|other| describe(other)).collect();
-    match evidence::judge(router.place(), &describe(suspect), &servers, port.is_witnessed) {
-        Finding::Crashed => Some(closed_for),
-        Finding::Open { ask } if ask.is_empty() || port.is_asking => None,
+    match judge(router.place(), &describe(suspect), &servers, inquiry.is_witnessed) {
+        Finding::Crashed => true,
+        Finding::Open { ask } if ask.is_empty() || inquiry.is_asking => false,
         Finding::Open { ask } => {
-            let next = ask.iter().cycle().skip(port.asked % ask.len()).take(MAX_WITNESSES.min(ask.len()));
-            question(rpc, suspect, port, &next.map(|index| &others[*index]).collect::<Vec<_>>());
-            None
+            let next = ask.iter().cycle().skip(inquiry.asked % ask.len()).take(MAX_WITNESSES.min(ask.len()));
+            question(rpc, suspect, inquiry.since_ms, &next.map(|index| &others[*index]).collect::<Vec<_>>());
+            false
         }
     }
 }
@@ -61,11 +58,11 @@ fn describe(peer: &Peer) -> Server {
         (true, true) if peer.knows(Extension::Witness) => State::Witness,
         (true, true) => State::TooOld,
     };
-    let closed_ms = peer.closed_port.lock().map(|port| port.since_ms);
+    let closed_ms = peer.liveness().inquiry().map(|inquiry| inquiry.since_ms);
     Server { place: peer.place(), state, heard_ms: peer.heard_ms(), closed_ms }
 }
 
-fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, port: ClosedPort, witnesses: &[&Arc<Peer>]) {
+fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, since_ms: u64, witnesses: &[&Arc<Peer>]) {
     let Ok(payload) = encode_body(&InstanceId::new(&suspect.id, suspect.incarnation)) else { return };
     let ns = servers();
     let ask = |witness: &&Arc<Peer>| {
@@ -77,17 +74,7 @@ fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, port: ClosedPort, witnesses: &[
     };
     let requests: Vec<_> = witnesses.iter().filter_map(ask).collect();
     let suspect = Arc::clone(suspect);
-    // A new link ends the suspicion, and an answer from before it must not count for the next one.
-    let update = move |change: ClosedPort| {
-        suspect
-            .closed_port
-            .lock()
-            .iter_mut()
-            .filter(|it| it.since_ms == port.since_ms)
-            .for_each(|it| *it = change);
-    };
-    let port = ClosedPort { asked: port.asked + witnesses.len(), ..port };
-    update(ClosedPort { is_asking: true, ..port });
+    suspect.note(Evidence::Asked { count: witnesses.len() });
     tasks::spawn(async move {
         for mut request in requests {
             if request
@@ -95,10 +82,10 @@ fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, port: ClosedPort, witnesses: &[
                 .await
                 .is_some_and(|(_, has_no_link)| has_no_link)
             {
-                return update(ClosedPort { is_witnessed: true, ..port });
+                return suspect.note(Evidence::Answered { since_ms, is_witnessed: true });
             }
         }
-        update(port);
+        suspect.note(Evidence::Answered { since_ms, is_witnessed: false });
     });
 }
 

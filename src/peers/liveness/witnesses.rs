@@ -7,16 +7,16 @@ use crate::base::domain::Place;
 
 /// A server as this one sees it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Server {
-    pub(super) place: Place,
-    pub(super) state: State,
+pub(crate) struct Server {
+    pub(crate) place: Place,
+    pub(crate) state: State,
     /// When it was last heard, and when its port was found closed.
-    pub(super) heard_ms: u64,
-    pub(super) closed_ms: Option<u64>,
+    pub(crate) heard_ms: u64,
+    pub(crate) closed_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(crate) enum State {
     /// It responds, and can be asked.
     Witness,
     /// It responds, but is too old to be asked.
@@ -26,7 +26,7 @@ pub(super) enum State {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Finding {
+pub(crate) enum Finding {
     Crashed,
     /// The suspect counts as silent. These servers may settle the question.
     Open {
@@ -35,7 +35,7 @@ pub(super) enum Finding {
 }
 
 /// `is_witnessed` is whether a server that was asked has had no link to the suspect.
-pub(super) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnessed: bool) -> Finding {
+pub(crate) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnessed: bool) -> Finding {
     if suspect.place.ip == own.ip || suspect.place.ip.is_loopback() {
         return Finding::Crashed;
     }

@@ -1,0 +1,191 @@
+//! The evidence about whether another process is running (pure). `docs/design/liveness.md` has the state diagram.
+//!
+//! It holds facts, and no timeouts. Membership, flushes, emitters and the replay ledger read a copy, and each applies its own threshold.
+//!
+//! Invariant: every change goes through [`Liveness::note`]. A new link refutes all of this server's evidence of an end.
+
+pub(crate) mod witnesses;
+
+/// What this server knows of one process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Liveness {
+    is_linked: bool,
+    is_silent: bool,
+    is_port_closed: bool,
+    inquiry: Option<Inquiry>,
+    end: Option<EndSignal>,
+    is_firewalled: bool,
+    is_crash_reported: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Evidence {
+    LinkUp,
+    LinkDown,
+    /// Whether its link has been [quiet](super::peer::Peer::is_quiet) for longer than usual.
+    Silence(bool),
+    /// A probe has found the port of its link closed. A firewall that rejects packets gives the same answer.
+    PortClosed,
+    /// The search for a witness begins, unless it has begun. The probe may be that of an earlier peer for the same process.
+    Inquiry {
+        now_ms: u64,
+    },
+    /// Witnesses were asked.
+    Asked {
+        count: usize,
+    },
+    /// The questions of the inquiry that began at `since_ms` have ended.
+    Answered {
+        since_ms: u64,
+        is_witnessed: bool,
+    },
+    /// The result of a further probe during the inquiry.
+    Reprobed {
+        is_closed: bool,
+    },
+    /// Its end is established. For a closed port, [`witnesses::judge`] decides that.
+    End(EndSignal),
+    /// Whether the replay ledger counts it as crashed. The ledger also inherits the findings of other servers.
+    CrashReported(bool),
+}
+
+/// What shows that a process has ended. A firewall can imitate only the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EndSignal {
+    ClosedPort,
+    /// It has closed its link with [`CloseCode::Left`](super::close::CloseCode::Left).
+    Goodbye,
+    /// A newer process has its server id.
+    Replacement,
+}
+
+/// The search for a witness of a closed port.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Inquiry {
+    pub(crate) since_ms: u64,
+    /// The number of questions so far, and whether some are in flight.
+    pub(crate) asked: usize,
+    pub(crate) is_asking: bool,
+    /// Whether a witness has had no link to the process either.
+    pub(crate) is_witnessed: bool,
+    /// Whether the latest further probe has found the port closed too.
+    pub(crate) is_still_closed: bool,
+}
+
+impl Liveness {
+    pub(crate) fn note(&mut self, evidence: Evidence) {
+        match (evidence, &mut self.inquiry) {
+            (Evidence::LinkUp, _) => {
+                self.is_linked = true;
+                self.is_firewalled |= std::mem::take(&mut self.is_port_closed);
+                self.inquiry = None;
+                self.end = None;
+            }
+            (Evidence::LinkDown, _) => self.is_linked = false,
+            (Evidence::Silence(is_silent), _) => self.is_silent = is_silent,
+            (Evidence::PortClosed, _) => self.is_port_closed = true,
+            (Evidence::End(signal), _) => self.end = self.end.max(Some(signal)),
+            (Evidence::CrashReported(is_reported), _) => self.is_crash_reported = is_reported,
+            (Evidence::Inquiry { now_ms }, None) => {
+                self.inquiry = Some(Inquiry { since_ms: now_ms, ..Inquiry::default() });
+            }
+            (Evidence::Asked { count }, Some(inquiry)) => {
+                inquiry.asked += count;
+                inquiry.is_asking = true;
+            }
+            (Evidence::Answered { since_ms, is_witnessed }, Some(inquiry))
+                if since_ms == inquiry.since_ms =>
+            {
+                inquiry.is_asking = false;
+                inquiry.is_witnessed |= is_witnessed;
+            }
+            (Evidence::Reprobed { is_closed }, Some(inquiry)) => inquiry.is_still_closed = is_closed,
+            (Evidence::Inquiry { .. }, Some(_)) => {}
+            // A link has ended their inquiry.
+            (Evidence::Asked { .. } | Evidence::Answered { .. } | Evidence::Reprobed { .. }, _) => {}
+        }
+    }
+
+    /// Whether it has a link that is not silent.
+    pub(crate) fn is_responsive(self) -> bool {
+        self.is_linked && !self.is_silent
+    }
+
+    /// A silent process stays so when its link ends.
+    pub(crate) fn is_silent(self) -> bool {
+        self.is_silent
+    }
+
+    /// Whether a probe has ended its last link. That suffices for routing and for an emitter, but not for flushes and replay.
+    pub(crate) fn is_port_closed(self) -> bool {
+        self.is_port_closed
+    }
+
+    pub(crate) fn inquiry(self) -> Option<Inquiry> {
+        self.inquiry
+    }
+
+    /// The strongest signal, if its end is established.
+    pub(crate) fn end(self) -> Option<EndSignal> {
+        self.end
+    }
+
+    /// Whether it has ended in a way that no firewall can imitate.
+    pub(crate) fn has_certainly_ended(self) -> bool {
+        self.end > Some(EndSignal::ClosedPort)
+    }
+
+    /// Whether it has linked again after its port was found closed. Probes then prove nothing.
+    pub(crate) fn is_firewalled(self) -> bool {
+        self.is_firewalled
+    }
+
+    pub(crate) fn is_crash_reported(self) -> bool {
+        self.is_crash_reported
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::Evidence::*;
+    use super::{EndSignal, Evidence, Liveness};
+
+    const SUSPECTED: [Evidence; 5] =
+        [LinkUp, PortClosed, LinkDown, Inquiry { now_ms: 1 }, Asked { count: 2 }];
+
+    pub(crate) fn after(evidence: &[Evidence]) -> Liveness {
+        let mut liveness = Liveness::default();
+        evidence.iter().for_each(|it| liveness.note(*it));
+        liveness
+    }
+
+    #[test]
+    fn neither_silence_nor_a_closed_port_nor_a_report_is_an_end() {
+        assert!(after(&[LinkUp]).is_responsive());
+        for evidence in [&[LinkUp, Silence(true)][..], &SUSPECTED, &[CrashReported(true)]] {
+            assert!(!after(evidence).is_responsive() && after(evidence).end().is_none(), "{evidence:?}");
+        }
+    }
+
+    #[test]
+    fn a_link_refutes_a_closed_port_and_shows_a_firewall() {
+        let relinked = after(&[&SUSPECTED[..], &[End(EndSignal::ClosedPort), LinkUp]].concat());
+        assert_eq!(relinked, Liveness { is_firewalled: true, ..after(&[LinkUp]) });
+        assert!(!after(&[LinkUp, LinkDown, LinkUp]).is_firewalled());
+    }
+
+    #[test]
+    fn an_answer_counts_only_for_its_own_inquiry() {
+        let rest = [Inquiry { now_ms: 2 }, Answered { since_ms: 1, is_witnessed: true }];
+        for (between, is_witnessed) in [(&[][..], true), (&[LinkUp, LinkDown], false)] {
+            let inquiry = after(&[&SUSPECTED, between, &rest].concat()).inquiry().unwrap();
+            assert_eq!((inquiry.is_witnessed, inquiry.is_asking), (is_witnessed, false));
+        }
+    }
+
+    #[test]
+    fn a_closed_port_does_not_weaken_a_goodbye() {
+        let ends = [End(EndSignal::Goodbye), End(EndSignal::ClosedPort)];
+        assert!(after(&ends).has_certainly_ended() && !after(&ends[1..]).has_certainly_ended());
+    }
+}
