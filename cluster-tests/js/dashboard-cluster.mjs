@@ -239,12 +239,14 @@ async function onlyRecentTroubleIsRed(page) {
   const report = {
     ...cluster(IDS, { n1: { outcomes }, n2: ended, n3: ended }),
     incidents,
+    incomplete_causes: [{ message: MARKUP, time_unix_ms: serverTime }],
     outcomes,
     ownLinks: { n2: { lost_sent: 10 } },
   };
   await serve(page, [{ ...report, healthy: false, problems: [problem("crashed", ["n2"], "n2 crashed")] }]);
   await banner(page, "bad", "1 server crashed");
   await shows(page, "#incidents .bad", "n2 crashed");
+  await shows(page, "#incidents .warn", `Replays can be incomplete: ${MARKUP}`);
   await shows(page, "#members [data-row=n2] .state.bad", "crashed");
   await shows(page, "#members [data-row=n3] .state.neutral", "ended");
   await shows(page, "#links [data-row=n2]", /closed.*10 \/ 0/);

@@ -115,6 +115,7 @@ nav:
       - Architecture: docs/architecture.md
       - Design:
           - docs/design/membership.md
+          - docs/design/liveness.md
           - docs/design/links.md
           - docs/design/client-writes.md
           - docs/design/forwarding.md

@@ -109,6 +109,12 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
             cluster.incidents.iter().map(|it| format!("{:>5} s ago: {}", age(it.time_unix_ms), it.message)),
         );
     }
+    if !cluster.incomplete_causes.is_empty() {
+        lines.extend([String::new(), "replays can be incomplete because:".to_owned()]);
+        for cause in &cluster.incomplete_causes {
+            lines.push(format!("{:>5} s ago: {}", age(cause.time_unix_ms), cause.message));
+        }
+    }
     lines.extend([
         String::new(),
         format!("the cluster is {}", if cluster.healthy { "healthy" } else { "not healthy:" }),

@@ -38,7 +38,8 @@ pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedRepor
 use crate::base::tasks;
 use crate::node::Node;
 pub use crate::node::survey::{
-    BrokenLink, ClusterReport, DomainReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
+    BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem, ServerMetrics,
+    ServerReport,
 };
 
 const HTML: &str = include_str!("page/page.html");

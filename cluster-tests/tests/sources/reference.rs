@@ -148,11 +148,23 @@ fn the_member_states_are_those_of_the_code() {
 }
 
 #[test]
+fn the_causes_of_incomplete_replays_are_those_of_the_ledger() {
+    let page = read("docs/monitoring.md");
+    let rows = rows(&page, &["cause", "meaning"]);
+    let documented = rows.iter().flat_map(|row| spans(&row["cause"])).map(|kind| kind.to_string());
+    let source = read("src/engine/replay/ledger/cause.rs");
+    let mut kinds = Vec::from_iter(source.split("=> (\"").skip(1).map(|it| identifier(it).to_string()));
+    kinds.dedup();
+    assert_same("causes", documented, kinds);
+}
+
+#[test]
 fn the_json_fields_are_those_of_the_reports() {
     let cluster = [
         ("top level", "ClusterReport"),
         ("problems[]", "Problem"),
         ("incidents[]", "Incident"),
+        ("incomplete_causes[]", "IncompleteCause"),
         ("outcomes", "Outcomes"),
         ("servers[]", "ServerReport"),
         ("servers[].metrics", "ServerMetrics"),

@@ -66,8 +66,13 @@ impl LogicalClock {
 
     /// The current stamp. Every later [`next`](Self::next) is greater.
     pub(crate) fn now(&mut self, now_us: u64) -> Stamp {
-        self.last = self.last.max(self.epoch.plus_us(now_us));
+        self.last = self.peek(now_us);
         self.last
+    }
+
+    /// The current stamp, which the next message may have too.
+    pub(crate) fn peek(&self, now_us: u64) -> Stamp {
+        self.last.max(self.epoch.plus_us(now_us))
     }
 
     /// The stamp of a new message.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::backfill::exchange::Kind;
 use super::backfill::rounds::Input;
+use super::ledger::Cause;
 use super::{Replay, instance_of};
 use crate::base::ids::{InstanceId, PeerSlot};
 use crate::engine::router::Replica;
@@ -23,7 +24,9 @@ impl Replay {
     pub(crate) fn on_gap(&self, from: &Peer) {
         let mut state = self.lock();
         if from.slot == PeerSlot::EMITTER {
-            state.note_emitter_gap();
+            state.note_emitter_gap(instance_of(from));
+        } else {
+            state.record_now(Cause::LinkGap, &[instance_of(from)]);
         }
         if self.is_enabled() {
             state.report_gap();

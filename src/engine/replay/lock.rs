@@ -6,11 +6,13 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 
 use super::clock::Stamp;
-use super::ledger::Observation;
+use super::ledger::{Doubt, Observation};
+use super::log::offset::origin_name;
 use super::state::peers::PeerView;
 use super::state::{Output, Time};
 use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
+use crate::base::ids::InstanceId;
 use crate::engine::MissingReason;
 use crate::peers::liveness::Evidence;
 use crate::peers::peer::Peer;
@@ -55,6 +57,7 @@ impl Replay {
         let routes = &self.router.rooms.routes;
         PeerView {
             id: instance_of(peer),
+            name: &peer.id,
             extensions: peer.extensions(),
             state: peer.state(),
             link_ms: peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms),
@@ -83,6 +86,9 @@ impl Locked<'_> {
                 }
             }
             Output::Mode(mode) => self.publish_mode(mode),
+            Output::Explain { doubt, age_us, is_warning } => {
+                self.log_doubt(&doubt, age_us / 1000, is_warning)
+            }
             Output::Lagging(server) => {
                 let Some(peer) = self.replay.linked_peer(server) else { return };
                 tracing::warn!(
@@ -93,6 +99,39 @@ impl Locked<'_> {
                 );
             }
         }
+    }
+
+    fn log_doubt(&self, doubt: &Doubt, until_ms_ago: u64, is_warning: bool) {
+        let router = &self.replay.router;
+        if !self.replay.is_enabled() || router.config.is_emitter {
+            return;
+        }
+        let (cause, message) = doubt.cause.describe();
+        let ids = if doubt.servers.is_empty() { &[self.own][..] } else { &doubt.servers };
+        let servers: Vec<_> = ids.iter().map(|id| self.name(*id)).collect();
+        let now_ms = router.clock.uptime_ms();
+        if !router.counters.causes.lock().add(cause, message, &servers, until_ms_ago, now_ms) {
+            return;
+        }
+        let servers = servers.join(",");
+        if is_warning {
+            tracing::warn!(node = %router.id, %cause, %servers, until_ms_ago, "replays can be incomplete: {message}");
+        } else {
+            tracing::info!(node = %router.id, %cause, %servers, until_ms_ago, "replays can be incomplete: {message}");
+        }
+    }
+
+    /// The server id for either origin of an instance. An instance that only other ledgers have named has none here.
+    fn name(&self, origin: InstanceId) -> String {
+        let Replay { router, directory, .. } = self.replay;
+        let ids = origin.origins();
+        let own = ids.contains(&self.own).then_some(&router.id);
+        if let Some(name) = own.or_else(|| ids.iter().find_map(|id| self.ledger.name(*id))) {
+            return name.to_string();
+        }
+        let peer =
+            router.peers().into_iter().chain(directory.emitters()).find(|it| ids.contains(&instance_of(it)));
+        peer.map_or_else(|| format!("#{}", origin_name(origin)), |peer| peer.id.to_string())
     }
 
     fn publish_mode(&self, mode: ReplicationMode) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::causes::RecentCauses;
 use super::peer_losses::PeerLosses;
 use super::rejections::Rejections;
 use super::samples::{Sample, Samples};
@@ -94,6 +95,7 @@ pub(crate) struct Counters {
     pub(crate) lost_log: LostLog,
     pub(crate) peer_losses: Mutex<PeerLosses>,
     pub(crate) rejections: Mutex<Rejections>,
+    pub(crate) causes: Mutex<RecentCauses>,
 }
 
 impl Counters {

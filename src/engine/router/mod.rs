@@ -3,6 +3,7 @@
 //! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_capacity`]. Above the
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
+pub(crate) mod causes;
 pub(crate) mod counters;
 mod peer_losses;
 pub(crate) mod rejections;

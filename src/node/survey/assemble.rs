@@ -7,7 +7,7 @@ use super::domains::{Placement, group_by_domain};
 use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
-use super::{incidents, problems};
+use super::{causes, incidents, problems};
 use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::member::Facts;
 use crate::gossip::table::Absence;
@@ -169,6 +169,10 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
         problems,
         servers,
         incidents: incidents::list(&departures, &responses.by_server, now_ms),
+        incomplete_causes: causes::list(
+            &responses.by_server.iter().map(|(id, it)| (&**id, &*it.summary.incomplete_causes)).collect(),
+            now_ms,
+        ),
         outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
         domains,
         notes: note.into_iter().collect(),

@@ -4,6 +4,7 @@
 //! without a direct link is queried through a relay that has a link to it.
 
 mod assemble;
+mod causes;
 mod domains;
 mod evidence;
 mod exchange;
@@ -28,7 +29,8 @@ pub(crate) use self::domains::{Placement, group_by_domain};
 use self::evidence::Response;
 use self::exchange::Exchange;
 pub use self::report::{
-    BrokenLink, ClusterReport, DomainReport, Incident, Outcomes, Problem, ServerMetrics, ServerReport,
+    BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem, ServerMetrics,
+    ServerReport,
 };
 use self::summary::{Phase, Summary};
 use super::Node;

@@ -144,6 +144,7 @@ fn summary() -> Summary {
         failure_domain: None,
         is_fenced: false,
         seed_error: None,
+        incomplete_causes: Vec::new(),
     }
 }
 

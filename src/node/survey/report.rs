@@ -25,6 +25,9 @@ pub struct ClusterReport {
     /// What happened to servers in the last 10 minutes, the newest first.
     #[serde(default)]
     pub incidents: Vec<Incident>,
+    /// Why replays could be incomplete in the last 10 minutes, the newest first.
+    #[serde(default)]
+    pub incomplete_causes: Vec<IncompleteCause>,
     /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it.
     #[serde(default)]
     pub outcomes: Outcomes,
@@ -58,6 +61,24 @@ pub struct Incident {
     pub message: String,
     /// When it happened, in milliseconds since the Unix epoch.
     pub time_unix_ms: u64,
+}
+
+/// An event after which clients with replay can get the verdict `lost` or `unkept`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IncompleteCause {
+    /// For example `second_end` or `silent`. `docs/monitoring.md` lists all kinds.
+    pub kind: String,
+    /// The servers or emitters involved. One that the reporting server has never met appears as `#` and a hash.
+    pub servers: Vec<String>,
+    /// The servers that have noticed the event, sorted.
+    pub reported_by: Vec<String>,
+    /// A one-sentence description.
+    pub message: String,
+    /// When it was last noticed, in milliseconds since the Unix epoch.
+    pub time_unix_ms: u64,
+    /// Only messages up to this time can be missing.
+    pub until_unix_ms: u64,
 }
 
 /// What became of messages since a server's start. Times are in milliseconds since the Unix epoch.

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::ServerMetrics;
 use crate::base::event::MemberState;
+use crate::engine::router::causes::RecentCause;
 use crate::engine::router::counters::REPLAY_VERDICTS;
 use crate::engine::router::rejections::Rejection;
 use crate::gossip::actor::{Absences, ListUnlinked, Stage, own_facts};
@@ -68,6 +69,9 @@ pub(super) struct Summary {
     /// Why its seeds cannot lead to the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) seed_error: Option<String>,
+    // Servers of 0.6.0 do not send this field.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) incomplete_causes: Vec<RecentCause>,
 }
 
 /// Details of the losses in [`ServerMetrics`], and what clients were told.
@@ -206,6 +210,7 @@ impl Node {
             current.map(|series| series.map(|it| (it.frames, uptime_ms.saturating_sub(it.first_ms))));
         let Absences { unlinked, departures, seed_error } = absent.unwrap_or_default();
         let refusals = router.counters.rejections.lock().newest(uptime_ms, REMEMBERED_MS);
+        let incomplete_causes = router.counters.causes.lock().newest(uptime_ms, REMEMBERED_MS);
         let facts = own_facts(self.engine());
         Summary {
             address: self.advertise_addr(),
@@ -229,6 +234,7 @@ impl Node {
             failure_domain: router.config.domain.as_ref().map(|domain| domain.as_str().to_owned()),
             is_fenced: router.is_fenced(),
             seed_error,
+            incomplete_causes,
         }
     }
 

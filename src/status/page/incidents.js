@@ -1,24 +1,29 @@
-// Crashes, restarts and refusals, and the age up to which trouble is highlighted.
+// Crashes, restarts, refusals and the causes of incomplete replays, and the age up to which trouble is highlighted.
 
 // As long as `/cluster` reports a crash as a problem.
 const RECENT_MS = 60_000;
 // Different servers observe a crash and the restart that follows it, so their times can be out of order by this much.
 const INCIDENT_SKEW_MS = 1000;
 /** @type {Record<string, Grade | undefined>} */
-const INCIDENT_GRADES = { crashed: "bad", stopped: "warn", refused: "warn" };
+const INCIDENT_GRADES = { crashed: "bad", stopped: "warn", refused: "warn", incomplete: "warn" };
 
 /**
  * Updates the items in place, so that selected text stays selected.
  * @param {Topology} topology
  */
-function showIncidents({ incidents, now }) {
+function showIncidents({ incidents, causes, now }) {
   const list = $("incidents");
   /**
    * Refusals and the restarts of a rollout must not push a crash out of sight.
-   * @param {Incident} incident
+   * @param {Pick<Incident, "kind">} incident
    */
   const rank = ({ kind }) => (kind === "crashed" ? 0 : kind === "restarted" ? 2 : 1);
-  const sorted = [...incidents].sort((a, b) => rank(a) - rank(b));
+  const explanations = causes.map(({ message, time_unix_ms }) => ({
+    kind: "incomplete",
+    message: `Replays can be incomplete: ${message}`,
+    time_unix_ms,
+  }));
+  const sorted = [...incidents, ...explanations].sort((a, b) => rank(a) - rank(b));
   while (list.children.length > sorted.length) list.lastElementChild?.remove();
   while (list.children.length < sorted.length)
     list.append(

@@ -7,7 +7,7 @@
  * @returns {Topology}
  */
 function topologyOf(report, status, now) {
-  const { problems, incidents = [], outcomes, notes = [] } = report;
+  const { problems, incidents = [], incomplete_causes: causes = [], outcomes, notes = [] } = report;
   const domains = domainsOf(report);
   const newest = versionsOf(report.servers)[0]?.[0];
   // Behind a load balancer, the two reports can come from different sides of a split.
@@ -62,7 +62,7 @@ function topologyOf(report, status, now) {
       to.cutFrom.push(from.id);
     }
   });
-  return { servers, links, incidents, outcomes, notes, now };
+  return { servers, links, incidents, causes, outcomes, notes, now };
 }
 
 /**

@@ -9,6 +9,7 @@ interface ClusterReport {
   servers: ServerReport[];
   /** Behind a load balancer, the report can come from an older server, which sends neither this nor the following fields. */
   incidents?: Incident[];
+  incomplete_causes?: IncompleteCause[];
   outcomes?: Outcomes;
   domains?: DomainReport[];
   notes?: string[];
@@ -21,6 +22,11 @@ interface DomainReport {
 
 /** A cluster report, or the part of one that `/status` can replace. */
 type View = Pick<ClusterReport, "node" | "servers"> & Partial<ClusterReport>;
+
+interface IncompleteCause {
+  message: string;
+  time_unix_ms: number;
+}
 
 interface Incident {
   kind: string;
@@ -152,6 +158,7 @@ interface Side {
 /** The whole cluster as the page shows it. */
 interface Topology extends Side {
   incidents: Incident[];
+  causes: IncompleteCause[];
   notes: string[];
   outcomes?: Outcomes;
   /** On the clock of the reporting server. */

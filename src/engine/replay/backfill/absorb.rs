@@ -9,6 +9,7 @@ use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::State;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::{Continuity, Summary};
 use crate::engine::replay::log::offset::Offset;
@@ -49,14 +50,19 @@ impl State {
     }
 
     /// Repairs the holes that the summaries of another server reveal.
-    pub(super) fn compare_emitters(&mut self, summaries: &[Summary], has_peers: impl FnOnce() -> bool) {
+    pub(super) fn compare_emitters(
+        &mut self,
+        from: InstanceId,
+        summaries: &[Summary],
+        has_peers: impl FnOnce() -> bool,
+    ) {
         let now = self.now();
         let holes =
             summaries.iter().filter(|it| self.emitters.learn(it)).map(|it| it.newest.origin).collect();
         self.repair(holes, has_peers);
         let refuted = summaries.iter().filter(|it| self.emitters.is_refuted_by(it));
         if let Some(oldest) = refuted.map(|summary| summary.first_arrival).min() {
-            self.revoke_coverage(oldest, now);
+            self.revoke_coverage(from, oldest, now);
         }
     }
 
@@ -86,8 +92,8 @@ impl State {
 
     /// The positions of clients have passed emitter messages from `oldest` on, which a separate cluster had accepted. Connected clients get
     /// them now, unless they may have expired.
-    fn revoke_coverage(&mut self, oldest: Stamp, now: Stamp) {
-        self.ledger.horizon.lost_until = now;
+    fn revoke_coverage(&mut self, from: InstanceId, oldest: Stamp, now: Stamp) {
+        self.ledger.record(Cause::SplitEmitter, &[from], now);
         if now.us_since(oldest) > self.retention_us() / 2 {
             self.report_gap();
         }

@@ -12,12 +12,12 @@ use super::Query;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Backup, Host, LogFate, Record, Sighting, Site};
+use crate::engine::replay::ledger::{Backup, Horizon, Host, LogFate, Record, Sighting, Site};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::replication::replicas::MessageRange;
-use crate::engine::replay::session::verdict::{Horizon, Loss};
+use crate::engine::replay::session::verdict::Loss;
 use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, servers};
 use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, encode_body};
@@ -158,7 +158,7 @@ impl Replay {
     pub(in crate::engine::replay) fn request(&self, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
         let request = self.with_state(|state, stamp| Request {
             stamp,
-            horizon: state.ledger.horizon,
+            horizon: state.ledger.horizon(),
             has_replay: self.is_enabled(),
             was_apart: state.was_apart_from(&self.view(peer)),
             knows_emitters: !state.emitters.is_empty(),

@@ -153,13 +153,13 @@ impl Replay {
             self.wait_for_bursts(id, &response.emitters).await;
             self.fetch_journals(peer, &response.emitters).await?;
             let mut state = self.lock();
-            state.compare_emitters(&response.emitters, has_peers);
+            state.compare_emitters(id, &response.emitters, has_peers);
             state.contacts.entry(id).or_default().emitters_version = version;
             fetched.covers_emitters = true;
         } else {
             let mut state = self.lock();
             let summaries = state.summarize(&response.messages);
-            state.compare_emitters(&summaries, has_peers);
+            state.compare_emitters(id, &summaries, has_peers);
         }
         self.absorb(response.messages, Selection::Rooms(id)).await;
         Some(())

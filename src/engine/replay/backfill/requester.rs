@@ -8,7 +8,7 @@ use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::State;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Host, Ledger, Record, Sighting};
+use crate::engine::replay::ledger::{Cause, Host, Ledger, Record, Sighting};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::log::offset::Offset;
@@ -119,7 +119,7 @@ impl State {
         sightings: Vec<Sighting>,
         mut records: Vec<Record>,
     ) {
-        self.observe(status.stamp);
+        self.observe(from, status.stamp);
         let now = self.now();
         self.ledger.merge_horizon(from, status.horizon);
         self.ledger.describe(from, Some(status.has_replay), Some(status.epoch));
@@ -142,8 +142,10 @@ impl State {
             self.ledger.merge_from(from, record, now);
         }
         // That server issues positions that omit the messages of a running server.
-        if status.lost.iter().any(|id| *id == self.own || self.ledger.is_linked(*id)) {
-            self.ledger.horizon.lost_until = now;
+        if let Some(running) =
+            status.lost.into_iter().find(|id| *id == self.own || self.ledger.is_linked(*id))
+        {
+            self.ledger.record(Cause::Disputed, &[from, running], now);
         }
     }
 }

@@ -35,7 +35,7 @@ impl State {
         let status = Status {
             stamp: now,
             watermark: clock.watermark(now),
-            horizon: ledger.horizon,
+            horizon: ledger.horizon(),
             has_replay,
             epoch: clock.epoch.as_epoch(),
             version: ledger.version,

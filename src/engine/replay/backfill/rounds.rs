@@ -100,8 +100,8 @@ pub(crate) struct Rounds {
     servers: u64,
     /// Counts [`Input::RefetchEmitters`].
     refetches: u64,
-    /// The causes that complete rounds have dealt with.
-    repaired: Causes,
+    /// The repairs that complete rounds have made.
+    repaired: Repairs,
     /// The watermark of the last complete round.
     settled: Stamp,
 }
@@ -117,7 +117,7 @@ struct LastRound {
 
 /// Counts the events after which connected clients may lack messages.
 #[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Causes {
+struct Repairs {
     crashes: u64,
     unseen_ends: u64,
     refetches: u64,
@@ -132,7 +132,7 @@ struct Round {
     covers_emitters: bool,
     losses: RoomMap<Vec<Loss>>,
     is_checkpoint: bool,
-    causes: Causes,
+    repairs: Repairs,
     /// When the sessions last got a report, and the number of servers that it waited for.
     reported: Option<(u64, usize)>,
 }
@@ -198,7 +198,7 @@ impl Rounds {
         let Self { last, servers, .. } = self;
         // Servers learn of new and ended servers through rounds, and only a round detects an unresponsive one.
         let has_single_copies =
-            now.ledger.horizon.single_copy_until > last.single_copy_until && now.ledger.has_replica();
+            now.ledger.horizon().single_copy_until > last.single_copy_until && now.ledger.has_replica();
         let change_ms =
             (now.ledger.version != last.version || has_single_copies).then(|| last.began_ms + 10 * servers);
         let due_ms =
@@ -211,7 +211,8 @@ impl Rounds {
         // After a server has ended, clients need a later position to survive a crash.
         let is_outdated = |stamp| {
             (ledger.safe_position() > stamp && ledger.has_replica())
-                || ledger.horizon.lost_until.max(ledger.horizon.unkept_until).max(ledger.missed_until) > stamp
+                || ledger.horizon().lost_until.max(ledger.horizon().unkept_until).max(ledger.missed_until())
+                    > stamp
         };
         match self.checkpoint {
             _ if !has_sessions => u64::MAX,
@@ -272,12 +273,12 @@ impl Rounds {
             id,
             began_ms: now.ms,
             version: now.ledger.version,
-            single_copy_until: now.ledger.horizon.single_copy_until,
+            single_copy_until: now.ledger.horizon().single_copy_until,
         };
         let mut responders: Vec<InstanceId> = now.ledger.alive().collect();
         responders.sort_unstable();
         let responders = Arc::<[InstanceId]>::from(responders);
-        let causes = Causes {
+        let repairs = Repairs {
             crashes: now.ledger.crashes,
             unseen_ends: now.ledger.unseen_ends,
             refetches: self.refetches,
@@ -290,11 +291,11 @@ impl Rounds {
             covers_emitters: true,
             losses: RoomMap::default(),
             is_checkpoint,
-            causes,
+            repairs,
             reported: None,
         };
         self.open.insert(id, round);
-        let refetch = if causes.refetches > self.repaired.refetches {
+        let refetch = if repairs.refetches > self.repaired.refetches {
             Refetch::Emitters
         } else if self.is_repairing(now.ledger) {
             Refetch::Newest
@@ -308,7 +309,7 @@ impl Rounds {
         let end = RoundEnd {
             lacks_response: !round.outstanding.is_empty(),
             has_newcomer: round.newcomers(now.ledger).next().is_some(),
-            has_unfetched_end: round.causes.lacks_end_in(now.ledger),
+            has_unfetched_end: round.repairs.lacks_end_in(now.ledger),
             omits_server: now.ledger.unreachable().next().is_some(),
             is_fenced: now.ledger.is_fenced(),
             has_unreported_gap: now.has_unreported_gap,
@@ -330,7 +331,7 @@ impl Rounds {
                 covered = round.covers_emitters.then_some(round.watermark);
             }
         }
-        self.repaired = self.repaired.max(round.causes);
+        self.repaired = self.repaired.max(round.repairs);
         let RoundEnd { omits_server, is_fenced, .. } = end;
         let progress = Progress {
             losses: round.losses,
@@ -343,7 +344,7 @@ impl Rounds {
     }
 }
 
-impl Causes {
+impl Repairs {
     /// Whether a server has ended since, whose last messages may have reached only others.
     fn lacks_end_in(self, ledger: &Ledger) -> bool {
         ledger.crashes > self.crashes || ledger.unseen_ends > self.unseen_ends
@@ -387,6 +388,7 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::replay::ledger::Cause;
 
     const A: InstanceId = InstanceId([1; 6]);
     const B: InstanceId = InstanceId([2; 6]);
@@ -506,7 +508,7 @@ mod tests {
     fn no_position_passes_a_gap_before_it_is_reported() {
         let mut server = Server::linked_to(&[A]);
         server.has_unreported_gap = true;
-        server.ledger.horizon.lost_until = Stamp(1);
+        server.ledger.record(Cause::Stall, &[], Stamp(1));
         server.respond(A, 700);
         assert!(matches!(server.handle(Input::Tick, 2)[..], [Output::Complete { .. }]));
         assert_eq!(server.rounds.settled(), Stamp::ZERO);

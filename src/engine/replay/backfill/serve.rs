@@ -9,6 +9,7 @@ use crate::base::domain::ReplicationMode;
 use crate::base::ids::PeerSlot;
 use crate::engine::Reply;
 use crate::engine::replay::Replay;
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::session::verdict::Incomplete;
 use crate::engine::replay::{instance_of, is_linked};
 use crate::engine::router::Replica;
@@ -28,7 +29,7 @@ impl Replay {
         let mut state = self.lock();
         let has_replay = self.is_enabled();
         if from.slot != PeerSlot::EMITTER {
-            state.observe(request.stamp);
+            state.observe(instance_of(from), request.stamp);
             self.activate(&mut state);
             if has_replay {
                 state.note_sender(&self.view(from), &request);
@@ -92,6 +93,7 @@ impl Replay {
                 let has_link =
                     self.directory.emitters().iter().any(|it| instance_of(it) == emitter && is_linked(it));
                 if has_replay && !has_link {
+                    state.record_now(Cause::LinkGap, &[emitter]);
                     state.report_gap();
                 }
                 return;

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, Ledger, LogFate, Status};
+use super::{Cause, Instance, Ledger, LogFate, Status};
 use crate::base::domain::{DomainId, Place, ReplicationMode};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
@@ -187,8 +187,7 @@ impl Ledger {
             (true, false) => ReplicationMode::Fenced,
         };
         if self.is_fenced() != was_fenced {
-            self.missed_until = now;
-            self.horizon.lost_until = now;
+            self.record(Cause::Fenced, &[], now);
         }
         self.replication_mode
     }
@@ -316,7 +315,7 @@ mod tests {
     fn end(ledger: &mut Ledger, server: u8, end: LogFate, at: u64) -> u64 {
         ledger.report(id(server), (end, Stamp(at)), Stamp(at));
         ledger.set_linked(id(server), false, Stamp(at));
-        ledger.horizon.lost_until.0
+        ledger.horizon().lost_until.0
     }
 
     fn cut_off(mut ledger: Ledger, servers: &[u8]) -> Ledger {
@@ -387,7 +386,7 @@ mod tests {
             ledger.update_mode(None, Stamp(30));
             ledger.update_mode(Some(Lookup { began: Stamp(lookup), is_exhaustive: true }), Stamp(40));
             assert_eq!(
-                (ledger.is_fenced(), ledger.missed_until.0),
+                (ledger.is_fenced(), ledger.missed_until().0),
                 (is_fenced, if is_fenced { 30 } else { 40 })
             );
         }

@@ -10,21 +10,25 @@
 //! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`sightings`] decides when
 //! a silent server counts as ended.
 
+mod cause;
 mod domains;
+mod horizon;
 mod sightings;
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::cause::{Cause, Scope};
 use self::domains::DomainEnds;
 pub(crate) use self::domains::{Backup, Lookup, Observation, Site};
+use self::horizon::Horizons;
+pub(crate) use self::horizon::{Doubt, Horizon};
 pub(crate) use self::sightings::Sighting;
 use super::clock::Stamp;
-use super::session::verdict::Horizon;
 use crate::base::domain::{Place, ReplicationMode};
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::InstanceId;
+use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::router::Replica;
 use crate::peers::liveness::{EndSignal, Evidence, Liveness};
 
@@ -72,6 +76,8 @@ pub(crate) struct Host {
 
 #[derive(Debug, Default)]
 struct Instance {
+    /// Its server id, if it has had a peer here.
+    name: Option<NodeId>,
     status: Status,
     /// A reported end, and when it was detected. It takes effect when the link has closed, because frames may still arrive until then.
     reported: Option<(LogFate, Stamp)>,
@@ -166,10 +172,7 @@ impl Record {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     instances: HashMap<InstanceId, Instance>,
-    pub(crate) horizon: Horizon,
-    /// The horizon of connected clients: up to this stamp, messages may have bypassed this server that no log can supply. Servers do not
-    /// share it. One silent host does not move it, because its flushed messages have a copy elsewhere.
-    pub(crate) missed_until: Stamp,
+    horizons: Horizons,
     /// Counts the changes.
     pub(crate) version: u64,
     /// Counts the ends after which messages of the instance may be missing on some servers.
@@ -223,7 +226,10 @@ impl Ledger {
                 // After a handover, a late handshake can still succeed, but carries no messages.
                 Status::Alive | Status::Ended(LogFate::HandedOver { .. }, _) => {}
                 Status::Ended(LogFate::Crashed, _) | Status::Lost(_) => self.revive(id, now),
-                Status::Unreachable(_) => (instance.status, self.missed_until) = (Status::Alive, now),
+                Status::Unreachable(_) => {
+                    instance.status = Status::Alive;
+                    self.record(Cause::BrokenLink, &[id], now);
+                }
             }
         }
         self.settle(id, now);
@@ -244,7 +250,9 @@ impl Ledger {
         if instance.first_link.is_none() {
             instance.first_link = Some(now);
             // It may not have known this server, and then its link reports no gap.
-            self.missed_until = if was_passed { now } else { self.missed_until };
+            if was_passed {
+                self.record(Cause::Omitted, &[id], now);
+            }
         }
     }
 
@@ -306,18 +314,18 @@ impl Ledger {
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
     /// process took its id. Returns whether this is new information.
-    pub(crate) fn diverge(&mut self, id: InstanceId, now: Stamp) -> bool {
+    pub(crate) fn diverge(&mut self, id: InstanceId, cause: Cause, now: Stamp) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
         let is_new = !instance.has_announced_handover && !std::mem::replace(&mut instance.has_diverged, true);
         if is_new {
-            self.horizon.lost_until = now;
+            self.record(cause, &[id], now);
         }
         is_new
     }
 
     /// Merges the horizon that an instance has sent.
     pub(crate) fn merge_horizon(&mut self, from: InstanceId, horizon: Horizon) {
-        self.horizon.merge(horizon);
+        self.horizons.merge(from, horizon);
         self.last_single_copy = self.last_single_copy.max(horizon.single_copy_until);
         if let Some(instance) = self.instances.get_mut(&from) {
             instance.single_copy_until = instance.single_copy_until.max(horizon.single_copy_until);
@@ -327,7 +335,7 @@ impl Ledger {
     /// Notes where the replica of a message that this server has accepted is.
     pub(crate) fn note_copies(&mut self, replica: Replica, stamp: Stamp) {
         if replica == Replica::None {
-            self.horizon.single_copy_until = self.horizon.single_copy_until.max(stamp);
+            self.horizons.note_single_copy(stamp);
         }
         if replica <= Replica::SameHost {
             self.single_host_until = self.single_host_until.max(stamp);
@@ -508,13 +516,23 @@ impl Ledger {
         self.instances.contains_key(&id) && !self.is_lost(id)
     }
 
+    pub(crate) fn set_name(&mut self, id: InstanceId, name: &NodeId) {
+        if let Some(instance) = self.instances.get_mut(&id) {
+            instance.name.get_or_insert_with(|| name.clone());
+        }
+    }
+
+    pub(crate) fn name(&self, id: InstanceId) -> Option<&NodeId> {
+        self.instances.get(&id)?.name.as_ref()
+    }
+
     pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
         self.instances.get(&id)?.epoch
     }
 
     /// A position before this stamp would not survive the next crash, or is too old already.
     pub(crate) fn safe_position(&self) -> Stamp {
-        let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon;
+        let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon();
         last_end.max(lost_until).max(unkept_until).max(single_copy_until).max(self.last_single_copy)
     }
 
@@ -546,24 +564,40 @@ impl Ledger {
             Some(true) => {
                 let previous_end = self.previous_end(host, site).max(single_copy_until);
                 if !self.is_backed_up(id, previous_end) {
-                    self.horizon.lost_until = self.horizon.lost_until.max(previous_end);
+                    if previous_end == single_copy_until {
+                        self.record(Cause::SingleCopy, &[id], previous_end);
+                    } else {
+                        self.record_second_end(Cause::SecondEnd, id, previous_end);
+                    }
                 }
             }
-            Some(false) => self.horizon.unkept_until = now,
-            None => self.horizon.lost_until = now,
+            Some(false) => self.record(Cause::WithoutReplay, &[id], now),
+            None => self.record(Cause::EarlyEnd, &[id], now),
         }
         if is_owing && !has_announced_handover {
-            self.missed_until = now;
+            self.record(Cause::Omitted, &[id], now);
         }
-        tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon, "an instance has ended");
+        tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon(), "an instance has ended");
         self.instance(id).status = Status::Ended(end, now);
         self.instance(id).backup = None;
         self.crashes += u64::from(!has_announced_handover);
         if has_replay != Some(false) {
             self.note_end(id, gone, end == LogFate::Crashed);
-            self.horizon.last_end = self.horizon.last_end.max(gone);
+            self.horizons.note_end(gone);
         }
         self.touch(id);
+    }
+
+    /// Also names the first other server that had ended at `until` or later.
+    fn record_second_end(&mut self, cause: Cause, id: InstanceId, until: Stamp) {
+        let ends = self.instances.iter().filter_map(|(other, instance)| match instance.status {
+            Status::Ended(..) => Some((instance.gone, *other)),
+            Status::Lost(at) => Some((at, *other)),
+            Status::Alive | Status::Unreachable(_) => None,
+        });
+        let earlier = ends.filter(|(at, other)| *at >= until && *other != id).min();
+        let servers = Vec::from_iter(earlier.map(|(_, other)| other).into_iter().chain([id]));
+        self.record(cause, &servers, until);
     }
 
     /// The last end that may have taken one copy of a message whose other copy is on this host and in this domain.
@@ -586,7 +620,9 @@ impl Ledger {
         let previous_end = self.previous_end(host, site);
         // A successor leaves out the messages of a crashed server if it has not noticed that crash yet.
         let missed_until = if is_crash { previous_end } else { previous_end.min(self.last_crash) };
-        self.missed_until = self.missed_until.max(missed_until);
+        if missed_until > self.missed_until() {
+            self.record_second_end(Cause::SecondEndBeforeRound, id, missed_until);
+        }
         self.crashed_host = self.with_ends_elsewhere(host);
         self.domain_ends = self.ends_in(site);
         self.last_end = self.last_end.max(gone);

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, Ledger, LogFate, OUTAGE_US, RECENT_US, Site, Status};
+use super::{Cause, Instance, Ledger, LogFate, OUTAGE_US, RECENT_US, Site, Status};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
@@ -128,7 +128,7 @@ impl Ledger {
         if self.is_reached_by_others(id) {
             let instance = self.instance(id);
             (instance.status, instance.is_owing) = (Status::Unreachable(now), true);
-            self.missed_until = now;
+            self.record(Cause::BrokenLink, &[id], now);
             tracing::debug!(?id, ?now, "only other servers have a link to an instance");
         } else if !self.presume_crash(id, now) {
             self.lose(id, now);
@@ -160,7 +160,7 @@ impl Ledger {
         instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
         instance.cross_domain_reporters = Vec::new();
         instance.crash_reporters = Vec::new();
-        self.horizon.lost_until = now;
+        self.record(Cause::Returned, &[id], now);
         tracing::debug!(?id, ?now, "an instance is back after it had ended or was declared lost");
         self.touch(id);
         self.settle(id, now);
@@ -175,11 +175,13 @@ impl Ledger {
         instance.status = Status::Lost(at);
         instance.backup = None;
         let is_owing = instance.is_owing;
-        self.horizon.lost_until = self.horizon.lost_until.max(at);
-        self.horizon.last_end = self.horizon.last_end.max(at);
+        self.record(Cause::Silent, &[id], at);
+        self.horizons.note_end(at);
         self.note_end(id, at, true);
-        if is_owing || self.has_lost_two_domains(at) {
-            self.missed_until = self.missed_until.max(at);
+        if is_owing {
+            self.record(Cause::Omitted, &[id], at);
+        } else if self.has_lost_two_domains(at) {
+            self.record(Cause::CutOff, &[id], at);
         }
         self.crashes += 1;
         tracing::debug!(?id, ?at, "an instance is declared lost");

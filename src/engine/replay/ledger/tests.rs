@@ -27,7 +27,7 @@ fn end(ledger: &mut Ledger, id: InstanceId, end: LogFate, now: u64) -> u64 {
     assert!(ledger.is_alive(id), "its link is still up");
     ledger.set_linked(id, false, Stamp(now));
     assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
-    ledger.horizon.lost_until.0
+    ledger.horizon().lost_until.0
 }
 
 fn handover(began: u64) -> LogFate {
@@ -92,7 +92,7 @@ fn a_restarted_worker_learns_the_host_from_the_others() {
         new.signal(A, EndSignal::Replacement, Stamp(13));
         new.signal(B, EndSignal::Replacement, Stamp(13));
         new.expire(Stamp(13 + HANDOVER_NOTICE_US));
-        assert_eq!((new.alive().count(), new.horizon.lost_until.0), (1, 0));
+        assert_eq!((new.alive().count(), new.horizon().lost_until.0), (1, 0));
     }
 }
 
@@ -155,9 +155,9 @@ fn a_missed_handover_notice_is_no_crash_if_another_server_received_it() {
         Stamp(30),
     );
     ledger.set_linked(A, true, Stamp(40));
-    assert_eq!((ledger.is_alive(A), ledger.horizon.lost_until.0, ledger.crashes), (false, 0, 1));
+    assert_eq!((ledger.is_alive(A), ledger.horizon().lost_until.0, ledger.crashes), (false, 0, 1));
     ledger.expire(Stamp(10 + HANDOVER_NOTICE_US));
-    assert_eq!((ledger.is_alive(B), ledger.horizon.lost_until.0), (false, 12));
+    assert_eq!((ledger.is_alive(B), ledger.horizon().lost_until.0), (false, 12));
 }
 
 #[test]
@@ -185,9 +185,9 @@ fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_retur
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     ledger.give_up(A, Stamp(10));
-    assert!(ledger.horizon.lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
+    assert!(ledger.horizon().lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
     ledger.set_linked(A, true, Stamp(20));
-    assert!(ledger.horizon.lost_until.0 == 20 && ledger.is_alive(A));
+    assert!(ledger.horizon().lost_until.0 == 20 && ledger.is_alive(A));
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn a_server_without_a_log_counts_as_a_source_that_keeps_nothing() {
     let (mut ledger, id) = (ledger(), InstanceId([4; 6]));
     ledger.set_linked(id, true, Stamp(1));
     ledger.describe(id, Some(false), None);
-    assert_eq!((end(&mut ledger, id, LogFate::Crashed, 10), ledger.horizon.unkept_until.0), (0, 10));
+    assert_eq!((end(&mut ledger, id, LogFate::Crashed, 10), ledger.horizon().unkept_until.0), (0, 10));
     assert_eq!(end(&mut ledger, A, LogFate::Crashed, 20), 0, "it had no copies");
 }
 
@@ -216,10 +216,10 @@ fn a_new_server_inherits_the_last_end() {
     let (mut old, mut new) = (ledger(), Ledger::default());
     end(&mut old, A, handover(9), 10);
     old.records(0).for_each(|record| new.merge(record, Stamp(15)));
-    assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon.lost_until.0 == 0);
+    assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon().lost_until.0 == 0);
     assert_eq!(old.records(old.version).count(), 0);
     new.report(B, (LogFate::Crashed, Stamp(20)), Stamp(20));
-    assert_eq!(new.horizon.lost_until.0, 10);
+    assert_eq!(new.horizon().lost_until.0, 10);
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn sighting(id: InstanceId, is_linked: bool, ran_until: u64) -> Sighting {
 
 /// The horizons of returning clients and of connected ones.
 fn horizons(ledger: &Ledger) -> [u64; 2] {
-    [ledger.horizon.lost_until.0, ledger.missed_until.0]
+    [ledger.horizon().lost_until.0, ledger.missed_until().0]
 }
 
 /// A ledger that has given up on A at 10, while B had a link to it.
@@ -312,7 +312,7 @@ fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_repo
         ledger.set_linked(A, false, Stamp(5));
         end(&mut ledger);
         ledger.sight(B, sighting(A, false, 10), Stamp(15));
-        assert!(!ledger.is_alive(A) && ledger.missed_until.0 == 0 && ledger.absent(Stamp(15)) == [A]);
+        assert!(!ledger.is_alive(A) && ledger.missed_until().0 == 0 && ledger.absent(Stamp(15)) == [A]);
         ledger.sight(B, sighting(A, false, 11), Stamp(20));
         assert!(
             ledger.is_alive(A)
@@ -324,7 +324,7 @@ fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_repo
         }
         assert_eq!(ledger.note_running(A.event_origin(), Stamp(12)), !responds);
         ledger.report(A, (LogFate::Crashed, Stamp(30)), Stamp(30));
-        assert_eq!(ledger.missed_until.0 == 30, !responds);
+        assert_eq!(ledger.missed_until().0 == 30, !responds);
     }
 }
 
@@ -347,9 +347,9 @@ fn connected_clients_are_told_of_a_second_end_unless_both_were_handovers() {
     ] {
         let mut ledger = ledger();
         end(&mut ledger, A, first, 10);
-        assert_eq!(ledger.missed_until.0, 0);
+        assert_eq!(ledger.missed_until().0, 0);
         end(&mut ledger, B, second, 20);
-        assert_eq!(ledger.missed_until.0, missed_until, "{first:?} {second:?}");
+        assert_eq!(ledger.missed_until().0, missed_until, "{first:?} {second:?}");
     }
 }
 
@@ -391,7 +391,9 @@ fn a_new_server_inherits_a_loss_with_its_stamp_and_tells_its_clients_if_that_ser
         old.give_up(A, Stamp(10));
         old.sightings(&[], 0, Stamp(12)).into_iter().for_each(|it| new.sight(B, it, Stamp(12)));
         assert!(
-            Vec::from_iter(new.lost()) == [A] && new.horizon.lost_until.0 <= 10 && new.missed_until.0 == 0
+            Vec::from_iter(new.lost()) == [A]
+                && new.horizon().lost_until.0 <= 10
+                && new.missed_until().0 == 0
         );
         assert_eq!([10, 11].map(|join| new.unaware_of(Stamp(join)).0.contains(&A)), [true, false]);
         new.set_linked(A, true, Stamp(20));
@@ -430,4 +432,31 @@ fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
         assert!(waits_after(B, &[D]), "each may have met a firewall");
         assert_eq!(waits_after(A, &[C, D]), had_link);
     }
+}
+
+fn doubts(ledger: &mut Ledger) -> Vec<(Cause, Vec<InstanceId>, u64)> {
+    ledger.take_doubts().into_iter().map(|it| (it.cause, it.servers, it.until.0)).collect()
+}
+
+#[test]
+fn a_harmless_end_leaves_no_doubt_and_a_second_one_names_both_servers() {
+    let mut ledger = ledger();
+    end(&mut ledger, A, LogFate::Crashed, 10);
+    assert_eq!(doubts(&mut ledger), []);
+    end(&mut ledger, B, LogFate::Crashed, 20);
+    assert_eq!(
+        doubts(&mut ledger),
+        [Cause::SecondEnd, Cause::SecondEndBeforeRound].map(|it| (it, vec![A, B], 10))
+    );
+}
+
+#[test]
+fn an_inherited_horizon_counts_once_and_hides_no_cause_of_this_server() {
+    let mut ledger = ledger();
+    for from in [B, B, C] {
+        ledger.merge_horizon(from, Horizon { lost_until: Stamp(11), ..Horizon::default() });
+    }
+    ledger.give_up(A, Stamp(10));
+    assert_eq!(doubts(&mut ledger), [(Cause::InheritedLoss, vec![B], 11), (Cause::Silent, vec![A], 10)]);
+    assert_eq!(horizons(&ledger), [11, 0]);
 }

@@ -190,7 +190,7 @@ impl State {
         let losses =
             log.losses(room).filter(|loss| loss.reason != Incomplete::Expired).map(|loss| loss.stamp);
         let dropped = losses
-            .chain([ledger.horizon.lost_until, ledger.horizon.unkept_until])
+            .chain([ledger.horizon().lost_until, ledger.horizon().unkept_until])
             .max()
             .filter(|stamp| *stamp > Stamp::ZERO);
         let clock = |record: Record| {

@@ -70,7 +70,7 @@ impl Replay {
         let required = self.router.required_replica();
         let expired = state.now().minus_us(state.retention_us());
         // A jump of the stamps makes messages seem older than they are.
-        let expired = if state.ledger.horizon.clock_jump > expired { Stamp::ZERO } else { expired };
+        let expired = if state.ledger.horizon().clock_jump > expired { Stamp::ZERO } else { expired };
         state.replicas.settle(|peer| self.router.distance(peer) >= required, expired);
         required
     }

@@ -10,13 +10,14 @@ use socketioxide_core::Value;
 
 use super::proof::Route;
 use super::protocol::{RoomName, Version};
-use super::ticket::Since;
-use super::verdict::{Horizon, Incomplete, judge, judge_again};
+use super::ticket::{MARKED, Since};
+use super::verdict::{Incomplete, judge, judge_again};
 use super::{Lack, Report, Room, SessionState, Stage, Waiter};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
+use crate::engine::replay::ledger::{Cause, Horizon};
 use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{Entry, Message, shared};
 
@@ -72,7 +73,7 @@ impl SessionState {
         let catch_up = room.catch_up.as_ref()?;
         let is_plain =
             catch_up.unresolved.is_none() && catch_up.reason.is_none() && self.version.has_controls();
-        if !is_plain || judge(&room.range, &cx.ledger.horizon, cx.log.losses(key)).is_some() {
+        if !is_plain || judge(&room.range, &cx.ledger.horizon(), cx.log.losses(key)).is_some() {
             return None;
         }
         let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
@@ -137,7 +138,7 @@ impl SessionState {
             room.follow_log(*key, cx.log, local);
             let is_first_join = !room.is_resumed && room.range.position == Stamp::ZERO;
             room.is_join_misdated |=
-                is_first_join && !progress.is_complete && cx.settled < cx.ledger.horizon.clock_jump;
+                is_first_join && !progress.is_complete && cx.settled < cx.ledger.horizon().clock_jump;
             let Some(catch_up) = &mut room.catch_up else { continue };
             if catch_up.lack == Lack::Origins && !progress.is_complete {
                 // The server that has not responded may be the one with the earlier messages.
@@ -159,7 +160,7 @@ impl SessionState {
             let is_for_origins = catch_up.lack == Lack::Origins;
             let is_held = |last: Offset| last.stamp().is_none() || room.proof.holds(last.origin);
             let losses = losses.filter(|loss| !is_for_origins || loss.offset.is_some_and(is_held));
-            let mut horizon = if is_for_origins { Horizon::default() } else { cx.ledger.horizon };
+            let mut horizon = if is_for_origins { Horizon::default() } else { cx.ledger.horizon() };
             if room.is_join_misdated {
                 // That is reported when the room goes live, because a server can omit messages until it has responded.
                 horizon.clock_jump = Stamp::ZERO;
@@ -182,6 +183,13 @@ impl SessionState {
                     .or_else(|| judge(&room.range, &horizon, losses))
                     .or_else(|| is_unknown().then_some(Incomplete::Lost)),
             };
+            let is_foreign = |issuer| ![cx.own, MARKED].contains(&issuer) && !cx.ledger.contains(issuer);
+            if new_reason == Some(Incomplete::Lost)
+                && progress.is_complete
+                && catch_up.issuer.is_some_and(is_foreign)
+            {
+                self.cause = Some(Cause::UnknownIssuer);
+            }
             catch_up.is_judged |= progress.is_complete;
             catch_up.reason = catch_up.reason.or(new_reason);
             if new_reason.is_some() {
@@ -200,7 +208,7 @@ impl SessionState {
     /// Tells the client before a position passes messages that this server may have missed for good. A replay has the cluster's horizon for
     /// that, unless it has left out a server or has its verdict already.
     fn judge_connected(&mut self, cx: &Context<'_>) {
-        let (position, missed_until) = (self.position, cx.ledger.missed_until);
+        let (position, missed_until) = (self.position, cx.ledger.missed_until());
         let is_affected = |_, room: &Room| match &room.proof.progress {
             None => {
                 room.stage == Stage::Live && room.proof.may_have_missed(&room.range, position, missed_until)

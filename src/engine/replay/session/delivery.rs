@@ -13,6 +13,7 @@ use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
 use crate::engine::replay::backfill::Need;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{List, Message, shared};
 use crate::quic::wire::PayloadKind;
@@ -121,6 +122,7 @@ impl SessionState {
     pub(crate) fn check_readable(&mut self, message: &Message, cx: &Context<'_>) -> bool {
         let is_readable = self.can_read(message.kind, &message.payload);
         if !is_readable {
+            self.cause = Some(Cause::Undeliverable);
             self.report_loss(Incomplete::Lost, |key, _| message.rooms.binary_search(&key.0).is_ok(), cx);
         }
         is_readable
@@ -156,7 +158,7 @@ impl SessionState {
             (None, None) => false,
         };
         let is_intact = |key: &RoomKey| {
-            message.stamp > cx.ledger.horizon.lost_until
+            message.stamp > cx.ledger.horizon().lost_until
                 && cx.log.losses(*key).all(|loss| loss.stamp < message.stamp)
         };
         let joined = shared(&message.rooms, &self.rooms).map(|(key, _)| key);

@@ -7,10 +7,11 @@ use std::time::Duration;
 use super::verdict::{Incomplete, Loss};
 use super::{Room, SessionState};
 use crate::base::hash::HashSet;
-use crate::base::ids::RoomKey;
+use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::backfill::Need;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::state::timers::Timer;
 use crate::engine::replay::{SessionId, State};
 
@@ -27,8 +28,8 @@ impl State {
     }
 
     /// An emitter's messages were lost. It has no log from which a client that is away could get them.
-    pub(crate) fn note_emitter_gap(&mut self) {
-        self.ledger.horizon.lost_until = self.next_stamp();
+    pub(crate) fn note_emitter_gap(&mut self, emitter: InstanceId) {
+        self.record_now(Cause::EmitterGap, &[emitter]);
         self.apply(Input::Checkpoint);
     }
 
@@ -42,7 +43,7 @@ impl State {
 
     /// Sends the report that the rate limit has delayed. The horizon covers that gap, so a client that has first joined later lacks nothing.
     pub(crate) fn report_delayed_gap(&mut self) {
-        self.report_gap_until(self.ledger.horizon.lost_until);
+        self.report_gap_until(self.ledger.horizon().lost_until);
     }
 
     fn report_gap_until(&mut self, until: Stamp) {
@@ -78,6 +79,7 @@ impl State {
         if ids.is_empty() {
             return;
         }
+        self.record_now(Cause::Undeliverable, &[]);
         if self.has_unreported_gap {
             self.report_gap_until(Stamp(u64::MAX));
         } else if self.may_report() {
@@ -117,7 +119,7 @@ impl State {
     /// already marked for that gets its one report when it goes live.
     pub(crate) fn on_clock_jump(&mut self) {
         let now = self.now();
-        self.ledger.horizon.clock_jump = now;
+        self.ledger.record(Cause::ClockJump, &[], now);
         let is_recent = |_, room: &Room| {
             !room.is_resumed
                 && !room.is_join_misdated
@@ -135,7 +137,7 @@ impl State {
     pub(crate) fn check_stall(&mut self, stalled: Duration, now: Stamp) {
         let stall = stalled.saturating_sub(std::mem::replace(&mut self.stalled, stalled));
         if stall >= self.settings.resume_window && self.ledger.alive().next().is_some() {
-            self.ledger.horizon.lost_until = now;
+            self.ledger.record(Cause::Stall, &[], now);
             self.report_gap();
         }
     }
@@ -145,7 +147,7 @@ impl State {
         self.has_unreported_gap = !self.timers.fire(Timer::GapReport, self.time.ms);
         if self.has_unreported_gap {
             // A client that leaves before the report has a cursor beyond the lost messages.
-            self.ledger.horizon.lost_until = self.next_stamp();
+            self.record_now(Cause::FrequentLosses, &[]);
         }
         !self.has_unreported_gap
     }

@@ -70,6 +70,7 @@ impl Session {
     pub(crate) fn report_overflow(&self, rooms: &[RoomName]) {
         self.change(&[], |session, cx| {
             let keys = rooms.iter().map(|room| session.key(room)).collect();
+            session.cause = Some(super::Cause::Undeliverable);
             session.report_overflow(
                 &keys,
                 crate::engine::replay::Overflow { number: None, reason: Incomplete::Lost },
@@ -81,7 +82,10 @@ impl Session {
     /// The adapter could not read a replayed message.
     #[cfg(feature = "bridge")]
     pub(crate) fn report_unreadable(&self) {
-        self.change(&[], |session, cx| session.report_gap(Incomplete::Lost, cx));
+        self.change(&[], |session, cx| {
+            session.cause = Some(super::Cause::Undeliverable);
+            session.report_gap(Incomplete::Lost, cx);
+        });
     }
 
     /// The client has received its CONNECT packet. Returns the result of [`SessionState::resume_namespace`]. An adapter with a local origin

@@ -36,6 +36,7 @@ use super::log::offset::Offset;
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
+use crate::engine::replay::ledger::Cause;
 use crate::quic::wire::PayloadKind;
 use crate::rooms::RoomMap;
 
@@ -202,6 +203,8 @@ pub(crate) struct SessionState {
     pub(crate) unreported: usize,
     /// Set when a room has become [`Due`](Stage::Due).
     pub(crate) need: Option<Need>,
+    /// Set when the client is told "lost" for a cause that only its session sees.
+    pub(crate) cause: Option<Cause>,
     /// When `rejoin` last gated a room.
     pub(crate) last_rejoin_ms: Option<u64>,
     /// See [`prefetch`](self::prefetch).
@@ -334,6 +337,7 @@ impl SessionState {
             target,
             rooms: RoomMap::default(),
             claims,
+            cause: refused.values().any(|reason| *reason == Incomplete::Lost).then_some(Cause::UnknownIssuer),
             refused,
             is_partial,
             own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),

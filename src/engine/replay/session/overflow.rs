@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use super::{SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::{Admission, Context, Gate, Incomplete, SessionId, State};
 
 /// The circumstances of a drop.
@@ -37,6 +38,9 @@ impl State {
     }
 
     fn report_overflow(&mut self, ids: &[SessionId], rooms: &HashSet<RoomKey>, overflow: Overflow) {
+        if !ids.is_empty() {
+            self.record_now(Cause::Undeliverable, &[]);
+        }
         for id in ids {
             self.with_session(*id, |session, cx| session.report_overflow(rooms, overflow, cx));
         }

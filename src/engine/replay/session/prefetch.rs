@@ -67,7 +67,7 @@ impl State {
         let is_due = |room: &Room| room.stage == Stage::Joining && room.catch_up.is_some();
         let keys = names.iter().map(|name| session.key(name));
         let keys: Vec<RoomKey> = keys.filter(|key| session.rooms.get(key).is_some_and(is_due)).collect();
-        let mut is_spoiled = cx.ledger.missed_until >= began;
+        let mut is_spoiled = cx.ledger.missed_until() >= began;
         let mut proofs = Vec::new();
         let mut taken = Vec::new();
         for key in &keys {

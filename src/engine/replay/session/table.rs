@@ -10,6 +10,7 @@ use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::replay::SessionId;
 use crate::engine::replay::backfill::{Need, Progress, Queries, RoundId};
+use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
 use crate::quic::wire::PayloadKind;
@@ -46,6 +47,7 @@ struct Retry {
 /// The work that a change of a session leaves for the driver.
 pub(crate) struct FollowUp {
     pub(crate) need: Option<Need>,
+    pub(crate) cause: Option<Cause>,
     pub(crate) has_new_retry: bool,
 }
 
@@ -113,7 +115,7 @@ impl Sessions {
         if has_new_retry {
             self.retries.insert(id, Retry { at_ms: now_ms + RETRY_MS, pause_ms: RETRY_MS });
         }
-        Some((result, FollowUp { need, has_new_retry }))
+        Some((result, FollowUp { need, cause: session.cause.take(), has_new_retry }))
     }
 
     /// For a live message, which leaves no work for the driver.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::Horizon;
 use crate::engine::replay::log::offset::Offset;
 use crate::engine::router::counters::REPLAY_VERDICTS;
 use crate::rooms::late_join::JOIN_GRACE_US;
@@ -82,31 +83,6 @@ pub(crate) struct Loss {
     /// Set if all these messages have one origin.
     pub(crate) offset: Option<Offset>,
     pub(crate) reason: Incomplete,
-}
-
-/// The stamps up to which messages to any room may have disappeared without a record. Servers share it, and it only grows.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Horizon {
-    /// Messages may have lost their last copy.
-    pub(crate) lost_until: Stamp,
-    /// A server without replay may have emitted.
-    pub(crate) unkept_until: Stamp,
-    /// This server may have the only copy of messages, because it was alone or could not send them. Its crash makes this `lost_until`.
-    /// Other servers note it for the instance, and do not merge it.
-    pub(crate) single_copy_until: Stamp,
-    /// A server has noticed the end of another one. The next crash may make this `lost_until` there.
-    pub(crate) last_end: Stamp,
-    /// A clock has jumped, so a stamp may not be comparable with the time of a join.
-    pub(crate) clock_jump: Stamp,
-}
-
-impl Horizon {
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.lost_until = self.lost_until.max(other.lost_until);
-        self.unkept_until = self.unkept_until.max(other.unkept_until);
-        self.last_end = self.last_end.max(other.last_end);
-        self.clock_jump = self.clock_jump.max(other.clock_jump);
-    }
 }
 
 /// The messages to a room that a client lacks and may read.

@@ -44,7 +44,7 @@ impl State {
 
     /// A message has arrived whose number is a stamp.
     pub(crate) fn note_stamped(&mut self, message: &Message, is_late: bool) {
-        self.observe(message.stamp);
+        self.observe(message.offset.origin, message.stamp);
         let is_owed = self.ledger.note_running(message.offset.origin, message.stamp);
         if is_owed && message.stamp <= self.rounds.settled() && !self.log.contains(message) {
             // This server had gone on without the origin, so a cursor or a position that has passed the message proves nothing.

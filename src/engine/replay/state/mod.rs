@@ -17,7 +17,7 @@ use self::timers::TimerTable;
 use super::backfill::preload::Preload;
 use super::backfill::rounds::{Input, Rounds};
 use super::clock::{LogicalClock, Stamp};
-use super::ledger::Ledger;
+use super::ledger::{Cause, Doubt, Ledger, Scope};
 use super::log::ReplayLog;
 use super::log::emitters::Emitters;
 use super::replication::handover::Handover;
@@ -101,6 +101,12 @@ pub(crate) enum Output {
     ReportCrashes,
     /// Tell flushes, the status and the other servers of this server's new mode.
     Mode(ReplicationMode),
+    /// Log why clients are told "incomplete", and list it in the cluster report. `age_us` is that of the doubt's stamp.
+    Explain {
+        doubt: Doubt,
+        age_us: u64,
+        is_warning: bool,
+    },
     /// Warn that rounds have given up on a server whose link is up.
     Lagging(InstanceId),
 }
@@ -131,6 +137,9 @@ impl State {
         if std::mem::replace(&mut self.reported_version, self.ledger.version) != self.ledger.version {
             self.output(Output::ReportCrashes);
         }
+        for doubt in self.ledger.take_doubts() {
+            self.explain(doubt);
+        }
         std::mem::take(&mut self.outputs)
     }
 
@@ -150,6 +159,13 @@ impl State {
     /// See [`LogicalClock::next`].
     pub(crate) fn next_stamp(&mut self) -> Stamp {
         self.clock.next(self.time.us)
+    }
+
+    /// Records a cause that covers all messages and positions so far.
+    pub(crate) fn record_now(&mut self, cause: Cause, servers: &[InstanceId]) {
+        let until =
+            if cause.scope() == Scope::Direct { self.clock.peek(self.time.us) } else { self.next_stamp() };
+        self.ledger.record(cause, servers, until);
     }
 
     /// The clock by which messages expire.
@@ -172,16 +188,16 @@ impl State {
     }
 
     /// Moves the clock to a stamp of another server.
-    pub(crate) fn observe(&mut self, stamp: Stamp) {
+    pub(crate) fn observe(&mut self, from: InstanceId, stamp: Stamp) {
         let before = std::mem::replace(&mut self.clock_sync, ClockSync::Synced);
         if self.clock.observe(stamp, self.time.us) {
             let now = self.now();
             self.ledger.clock_jumped(now);
             if before == ClockSync::Unsynced {
                 // Its messages so far may be older than positions that the cluster has given out.
-                self.ledger.horizon.lost_until = now;
+                self.ledger.record(Cause::ClockBehind, &[], now);
             } else if before == ClockSync::Synced {
-                self.ledger.horizon.clock_jump = now;
+                self.ledger.record(Cause::ClockJump, &[from], now);
             }
         }
     }
@@ -194,6 +210,9 @@ impl State {
     ) -> Option<T> {
         let (sessions, cx) = self.sessions();
         let (result, follow_up) = sessions.update(id, cx.now_ms, |session| change(session, &cx))?;
+        if let Some(cause) = follow_up.cause {
+            self.record_now(cause, &[]);
+        }
         if let Some(need) = follow_up.need {
             self.apply(Input::Request(need));
         }
@@ -219,6 +238,18 @@ impl State {
             verdicts: &*self.verdicts,
         };
         (&mut self.sessions, cx)
+    }
+
+    fn explain(&mut self, doubt: Doubt) {
+        let scope = doubt.cause.scope();
+        // A new server inherits ends from before it had clients.
+        if scope == Scope::Connected && doubt.until <= self.clock.epoch {
+            return;
+        }
+        let age_us = self.clock.peek(self.time.us).us_since(doubt.until);
+        // Few clients have a position that is older than the log. Losses and drops have warnings of their own.
+        let is_warning = scope != Scope::Direct && age_us < self.retention_us() && !self.sessions.is_empty();
+        self.output(Output::Explain { doubt, age_us, is_warning });
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::{Output, State};
 use crate::base::hash::HashMap;
-use crate::base::ids::InstanceId;
+use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::replay::backfill::exchange::Request;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{LogFate, Observation, Record};
+use crate::engine::replay::ledger::{Cause, LogFate, Observation, Record};
 use crate::peers::liveness::Liveness;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::{Extension, Extensions};
@@ -14,6 +14,7 @@ use crate::quic::wire::extensions::{Extension, Extensions};
 /// A snapshot of a [`Peer`](crate::peers::peer::Peer).
 pub(crate) struct PeerView<'a> {
     pub(crate) id: InstanceId,
+    pub(crate) name: &'a NodeId,
     /// `None` before its first link.
     pub(crate) extensions: Option<&'a Extensions>,
     pub(crate) state: LinkState,
@@ -66,6 +67,7 @@ impl State {
             self.ledger.observe(peer.id, peer.observation);
             self.ledger.read_liveness(peer.id, peer.liveness, now, self.time.ms);
         }
+        peers.iter().for_each(|peer| self.ledger.set_name(peer.id, peer.name));
         self.ledger.expire(now);
         self.legacy_peers.retain(|id| self.ledger.is_alive(*id));
         self.contacts.retain(|id, _| self.ledger.is_alive(*id) || linked.contains_key(id));
@@ -84,6 +86,7 @@ impl State {
     pub(crate) fn on_peer_ended(&mut self, peer: &PeerView<'_>) {
         let now = self.now();
         self.ledger.set_linked(peer.id, peer.is_linked(), now);
+        self.ledger.set_name(peer.id, peer.name);
         self.ledger.read_liveness(peer.id, peer.liveness, now, self.time.ms);
         self.wake();
     }
@@ -101,7 +104,7 @@ impl State {
         if request.was_apart && is_first {
             self.log.whole_after = now;
         }
-        if request.was_apart && self.was_apart_from(from) && self.ledger.diverge(id, now) {
+        if request.was_apart && self.was_apart_from(from) && self.ledger.diverge(id, Cause::Split, now) {
             self.report_gap();
         }
         self.wake();
@@ -125,7 +128,7 @@ impl State {
     /// An instance that a newer one has replaced still runs. It may have accepted messages that it can no longer send.
     pub(crate) fn on_displaced(&mut self, id: InstanceId) {
         let now = self.now();
-        if self.ledger.diverge(id, now) {
+        if self.ledger.diverge(id, Cause::Displaced, now) {
             self.report_gap();
         }
     }
