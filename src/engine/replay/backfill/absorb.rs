@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Gates the clients that may lack what the log of the server `from` has dropped. Their own round judges the loss.
-    pub(crate) fn hold_for_losses(&mut self, from: InstanceId, losses: &[(RoomKey, Loss)]) {
+    pub(super) fn hold_for_losses(&mut self, from: InstanceId, losses: &[(RoomKey, Loss)]) {
         for &(room, Loss { stamp, offset, reason }) in losses {
             if let Some(offset) = offset.filter(|it| self.is_relayed(*it, from)) {
                 let was_logged = self.log.has_reached(room, offset);

@@ -71,7 +71,7 @@ impl Query {
     }
 
     /// Widens the query to the range of another client.
-    pub(crate) fn include(&mut self, range: &ReplayRange) {
+    fn include(&mut self, range: &ReplayRange) {
         self.position = self.position.min(range.position);
         self.first_readable = self.first_readable.min(range.first_readable());
         self.cursor.retain_mut(|(origin, last)| {
@@ -107,7 +107,7 @@ pub(crate) struct Fetched {
     /// `None` if the server gives no stamps.
     pub(crate) watermark: Option<Stamp>,
     /// Whether the server has named the emitter messages that it has.
-    pub(crate) covers_emitters: bool,
+    covers_emitters: bool,
     pub(crate) losses: Vec<(RoomKey, Loss)>,
 }
 

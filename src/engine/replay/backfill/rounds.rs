@@ -185,7 +185,7 @@ impl Rounds {
     }
 
     /// Whether only other logs may have messages for connected clients.
-    pub(crate) fn is_repairing(&self, ledger: &Ledger) -> bool {
+    pub(super) fn is_repairing(&self, ledger: &Ledger) -> bool {
         self.repaired.lacks_end_in(ledger)
     }
 

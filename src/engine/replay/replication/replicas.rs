@@ -96,13 +96,13 @@ impl Replicas {
     }
 
     /// The replicas with unconfirmed messages of a batch or an earlier one. `None` stands for messages without a replica.
-    pub(crate) fn unconfirmed(&self, batch: u64) -> impl Iterator<Item = Option<&Arc<Peer>>> {
+    pub(super) fn unconfirmed(&self, batch: u64) -> impl Iterator<Item = Option<&Arc<Peer>>> {
         let is_behind = move |backlog: &&Backlog| backlog.spans.front().is_some_and(|it| it.batch <= batch);
         self.backlogs.iter().filter(is_behind).map(|backlog| backlog.replica.as_ref())
     }
 
     /// Begins a copy of the messages that their replica will not confirm soon. `None` if there are none, or if a copy is under way.
-    pub(crate) fn begin_copy(&mut self, can_confirm: impl Fn(&Peer) -> bool) -> Option<MessageRange> {
+    pub(super) fn begin_copy(&mut self, can_confirm: impl Fn(&Peer) -> bool) -> Option<MessageRange> {
         if self.is_copying {
             return None;
         }
@@ -119,7 +119,7 @@ impl Replicas {
         range
     }
 
-    pub(crate) fn end_copy(&mut self, has_succeeded: bool) {
+    pub(super) fn end_copy(&mut self, has_succeeded: bool) {
         self.is_copying = false;
         for backlog in &mut self.backlogs {
             backlog.spans.retain_mut(|span| !(std::mem::take(&mut span.is_copied) && has_succeeded));

@@ -63,7 +63,7 @@ impl SessionState {
     /// other message would overtake them until the backfill ends. The verdict and the `held` origins still wait for that.
     ///
     /// Returns `None` if the replay is left to the steps. An adapter with a local origin gets the events, and writes them itself.
-    pub(crate) fn resume_namespace(
+    pub(super) fn resume_namespace(
         &mut self,
         held: HashSet<InstanceId>,
         cx: &Context<'_>,
@@ -104,7 +104,7 @@ impl SessionState {
 
     /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
     /// later ones itself.
-    pub(crate) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
+    pub(super) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
         let awaits = |key: &RoomKey| self.rooms.get(key).is_some_and(awaits_local);
         let mut keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
         keys.sort_unstable();
@@ -422,7 +422,7 @@ impl SessionState {
     }
 
     /// Ends the calls of `rejoin` whose verdict is known, or takes too long. Before the client is connected, they do not wait for delivery.
-    pub(crate) fn wake_waiters(&mut self, cx: &Context<'_>) {
+    pub(super) fn wake_waiters(&mut self, cx: &Context<'_>) {
         let (rooms, is_connected) = (&self.rooms, self.connected_ms.is_some());
         let verdict = |waiter: &Waiter| {
             let mut verdict = waiter.reason.map_or(Ok(()), Err);

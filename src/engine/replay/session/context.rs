@@ -37,7 +37,7 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     /// Whether a loss is of an emitter's messages that the client's coverage includes. A server that was stalled gets them late, and its
     /// record has that time.
-    pub(crate) fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
+    pub(super) fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
         let arrival = loss.offset.and_then(|offset| self.emitters.arrived_by(offset));
         arrival.is_some_and(|arrival| arrival <= range.floor().emitters)
     }
@@ -60,7 +60,7 @@ impl Context<'_> {
     }
 
     /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.
-    pub(crate) fn give_verdict(&self, control: &mut Control, room: &RoomName, reason: Option<Incomplete>) {
+    pub(super) fn give_verdict(&self, control: &mut Control, room: &RoomName, reason: Option<Incomplete>) {
         let queued = control.rejoined.entry(room.clone()).or_default();
         if queued.is_none() {
             *queued = reason;

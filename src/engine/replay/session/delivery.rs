@@ -60,7 +60,7 @@ impl SessionState {
 
     /// Whether a join command covers a message that was emitted before it was executed. A backfill may have fetched that message too early for
     /// this client, so it also gets the copy from the origin, and drops a duplicate.
-    pub(crate) fn needs_repeat(&self, message: &Message) -> bool {
+    pub(super) fn needs_repeat(&self, message: &Message) -> bool {
         let is_covered = |room: &Room| {
             room.range.since < room.joined
                 && (room.range.first_readable()..=room.joined).contains(&message.stamp)
@@ -95,7 +95,7 @@ impl SessionState {
     }
 
     /// The position of a room on this connection.
-    pub(crate) fn position_in(&self, room: &Room) -> Stamp {
+    pub(super) fn position_in(&self, room: &Room) -> Stamp {
         if room.stage == Stage::Live { self.position } else { Stamp::ZERO }
     }
 
@@ -130,7 +130,7 @@ impl SessionState {
 
     /// Whether the client has certainly received a multi-room message through one of its rooms. In doubt it is sent, and the client drops a
     /// duplicate.
-    pub(crate) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
+    pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
         let (offset, local) = (message.offset, self.target.local_origin());
         // Such a client also has one cursor for all rooms.
         let is_legacy = !self.version.drops_duplicates();
@@ -168,7 +168,7 @@ impl SessionState {
 
     /// Makes every reconnect incomplete until [`report_gap`](Self::report_gap). The client's cursor passes the gap meanwhile, and this server
     /// may crash before any other has heard of it. A ticket in the format of 0.2.0 cannot have a mark.
-    pub(crate) fn mark_tickets(&mut self, cx: &Context<'_>) {
+    pub(super) fn mark_tickets(&mut self, cx: &Context<'_>) {
         if self.version.has_controls() && !self.is_stand_in {
             self.set_marks(true, cx);
             self.flush();
@@ -193,7 +193,7 @@ impl SessionState {
     }
 
     /// The same for some of its rooms. A room that waits for `rejoin` keeps its old state, so its replay finds the loss.
-    pub(crate) fn report_loss(
+    pub(super) fn report_loss(
         &mut self,
         reason: Incomplete,
         is_affected: impl Fn(RoomKey, &Room) -> bool,
@@ -237,7 +237,7 @@ impl SessionState {
 
     /// Like [`hold`](Self::hold), but only for the origin of `first`. An adapter that delivers by itself goes on sending its own messages.
     #[cfg(feature = "bridge")]
-    pub(crate) fn hold_origin_from(&mut self, first: Offset, cx: &Context<'_>) {
+    pub(super) fn hold_origin_from(&mut self, first: Offset, cx: &Context<'_>) {
         let origins = Arc::new(HashSet::from_iter([first.origin]));
         self.expire_claims(u64::MAX, cx);
         self.suspend(cx, |room| {
@@ -297,7 +297,7 @@ impl SessionState {
     }
 
     /// Moves the client's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
-    pub(crate) fn pass_excepted(&mut self, cx: &Context<'_>) {
+    pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
         if cx.log.last_except <= self.position || !self.version.has_controls() {
             return;
         }

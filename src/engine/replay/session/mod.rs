@@ -141,7 +141,7 @@ pub(crate) struct CatchUp {
     /// Set for a claim. The ledger must know its issuer.
     pub(crate) issuer: Option<InstanceId>,
     /// A ticket whose time is not converted to a stamp yet.
-    pub(crate) unresolved: Option<Ticket>,
+    unresolved: Option<Ticket>,
     pub(crate) report: Report,
     pub(crate) lack: Lack,
     pub(crate) reason: Option<Incomplete>,
@@ -149,29 +149,29 @@ pub(crate) struct CatchUp {
     /// loss.
     pub(crate) reported: Option<Stamp>,
     /// Whether the replay has been judged with the responses of all servers.
-    pub(crate) is_judged: bool,
+    is_judged: bool,
     /// Whether the adapter has yet to take the messages of its local origin.
-    pub(crate) awaits_local: bool,
+    awaits_local: bool,
 }
 
 pub(crate) struct Room {
     pub(crate) name: RoomName,
     pub(crate) range: ReplayRange,
     /// The stamp at which a plain join was carried out. A command of another server makes the membership begin earlier.
-    pub(crate) joined: Stamp,
+    joined: Stamp,
     pub(crate) proof: Proof,
-    pub(crate) stage: Stage,
+    stage: Stage,
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Whether the membership began before the client was connected.
-    pub(crate) is_resumed: bool,
+    is_resumed: bool,
     /// Whether the client has a ticket. A client of 0.2.0 only gets one from `rejoin`.
-    pub(crate) has_ticket: bool,
+    has_ticket: bool,
     /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
     /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
-    pub(crate) is_join_misdated: bool,
+    is_join_misdated: bool,
     /// See [`SessionState::mark_tickets`].
-    pub(crate) is_marked: bool,
+    is_marked: bool,
 }
 
 pub(crate) struct SessionState {
@@ -180,25 +180,25 @@ pub(crate) struct SessionState {
     pub(crate) version: Version,
     pub(crate) target: Box<dyn ReplayTarget>,
     pub(crate) rooms: RoomMap<Room>,
-    pub(crate) claims: RoomMap<Claim>,
+    claims: RoomMap<Claim>,
     /// The rooms for which the client has sent a ticket that is not valid, with their verdicts.
     refused: RoomMap<Incomplete>,
     is_partial: bool,
     /// The hashes of the client's ids, as senders and as rooms.
-    pub(crate) own_ids: HashSet<u64>,
+    own_ids: HashSet<u64>,
     /// Messages that the client got as plain events before its session began.
-    pub(crate) early: Vec<Offset>,
+    early: Vec<Offset>,
     /// When the client was connected. Nothing can be sent before.
-    pub(crate) connected_ms: Option<u64>,
+    connected_ms: Option<u64>,
     /// The stamp at which the client was connected.
-    pub(crate) gap_end: Option<Stamp>,
+    gap_end: Option<Stamp>,
     /// The position of the live rooms.
     pub(crate) position: Stamp,
     pub(crate) control: Control,
     /// For an adapter with a local origin: the new memberships since [`take_new_tickets`](Self::take_new_tickets).
     new_rooms: Vec<RoomKey>,
-    pub(crate) waiters: Vec<Waiter>,
-    pub(crate) wants_checkpoint: bool,
+    waiters: Vec<Waiter>,
+    wants_checkpoint: bool,
     /// The number of replayed messages since the last progress report, weighted by their size.
     pub(crate) unreported: usize,
     /// Set when a room has become [`Due`](Stage::Due).
@@ -206,14 +206,14 @@ pub(crate) struct SessionState {
     /// Set when the client is told "lost" for a cause that only its session sees.
     pub(crate) cause: Option<Cause>,
     /// When `rejoin` last gated a room.
-    pub(crate) last_rejoin_ms: Option<u64>,
+    last_rejoin_ms: Option<u64>,
     /// See [`prefetch`](self::prefetch).
-    pub(crate) is_stand_in: bool,
+    is_stand_in: bool,
 }
 
 impl Claim {
     /// The gated room, with a replay from the stamp `earliest` on.
-    pub(crate) fn redeem(self, earliest: Stamp) -> Room {
+    fn redeem(self, earliest: Stamp) -> Room {
         let Self { name, range, ticket, issuer, .. } = self;
         let (since, unresolved) = match ticket.since {
             Since::Stamp(since) => (since, None),
@@ -264,7 +264,7 @@ impl Room {
     }
 
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
-    pub(crate) fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<InstanceId>) {
+    fn follow_log(&mut self, key: RoomKey, log: &ReplayLog, local: Option<InstanceId>) {
         let awaited = local.filter(|_| self.catch_up.as_ref().is_some_and(|it| it.awaits_local));
         let floor = self.range.floor();
         for list in
@@ -361,7 +361,7 @@ impl SessionState {
     }
 
     /// The client can get messages now. Plain joins from a middleware begin now, because it has got nothing so far.
-    pub(crate) fn connect(&mut self, cx: &Context<'_>) {
+    fn connect(&mut self, cx: &Context<'_>) {
         if self.connected_ms.replace(cx.now_ms).is_some() {
             return;
         }
@@ -397,7 +397,7 @@ impl SessionState {
 
     /// The client joins a room and requests a replay from the stamp `earliest` on. Returns whether the room is gated now, or the reason why
     /// there is no replay. `has_replay` is whether the same call replays any room.
-    pub(crate) fn rejoin(
+    fn rejoin(
         &mut self,
         name: &RoomName,
         earliest: Stamp,
@@ -453,7 +453,7 @@ impl SessionState {
     /// A control with only the tickets of new memberships. An adapter that delivers by itself sends it ahead of the queued one: a client that
     /// gets a message or an acknowledgement without its ticket would take its next reconnect for a first join.
     #[cfg(feature = "bridge")]
-    pub(crate) fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
+    fn take_new_tickets(&mut self, cx: &Context<'_>) -> Option<Value> {
         self.connected_ms?;
         let mut control = Control::default();
         for room in std::mem::take(&mut self.new_rooms).iter().filter_map(|key| self.rooms.get(key)) {
@@ -467,7 +467,7 @@ impl SessionState {
     }
 
     /// The adapter has announced a join to the cluster.
-    pub(crate) fn joined(&mut self, name: &RoomName) {
+    fn joined(&mut self, name: &RoomName) {
         let key = self.key(name);
         if let Some(room) = self.rooms.get_mut(&key).filter(|room| room.stage == Stage::Joining) {
             room.stage = Stage::Due;
@@ -478,7 +478,7 @@ impl SessionState {
 
     /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
     /// client is notified.
-    pub(crate) fn leave(&mut self, name: &RoomName) -> bool {
+    fn leave(&mut self, name: &RoomName) -> bool {
         let key = self.key(name);
         let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
         let is_notified = had_ticket
@@ -492,14 +492,14 @@ impl SessionState {
     }
 
     /// The rooms that the client is in, or has a ticket for.
-    pub(crate) fn all_rooms(&self) -> Vec<RoomName> {
+    fn all_rooms(&self) -> Vec<RoomName> {
         let names =
             self.rooms.values().map(|room| &room.name).chain(self.claims.values().map(|claim| &claim.name));
         names.filter(|name| name.is_some()).cloned().collect()
     }
 
     /// Begins a new membership in the rooms for which `rejoin` has not come before `now_ms`. The application has chosen to do without the replay.
-    pub(crate) fn expire_claims(&mut self, now_ms: u64, cx: &Context<'_>) {
+    fn expire_claims(&mut self, now_ms: u64, cx: &Context<'_>) {
         for (key, room) in &mut self.rooms {
             if matches!(room.stage, Stage::Unredeemed(until_ms) if until_ms <= now_ms) {
                 let unclaimed = self.refused.remove(key).unwrap_or(Incomplete::Invalid);

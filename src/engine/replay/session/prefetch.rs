@@ -40,7 +40,7 @@ struct Nobody {
 
 impl State {
     /// Begins the prefetch of a session that is in a loop, unless it has one.
-    pub(crate) fn begin_prefetch(&mut self, id: SessionId) {
+    pub(super) fn begin_prefetch(&mut self, id: SessionId) {
         if self.prefetches.contains_key(&id) || !self.legacy_peers.is_empty() {
             return;
         }
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Gives rooms that a client has just rejoined the proof of its stand-in. The others get a round as usual.
-    pub(crate) fn take_prefetched(&mut self, id: SessionId, names: &[RoomName]) {
+    pub(super) fn take_prefetched(&mut self, id: SessionId, names: &[RoomName]) {
         let Some(&Prefetch { stand_in, began }) = self.prefetches.get(&id) else { return };
         let (sessions, cx) = self.sessions();
         let Some(session) = sessions.get_mut(id) else { return };
@@ -118,7 +118,7 @@ impl State {
 
 impl SessionState {
     /// Records a call of `rejoin` that has gated rooms. Returns whether it is part of a loop. Calls that overlap share a round anyway.
-    pub(crate) fn note_rejoin(&mut self, now_ms: u64) -> bool {
+    pub(super) fn note_rejoin(&mut self, now_ms: u64) -> bool {
         let everyone = self.ns.everyone();
         let is_loop =
             self.has_recent_rejoin(now_ms) && self.waiters.iter().all(|it| it.rooms.contains(&everyone));

@@ -163,7 +163,7 @@ impl Control {
     }
 
     /// Replaces all pending updates for a room with the start or the end of a membership.
-    pub(crate) fn set_ticket(&mut self, room: &RoomName, ticket: Option<String>) {
+    pub(super) fn set_ticket(&mut self, room: &RoomName, ticket: Option<String>) {
         self.renewed.remove(room);
         self.progress.remove(room);
         self.rejoined.remove(room);

@@ -88,7 +88,7 @@ impl Sessions {
         })
     }
 
-    pub(crate) fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
+    pub(super) fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
         if is_member {
             self.members.entry(room).or_default().insert(id);
         } else if self.members.get_mut(&room).is_some_and(|members| members.remove(&id) && members.is_empty())
@@ -144,7 +144,7 @@ impl Sessions {
     }
 
     /// The members of some rooms, each once.
-    pub(crate) fn members_of(&self, rooms: &[u64]) -> impl Iterator<Item = (SessionId, &SessionState)> {
+    pub(super) fn members_of(&self, rooms: &[u64]) -> impl Iterator<Item = (SessionId, &SessionState)> {
         let members = rooms.iter().filter_map(|room| self.members.get(&RoomKey(*room))).flatten();
         let mut seen = (rooms.len() > 1).then(HashSet::default);
         let members = members.filter(move |id| seen.as_mut().is_none_or(|seen| seen.insert(**id)));
@@ -219,7 +219,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn request_step(&mut self, id: SessionId) {
+    pub(super) fn request_step(&mut self, id: SessionId) {
         self.ready.insert(id);
     }
 

@@ -51,7 +51,7 @@ impl Ticket {
     }
 
     /// The server that a well-formed ticket names. Nothing proves that it has made the ticket.
-    pub(crate) fn claimed_issuer(text: &str) -> Option<InstanceId> {
+    pub(super) fn claimed_issuer(text: &str) -> Option<InstanceId> {
         let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
         bytes.first_chunk().copied().map(InstanceId)
     }

@@ -112,16 +112,16 @@ impl ReplayRange {
     }
 
     /// Whether the client had a message when it connected, according to its cursor.
-    pub(crate) fn is_claimed(&self, offset: Offset) -> bool {
+    pub(super) fn is_claimed(&self, offset: Offset) -> bool {
         self.claimed.get(&offset.origin).is_some_and(|last| offset.number <= *last)
     }
 
-    pub(crate) fn is_behind_cursor(&self, offset: Offset) -> bool {
+    pub(super) fn is_behind_cursor(&self, offset: Offset) -> bool {
         self.cursor(offset.origin).is_some_and(|last| offset.number <= last)
     }
 
     /// Whether the client needed no replay of a message, according to its cursor or its position.
-    pub(crate) fn was_settled(&self, offset: Offset, arrival: Stamp) -> bool {
+    pub(super) fn was_settled(&self, offset: Offset, arrival: Stamp) -> bool {
         self.is_claimed(offset) || Floor::new(self.position, &self.claimed).covers(offset, arrival)
     }
 
@@ -141,13 +141,13 @@ impl ReplayRange {
     }
 
     /// The stamp up to which no loss counts.
-    pub(crate) fn judged_from(&self) -> Stamp {
+    pub(super) fn judged_from(&self) -> Stamp {
         self.position.max(self.estimate).max(self.since)
     }
 }
 
 /// Why a replay of `range` lacks messages, as far as these facts show. `None` if they show no reason.
-pub(crate) fn judge(
+pub(super) fn judge(
     range: &ReplayRange,
     horizon: &Horizon,
     losses: impl Iterator<Item = Loss>,
@@ -170,7 +170,7 @@ pub(crate) fn judge(
 
 /// Like [`judge`], for a client that got the verdict "incomplete" at the stamp `reported` and is still reading its replay: only later
 /// messages count. It receives unlogged messages live, as they arrive.
-pub(crate) fn judge_again(
+pub(super) fn judge_again(
     range: &ReplayRange,
     reported: Stamp,
     lost_until: Stamp,

@@ -173,7 +173,7 @@ impl State {
         self.time.ms.cast_signed()
     }
 
-    pub(crate) fn retention_ms(&self) -> i64 {
+    fn retention_ms(&self) -> i64 {
         i64::try_from(self.settings.retention.as_millis()).unwrap_or(i64::MAX)
     }
 

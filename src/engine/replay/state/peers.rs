@@ -34,7 +34,7 @@ pub(crate) struct Contact {
     /// The versions of its ledger and of its [`Emitters`] that this server has merged.
     pub(crate) ledger_version: u64,
     pub(crate) emitters_version: u64,
-    pub(crate) has_requested: bool,
+    pub(super) has_requested: bool,
     /// For a server of 0.3.0 or older: when its last link came up.
     pub(crate) link_ms: Option<u64>,
 }
