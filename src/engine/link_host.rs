@@ -169,9 +169,10 @@ impl LinkHost for Engine {
         self.replay.on_unordered(peer);
     }
 
-    fn jumped(&self) {
+    #[cfg_attr(not(feature = "events"), expect(unused_variables, reason = "only replay compares stamps"))]
+    fn jumped(&self, peer: &Peer) {
         #[cfg(feature = "events")]
-        self.replay.on_clock_jump();
+        self.replay.on_clock_jump(peer);
     }
 
     fn members(&self, to: &Peer, seen: &mut u64) -> Option<Bytes> {

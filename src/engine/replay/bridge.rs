@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::backfill::exchange::Kind;
 use super::clock::Stamp;
+use super::ledger::Cause;
 use super::publish::is_replayable;
 use super::{Gate, Incomplete, Overflow, Replay, SessionId, room_keys};
 use crate::base::ids::NamespaceId;
@@ -41,6 +42,7 @@ impl Replay {
         if self.is_enabled() {
             let mut state = self.lock();
             let rooms = room_keys(ns, rooms);
+            state.record_now(Cause::Undeliverable, &[]);
             state.add_loss(&rooms, Incomplete::Lost);
             state.report_drop(&rooms, Incomplete::Lost, |_| true);
         }

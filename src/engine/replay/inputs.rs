@@ -59,8 +59,8 @@ impl Replay {
     }
 
     /// The clock of this server or of a peer has jumped.
-    pub(in crate::engine) fn on_clock_jump(&self) {
-        self.lock().on_clock_jump();
+    pub(in crate::engine) fn on_clock_jump(&self, peer: &Peer) {
+        self.lock().on_clock_jump(instance_of(peer));
     }
 
     /// An instance has sent a handshake after a newer one has replaced it.

@@ -14,6 +14,7 @@ use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::InstanceId;
 use crate::engine::MissingReason;
+use crate::engine::router::causes::RecentCause;
 use crate::peers::liveness::Evidence;
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
@@ -103,17 +104,26 @@ impl Locked<'_> {
 
     fn log_doubt(&self, doubt: &Doubt, until_ms_ago: u64, is_warning: bool) {
         let router = &self.replay.router;
-        if !self.replay.is_enabled() || router.config.is_emitter {
+        // A server without replay passes its horizon on too, once another one has asked.
+        let is_used = self.replay.is_enabled() || self.replay.is_active.load(Ordering::SeqCst);
+        if !is_used || router.config.is_emitter {
             return;
         }
         let (cause, message) = doubt.cause.describe();
         let ids = if doubt.servers.is_empty() { &[self.own][..] } else { &doubt.servers };
         let servers: Vec<_> = ids.iter().map(|id| self.name(*id)).collect();
-        let now_ms = router.clock.uptime_ms();
-        if !router.counters.causes.lock().add(cause, message, &servers, until_ms_ago, now_ms) {
+        let recent = RecentCause {
+            kind: cause.into(),
+            message: message.into(),
+            servers,
+            is_shared: doubt.cause.is_shared(),
+            age_ms: 0,
+            until_age_ms: until_ms_ago,
+        };
+        let servers = recent.servers.join(",");
+        if !router.counters.causes.lock().add(recent, router.clock.uptime_ms()) {
             return;
         }
-        let servers = servers.join(",");
         if is_warning {
             tracing::warn!(node = %router.id, %cause, %servers, until_ms_ago, "replays can be incomplete: {message}");
         } else {

@@ -11,7 +11,7 @@ const MAX_EVENTS: usize = 64;
 /// How many of the newest ones a server reports.
 const MAX_REPORTED: usize = 8;
 /// A cause that recurs within this time is the same event. Some recur with every checkpoint.
-const SAME_EVENT_MS: u64 = 30_000;
+pub(crate) const SAME_EVENT_MS: u64 = 30_000;
 
 /// Each with the time of its last occurrence, the newest first.
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub(crate) struct RecentCause {
     pub(crate) kind: String,
     pub(crate) message: String,
     pub(crate) servers: Vec<String>,
+    /// Whether other servers inherit its effect.
+    pub(crate) is_shared: bool,
     /// The time since its last occurrence.
     pub(crate) age_ms: u64,
     /// The age of the newest message that may be missing.
@@ -30,33 +32,20 @@ pub(crate) struct RecentCause {
 
 impl RecentCauses {
     /// Returns whether to log the cause, because it is a new event.
-    pub(crate) fn add(
-        &mut self,
-        kind: &str,
-        message: &str,
-        servers: &[String],
-        until_age_ms: u64,
-        now_ms: u64,
-    ) -> bool {
+    pub(crate) fn add(&mut self, mut cause: RecentCause, now_ms: u64) -> bool {
         let mut recent = self.0.iter().take_while(|(at_ms, _)| now_ms < at_ms + SAME_EVENT_MS);
-        let same = recent.clone().position(|(_, it)| it.message == message && it.servers == servers);
+        let same =
+            recent.clone().position(|(_, it)| it.message == cause.message && it.servers == cause.servers);
         // Each server notices an event at another moment, and then inherits the stamps of the later ones.
         let is_near = |(at_ms, it): &(u64, RecentCause)| {
-            it.until_age_ms + now_ms < until_age_ms + at_ms + SAME_EVENT_MS
+            it.is_shared && it.until_age_ms + now_ms < cause.until_age_ms + at_ms + SAME_EVENT_MS
         };
-        if same.is_none() && kind == INHERITED && recent.any(is_near) {
+        if same.is_none() && cause.kind == INHERITED && recent.any(is_near) {
             return false;
         }
-        let before = same.and_then(|index| self.0.remove(index));
-        let until_age_ms =
-            before.map_or(until_age_ms, |(at_ms, it)| until_age_ms.min(it.until_age_ms + now_ms - at_ms));
-        let cause = RecentCause {
-            kind: kind.into(),
-            message: message.into(),
-            servers: servers.into(),
-            age_ms: 0,
-            until_age_ms,
-        };
+        if let Some((at_ms, before)) = same.and_then(|index| self.0.remove(index)) {
+            cause.until_age_ms = cause.until_age_ms.min(before.until_age_ms + now_ms - at_ms);
+        }
         self.0.push_front((now_ms, cause));
         self.0.truncate(MAX_EVENTS);
         same.is_none()
@@ -73,11 +62,22 @@ impl RecentCauses {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
+    pub(crate) fn cause(kind: &str, server: &str, age_ms: u64) -> RecentCause {
+        RecentCause {
+            kind: kind.into(),
+            message: kind.into(),
+            servers: vec![server.into()],
+            is_shared: true,
+            age_ms,
+            until_age_ms: age_ms + 1,
+        }
+    }
+
     fn add(causes: &mut RecentCauses, kind: &str, server: usize, now_ms: u64) -> bool {
-        causes.add(kind, kind, &[server.to_string()], 0, now_ms)
+        causes.add(cause(kind, &server.to_string(), 0), now_ms)
     }
 
     #[test]
@@ -94,7 +94,8 @@ mod tests {
         let mut causes = RecentCauses::default();
         add(&mut causes, "silent", 1, 0);
         assert!(!add(&mut causes, INHERITED, 2, 100));
-        causes.add("second_end", "of old messages", &[], 3_600_000, SAME_EVENT_MS);
+        causes.add(cause("second_end", "of old messages", 3_600_000), SAME_EVENT_MS);
+        causes.add(RecentCause { is_shared: false, ..cause("undeliverable", "here", 0) }, SAME_EVENT_MS);
         assert!(add(&mut causes, INHERITED, 2, SAME_EVENT_MS));
     }
 

@@ -4,19 +4,23 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::report::IncompleteCause;
-use crate::engine::router::causes::{INHERITED, RecentCause};
+use crate::engine::router::causes::{INHERITED, RecentCause, SAME_EVENT_MS};
 
 /// The most causes in a report.
 const MAX_CAUSES: usize = 16;
 
 /// The newest first. A cause with the same servers appears once.
 pub(super) fn list(by_server: &BTreeMap<&str, &[RecentCause]>, now_ms: u64) -> Vec<IncompleteCause> {
-    let has_own_cause =
-        |id: &String| by_server.get(&**id).is_some_and(|all| all.iter().any(|it| it.kind != INHERITED));
     let mut merged = BTreeMap::new();
     for (reporter, causes) in by_server {
-        for RecentCause { kind, message, servers, age_ms, until_age_ms } in *causes {
-            if kind == INHERITED && servers.iter().any(has_own_cause) {
+        for RecentCause { kind, message, servers, age_ms, until_age_ms, .. } in *causes {
+            let is_source = |it: &RecentCause| {
+                it.is_shared
+                    && it.kind != INHERITED
+                    && it.until_age_ms < until_age_ms.saturating_add(SAME_EVENT_MS)
+            };
+            let has_source = |id: &String| by_server.get(&**id).is_some_and(|all| all.iter().any(is_source));
+            if kind == INHERITED && servers.iter().any(has_source) {
                 continue;
             }
             let mut sorted = servers.clone();
@@ -45,16 +49,7 @@ pub(super) fn list(by_server: &BTreeMap<&str, &[RecentCause]>, now_ms: u64) -> V
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn cause(kind: &str, server: &str, age_ms: u64) -> RecentCause {
-        RecentCause {
-            kind: kind.into(),
-            message: kind.into(),
-            servers: vec![server.into()],
-            age_ms,
-            until_age_ms: age_ms + 1,
-        }
-    }
+    use crate::engine::router::causes::tests::cause;
 
     #[test]
     fn an_event_appears_once_and_is_inherited_only_from_a_server_that_cannot_explain_it() {

@@ -74,7 +74,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Called before messages of a peer are delivered although it may still send earlier ones, to rooms that it has not heard of.
     fn unordered(&self, peer: &Peer);
     /// Called when the clock of this server or of a peer has jumped.
-    fn jumped(&self);
+    fn jumped(&self, peer: &Peer);
     /// The CPU load of this server. `None` before the server has started.
     fn load(&self) -> Option<&CpuLoad>;
     /// The member list frame for an emitter or a server, if the list has changed since version `seen`, which is updated.

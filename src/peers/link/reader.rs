@@ -456,7 +456,7 @@ impl Reader {
             // No replay ticket holds a time from an emitter's clock. A jump of the local clock also shows on the other links.
             if self.peer.slot != PeerSlot::EMITTER {
                 self.host.clock().note_jump();
-                self.host.jumped();
+                self.host.jumped(&self.peer);
             }
         }
         let reported = self.clock_offset.reported_us();

@@ -52,6 +52,15 @@ pub(crate) enum Scope {
 }
 
 impl Cause {
+    /// Whether other servers inherit its effect.
+    pub(crate) fn is_shared(self) -> bool {
+        !matches!(self.scope(), Scope::Connected | Scope::Direct)
+    }
+
+    pub(crate) fn is_inherited(self) -> bool {
+        matches!(self, Self::InheritedLoss | Self::InheritedUnkept | Self::InheritedClockJump)
+    }
+
     pub(crate) fn scope(self) -> Scope {
         match self {
             Self::SecondEnd
@@ -81,11 +90,11 @@ impl Cause {
     pub(crate) fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::SecondEnd | Self::SecondEndBeforeRound => ("second_end", "a server has ended after another one, and the two may have held both copies of earlier messages"),
-            Self::SingleCopy => ("single_copy", "a server has crashed while it held the only copy of some messages"),
+            Self::SingleCopy => ("single_copy", "a server has ended while it held the only copy of some messages"),
             Self::EarlyEnd => ("early_end", "a server has ended before it said whether it has a replay log"),
             Self::Silent => ("silent", "a server has not responded within the resume window, and may still accept messages"),
-            Self::CutOff => ("cut_off", "servers in several failure domains are silent, so this server may be cut off"),
-            Self::BrokenLink => ("broken_link", "a running server has not responded here within the resume window, although others reach it"),
+            Self::CutOff => ("cut_off", "several servers are silent at once, so the reporting one may be cut off"),
+            Self::BrokenLink => ("broken_link", "the link to a running server was broken for longer than the resume window"),
             Self::Omitted => ("omitted", "clients have got verdicts or positions without the messages of a running server"),
             Self::Returned => ("returned", "a server is running although it counted as crashed or lost"),
             Self::Disputed => ("disputed", "the first of these servers has given up on the second, which is running"),
@@ -97,7 +106,7 @@ impl Cause {
             Self::SplitEmitter => ("split_emitter", "a server has accepted an emitter's messages while it was apart from the cluster"),
             Self::FrequentLosses => ("frequent_losses", "a server has lost messages twice within a second, and a client may have left before it was told"),
             Self::ClockBehind => ("clock_behind", "a new server was active while its clock was behind the cluster's"),
-            Self::ClockJump => ("clock_jump", "a server's clock has jumped, or is ahead of the others"),
+            Self::ClockJump => ("clock_jump", "the clock of another server has jumped relative to that of the reporting one"),
             Self::WithoutReplay => ("without_replay", "a server may have emitted while its replay was off"),
             Self::InheritedLoss => ("inherited", "another server reports that messages may be lost"),
             Self::InheritedUnkept => ("inherited", "another server reports that messages may have been emitted without replay"),

@@ -53,10 +53,8 @@ impl Horizons {
             Scope::RecentJoins => raise(&mut self.shared.clock_jump),
             Scope::Direct => false,
         };
-        // Each request repeats these. Any other cause counts even if another one has moved the horizon first.
-        let recurs =
-            matches!(cause, Cause::InheritedLoss | Cause::InheritedUnkept | Cause::InheritedClockJump);
-        if has_moved || (!recurs && until > Stamp::ZERO) {
+        // Each request repeats an inherited horizon. Any other cause counts even if another one has moved the horizon first.
+        if has_moved || (!cause.is_inherited() && until > Stamp::ZERO) {
             self.doubts.push(Doubt { cause, servers: servers.to_vec(), until });
         }
     }

@@ -148,6 +148,7 @@ impl SessionState {
                 let since = match (ticket.since, cx.epoch(ticket.issuer)) {
                     (Since::IssuerClock(time_us), Some(epoch)) => Stamp::of_clock(time_us, epoch),
                     _ if progress.is_complete => {
+                        self.cause = Some(Cause::UnknownIssuer);
                         catch_up.reason = Some(Incomplete::Lost);
                         cx.now
                     }

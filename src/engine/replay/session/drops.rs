@@ -117,9 +117,9 @@ impl State {
 
     /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them. A room that is
     /// already marked for that gets its one report when it goes live.
-    pub(crate) fn on_clock_jump(&mut self) {
+    pub(crate) fn on_clock_jump(&mut self, peer: InstanceId) {
         let now = self.now();
-        self.ledger.record(Cause::ClockJump, &[], now);
+        self.ledger.record(Cause::ClockJump, &[peer], now);
         let is_recent = |_, room: &Room| {
             !room.is_resumed
                 && !room.is_join_misdated

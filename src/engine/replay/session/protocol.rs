@@ -25,7 +25,7 @@ pub(crate) type RoomName = Option<Arc<str>>;
 /// The version of the client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Version {
-    /// Clients of 0.2.0. See [`legacy_client`](crate::engine::replay::legacy::client).
+    /// Clients of 0.2.0. See [`legacy`](crate::engine::replay::legacy).
     Legacy = 1,
     Current = 2,
 }

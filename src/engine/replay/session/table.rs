@@ -10,6 +10,7 @@ use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::replay::SessionId;
 use crate::engine::replay::backfill::{Need, Progress, Queries, RoundId};
+use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
@@ -125,6 +126,13 @@ impl Sessions {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
+    }
+
+    pub(crate) fn has_position_before(&self, stamp: Stamp) -> bool {
+        let is_behind = |it: &SessionState| {
+            it.rooms.values().any(|room| it.position_in(room).max(room.range.since) < stamp)
+        };
+        self.by_id.values().any(is_behind)
     }
 
     pub(crate) fn ids(&self) -> Vec<SessionId> {

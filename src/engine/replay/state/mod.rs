@@ -241,14 +241,22 @@ impl State {
     }
 
     fn explain(&mut self, doubt: Doubt) {
-        let scope = doubt.cause.scope();
-        // A new server inherits ends from before it had clients.
-        if scope == Scope::Connected && doubt.until <= self.clock.epoch {
+        let Doubt { cause, until, .. } = doubt;
+        let age_us = self.clock.peek(self.time.us).us_since(until);
+        // Few clients have a position that is older than the log.
+        let is_recent = age_us < self.retention_us();
+        let is_before_start = until <= self.clock.epoch;
+        let is_irrelevant = match cause {
+            // Usually a round has completed between the two ends.
+            Cause::SecondEndBeforeRound => is_before_start || !self.sessions.has_position_before(until),
+            // Every new server inherits the whole history of the cluster.
+            _ => cause.is_inherited() && is_before_start && !is_recent,
+        };
+        if is_irrelevant {
             return;
         }
-        let age_us = self.clock.peek(self.time.us).us_since(doubt.until);
-        // Few clients have a position that is older than the log. Losses and drops have warnings of their own.
-        let is_warning = scope != Scope::Direct && age_us < self.retention_us() && !self.sessions.is_empty();
+        // Losses and drops have warnings of their own.
+        let is_warning = cause.scope() != Scope::Direct && is_recent && !self.sessions.is_empty();
         self.output(Output::Explain { doubt, age_us, is_warning });
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct PeerView<'a> {
 /// The state of the exchange with a live server.
 #[derive(Default, Clone, Copy)]
 pub(crate) struct Contact {
-    /// The versions of its ledger and of its [`Emitters`] that this server has merged.
+    /// The versions of its ledger and of its emitters that this server has merged.
     pub(crate) ledger_version: u64,
     pub(crate) emitters_version: u64,
     pub(super) has_requested: bool,
