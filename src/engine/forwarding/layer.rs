@@ -264,11 +264,11 @@ mod tests {
 
     use axum::Router;
     use axum::serve::ListenerExt;
-    use hyper::client::conn::http1::handshake;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::connections::Connections;
+    use crate::engine::forwarding::pool;
     use crate::quic::endpoint::MAX_FORWARDED;
     use crate::quic::fake_network::LATENCY;
     use crate::tests::simulation::{Port, listen, simulate};
@@ -364,7 +364,7 @@ mod tests {
             let (_, on_a) = serve(&a, Router::new().fallback(handler));
             let (port, _) = serve(&b, Router::new());
             let mut clients = HashSet::new();
-            for number in 0..12 {
+            for number in 0..20 {
                 let id = a.forwarder().name(["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"][number % 2]);
                 let method = ["GET", "POST"][number / 2 % 2];
                 let request = format!(
@@ -381,9 +381,13 @@ mod tests {
                 );
                 clients.insert(client.to_owned());
             }
-            assert_eq!((clients.len(), on_a.count()), (4, 4), "one for each session and method");
+            assert_eq!(
+                (clients.len(), on_a.count()),
+                (12, 12),
+                "for each session and method, the third one is kept"
+            );
             let forwarder = &b.engine().router.counters.forwarded;
-            assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 12);
+            assert_eq!(forwarder.load(std::sync::atomic::Ordering::Relaxed), 20);
         });
     }
 
@@ -392,13 +396,7 @@ mod tests {
         simulate(async |_, [a, b]| {
             serve(&a, Router::new().fallback(async |body: String| body));
             let (own, id) = (any_server(&b), a.forwarder().name("AAAAAAAAAAAAAAAA"));
-            let (near, far) = duplex(64);
-            let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
-            tokio::spawn(driver);
-            while !connection.is_ready() {
-                tokio::task::yield_now().await;
-            }
-            b.forwarder().pool.keep((id.clone(), None, Method::POST), connection);
+            let far = pool::tests::fill(&b.forwarder().pool, (id.clone(), None, Method::POST)).await;
             // When the request is sent, no task has noticed yet that the connection is closed.
             drop(far);
             let request = Request::post("/").body(Body::from("hello")).unwrap();

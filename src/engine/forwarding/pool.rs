@@ -1,5 +1,8 @@
 //! A pool of idle HTTP connections to other servers, each reserved for the next request of one session. Opening a connection per request
 //! would cost more than the request itself.
+//!
+//! A default client upgrades after one POST and two polls. Its connections are not pooled, because in a storm of connects they would take more
+//! memory than the sessions.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,8 +19,10 @@ use crate::base::tasks;
 
 /// How long an idle connection stays in the pool.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of pooled connections. Each counts against the stream limit for its server.
+/// The maximum number of keys. Each pooled connection counts against the stream limit for its server.
 const MAX_IDLE: usize = 4096;
+/// The connections of a key's first requests are not pooled.
+const UNPOOLED_REQUESTS: usize = 2;
 
 /// All requests on one connection have the same session id, client address and method. A stream carries the client address only once, in
 /// its header. A client sends messages (POST) while its poll (GET) is pending, so each method has its own connection.
@@ -29,23 +34,31 @@ pub(crate) struct ConnectionPool(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    connections: HashMap<PoolKey, (SendRequest<Body>, Instant)>,
+    entries: HashMap<PoolKey, Entry>,
     /// Whether [`ConnectionPool::sweep`] runs.
     is_swept: bool,
+}
+
+struct Entry {
+    requests: usize,
+    connection: Option<SendRequest<Body>>,
+    used: Instant,
 }
 
 impl ConnectionPool {
     /// Takes a connection, if there is one that can send a request now.
     pub(super) fn take(&self, key: &PoolKey) -> Option<SendRequest<Body>> {
-        let (connection, _) = self.0.lock().connections.remove(key)?;
+        let connection = self.0.lock().entries.get_mut(key)?.connection.take()?;
         connection.is_ready().then_some(connection)
     }
 
-    /// Pools a connection whose response has begun. At the limit, the connection is dropped and closes after its response.
+    /// Offers a connection whose response has begun. If it is not pooled, it closes after its response.
     pub(crate) fn keep(self: &Arc<Self>, key: PoolKey, connection: SendRequest<Body>) {
         let mut table = self.0.lock();
-        if table.connections.len() < MAX_IDLE {
-            table.connections.insert(key, (connection, Instant::now()));
+        let requests = table.entries.get(&key).map_or(0, |entry| entry.requests);
+        if requests > 0 || table.entries.len() < MAX_IDLE {
+            let connection = (requests >= UNPOOLED_REQUESTS).then_some(connection);
+            table.entries.insert(key, Entry { requests: requests + 1, connection, used: Instant::now() });
             if !std::mem::replace(&mut table.is_swept, true) {
                 tasks::spawn(Arc::clone(self).sweep());
             }
@@ -57,8 +70,8 @@ impl ConnectionPool {
         loop {
             sleep(IDLE_TIMEOUT / 5).await;
             let mut table = self.0.lock();
-            table.connections.retain(|_, (_, since)| since.elapsed() < IDLE_TIMEOUT);
-            if table.connections.is_empty() {
+            table.entries.retain(|_, entry| entry.used.elapsed() < IDLE_TIMEOUT);
+            if table.entries.is_empty() {
                 table.is_swept = false;
                 return;
             }
@@ -67,23 +80,37 @@ impl ConnectionPool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use hyper::client::conn::http1::handshake;
     use hyper_util::rt::TokioIo;
-    use tokio::io::{AsyncReadExt, duplex};
+    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 
     use super::*;
+
+    /// Offers connections until one can be pooled, and returns the far end of that one.
+    pub(crate) async fn fill(pool: &Arc<ConnectionPool>, key: PoolKey) -> DuplexStream {
+        for _ in 0..UNPOOLED_REQUESTS {
+            let _far = offer(pool, key.clone()).await;
+            assert!(pool.take(&key).is_none());
+        }
+        offer(pool, key).await
+    }
+
+    async fn offer(pool: &Arc<ConnectionPool>, key: PoolKey) -> DuplexStream {
+        let (near, far) = duplex(64);
+        let (mut connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
+        tokio::spawn(driver);
+        connection.ready().await.unwrap();
+        pool.keep(key, connection);
+        far
+    }
 
     #[tokio::test(start_paused = true)]
     async fn idle_connections_expire_and_are_limited() {
         let (pool, mut far) = (Arc::new(ConnectionPool::default()), Vec::new());
         let key = |number: usize| (number.to_string(), None, Method::GET);
         for number in 0..=MAX_IDLE {
-            let (near, other) = duplex(64);
-            let (connection, driver) = handshake(TokioIo::new(near)).await.unwrap();
-            tokio::spawn(driver);
-            pool.keep(key(number), connection);
-            far.push(other);
+            far.push(fill(&pool, key(number)).await);
         }
         sleep(IDLE_TIMEOUT / 2).await;
         assert!(pool.take(&key(MAX_IDLE)).is_none());
@@ -97,7 +124,6 @@ mod tests {
         while pool.0.lock().is_swept {
             sleep(IDLE_TIMEOUT).await;
         }
-        pool.keep(key(0), taken);
-        assert_eq!(far[0].read(&mut [0]).await.unwrap(), 0, "also after a pause");
+        assert_eq!(fill(&pool, key(0)).await.read(&mut [0]).await.unwrap(), 0, "also after a pause");
     }
 }
