@@ -4,6 +4,7 @@
 //! Each forwarded request is an *exchange* with a number. The messages of a WebSocket pass to and from the binding in batches of
 //! [`frames`], with flow control in both directions.
 
+mod bypass;
 mod frames;
 mod mailbox;
 
@@ -32,6 +33,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error as FrameError, Message as Frame};
 
+use self::bypass::Bypass;
 use self::mailbox::Mailbox;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
@@ -313,8 +315,10 @@ impl Exchange {
             .write_buffer_size(4096)
             .max_message_size(limit)
             .max_frame_size(limit);
+        let batch = Mutex::default();
+        let connection = Bypass { stream: TokioIo::new(connection), batch: &batch };
         let (mut sink, mut source) =
-            WebSocketStream::from_raw_socket(TokioIo::new(connection), role, Some(config)).await.split();
+            WebSocketStream::from_raw_socket(connection, role, Some(config)).await.split();
         let received_bytes = AtomicUsize::new(0);
         let receive = async {
             // A server that hangs up ends with a ping, and may leave the cluster right after the pong.
@@ -345,10 +349,16 @@ impl Exchange {
             while let Some(FromBinding::Frames(frames)) = inbox.recv().await {
                 let bytes = frames.len() + OVERHEAD_BYTES;
                 let write = async {
-                    for frame in frames::split(frames) {
-                        sink.feed(frame).await?;
+                    // Only a client has to mask its frames.
+                    if role == Role::Server {
+                        sink.flush().await?;
+                        *batch.lock() = frames;
+                    } else {
+                        for frame in frames::split(frames) {
+                            sink.feed(frame).await?;
+                        }
                     }
-                    if inbox.is_empty() { sink.flush().await } else { Ok(()) }
+                    sink.flush().await
                 };
                 // After an error, the other direction ends too, once it has passed on the last messages.
                 let _ = timeout(STALL_TIME, write).await.ok()?;
@@ -357,7 +367,7 @@ impl Exchange {
                     self.tell(Step::Writable, &[]);
                 }
             }
-            timeout(STALL_TIME, sink.flush()).await.ok()
+            Some(())
         };
         tokio::select! {
             _ = receive => return,

@@ -81,6 +81,21 @@ async fn a_full_window_becomes_writable_and_an_end_follows_the_last_message() {
     assert!(websocket.next().await.unwrap().is_err(), "no close frame");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pong_waits_for_a_batch_that_is_partly_written() {
+    let (owner, mut websocket) = upgrade().await;
+    let large = vec![7; 3 << 20];
+    owner.send(FIRST, framed(large.clone()));
+    assert!(steps(&owner).await.is_empty());
+    websocket.send(Frame::Ping("a".into())).await.unwrap();
+    websocket.send(Frame::text("read meanwhile")).await.unwrap();
+    assert_eq!(steps(&owner).await, ["readable"]);
+    owner.send(FIRST, framed(vec![8]));
+    for expected in [Frame::binary(large), Frame::Pong("a".into()), Frame::binary(vec![8])] {
+        assert!(websocket.next().await.unwrap().unwrap() == expected);
+    }
+}
+
 fn connect() -> (Arc<Exchanges>, DuplexStream) {
     let owner = Arc::new(Exchanges {
         queue: Queue::new(usize::MAX, || {}),
