@@ -102,6 +102,7 @@ class Writes:
             size += len(frame.head) + len(frame.body)
         if self._held_bytes + size > BATCH_BYTES:
             self._flush()
+        is_first = not self._holding
         for session in sessions:
             if session.is_closed:
                 continue
@@ -113,12 +114,13 @@ class Writes:
             else:
                 session.enqueue(frames)
         if self._holding:
-            self._schedule(size)
+            self._held_bytes += size
+            self._schedule(is_first)
 
     def hold(self, holder: Holder) -> None:
         """For a forwarded WebSocket, whose messages accumulate in the engine until its release."""
         self._holding.append(holder)
-        self._schedule(0 if self._held_bytes else 1)
+        self._schedule(is_first=len(self._holding) == 1)
 
     def batch_of(self, frames: tuple[Frame, ...]) -> Batch:
         if batch := self._batches.get(frames):
@@ -135,11 +137,10 @@ class Writes:
         """The owner of the session has charged and counted these."""
         return self._batches.get(frames) or self._share(frames, Batch(frames))
 
-    def _schedule(self, size: int) -> None:
-        if not self._held_bytes:
+    def _schedule(self, is_first: bool) -> None:
+        if is_first:
             self._load.on_first_message(time.perf_counter())
         self._load.empty_turns = 0
-        self._held_bytes += size
         self._is_scheduled = self._is_scheduled or self._node.runtime.soon(self._end_turn)
         if not self._is_scheduled:
             self._flush()

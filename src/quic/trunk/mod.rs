@@ -28,8 +28,8 @@ use crate::base::tasks::requeue;
 
 /// How much is read from the stream between two runs of the other tasks.
 const READ_BYTES: usize = 4 * PIECE_BYTES;
-/// The channels that are woken between two runs of the other tasks, for each thread of the runtime. Each makes a system call, and links
-/// must not wait for thousands of those. The data of the remaining channels accumulates meanwhile.
+/// The channels that are woken between two runs of the other tasks, for each thread of the runtime. Each channel makes a system call, and links
+/// must not wait for thousands of calls. The data of the remaining channels accumulates meanwhile.
 const WAKES_PER_THREAD: usize = 32;
 /// Bytes leave the history after one or two of these periods, so an idle trunk holds none.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(2);
