@@ -162,8 +162,8 @@ fn measure(run: &Run<'_, Load>, options: &Options, cores: Cores, half_rate: Opti
     let loss_per_mille = if variant == Variant::PacketLoss { LOSS_PER_MILLE } else { 0 };
     let setup = Setup::BusyRooms { core: cores.servers, loss_per_mille };
     let servers = Servers::start(load.stack, run.program, system, count, setup)?;
-    // JavaScript engines have to compile the hot code first.
-    let warm_up_seconds: f64 = if load.stack == Stack::NodeJs { 5.0 } else { 0.5 };
+    // JavaScript engines have to compile the hot code first, on the core that the servers saturate.
+    let warm_up_seconds: f64 = if load.stack == Stack::NodeJs { 15.0 } else { 0.5 };
     let plan = json!({
         "balancer": servers.balancer(run.system),
         "processes": servers.processes(),
@@ -173,7 +173,7 @@ fn measure(run: &Run<'_, Load>, options: &Options, cores: Cores, half_rate: Opti
         "rate": options.rate.or((variant == Variant::LowRate).then_some(LOW_RATE)),
         "search": !options.no_search,
         "half_rate": half_rate,
-        "warm_up_seconds": warm_up_seconds.min(options.seconds),
+        "warm_up_seconds": warm_up_seconds.min(5.0 * options.seconds),
         "seconds": options.seconds,
     });
     output(servers.launcher(Some(cores.generator)).arg(run.worker).args(["busy-rooms", &plan.to_string()]))
