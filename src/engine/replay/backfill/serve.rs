@@ -56,18 +56,21 @@ impl Replay {
             Kind::TakeOver { predecessors } => {
                 from.end_replica();
                 if has_replay && !state.handover.is_draining {
+                    drop(state);
                     reply.spawn(Arc::clone(self).take_over(Arc::clone(from), predecessors, reply.clone()));
                 }
                 return;
             }
             Kind::Substitute(range) => {
                 if has_replay && !state.handover.is_draining {
+                    drop(state);
                     reply.spawn(Arc::clone(self).substitute(Arc::clone(from), range, reply.clone()));
                 }
                 return;
             }
             Kind::BackUp => {
                 if has_replay && !state.handover.is_leaving {
+                    drop(state);
                     reply.spawn(Arc::clone(self).keep_backup(Arc::clone(from), reply.clone()));
                 }
                 return;
