@@ -59,7 +59,7 @@ use self::rpc::Rpc;
 pub(crate) use self::rpc::responses::ResponseStream;
 pub use self::rpc::responses::{Missing, MissingReason, TooManyRequests};
 pub(crate) use self::rpc::{CLOSE, OutgoingRequest, Reply, Request, Targets, everyone, servers};
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, PeerSlot};
 use crate::peers::config::LinkConfig;
 use crate::peers::liveness::{EndSignal, Evidence};
 use crate::peers::peer::{Peer, count};
@@ -194,6 +194,14 @@ impl Engine {
         let adapters = self.adapters.all();
         // Until its first adapter exists, a server cannot rule it out.
         adapters.is_empty() || adapters.iter().any(|(_, adapter)| adapter.recovers())
+    }
+
+    /// As [`Router::add_peer`]. The peer begins with the evidence that this server has inherited.
+    pub(crate) fn add_peer(&self, new: impl FnOnce(PeerSlot) -> Peer) -> Arc<Peer> {
+        let peer = self.router.add_peer(new);
+        #[cfg(feature = "events")]
+        self.replay.on_peer_added();
+        peer
     }
 
     /// Records that a peer's process has ended.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::backfill::exchange::Kind;
 use super::backfill::rounds::Input;
 use super::ledger::Cause;
+use super::state::Output;
 use super::{Replay, instance_of};
 use crate::base::ids::{InstanceId, PeerSlot};
 use crate::engine::router::Replica;
@@ -13,6 +14,13 @@ use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 
 impl Replay {
+    /// The ledger may have inherited the crash of a server before its peer existed.
+    pub(in crate::engine) fn on_peer_added(&self) {
+        if self.is_enabled() {
+            self.lock().output(Output::ReportCrashes);
+        }
+    }
+
     /// The [liveness](Peer::liveness) of a peer shows its end. The driver could miss that, because the peer may be retired at once.
     pub(crate) fn on_peer_ended(&self, peer: &Peer) {
         if self.is_enabled() {

@@ -224,7 +224,7 @@ impl Peers {
         // An upper bound, because it is unknown how many of the messages were for that server.
         let missed = evicted.as_mut().map(|before| before.memory.miss(now - before.messages, before.waited));
         let epoch = self.rng.random::<u64>() | 1;
-        let peer = self.engine.router.add_peer(|slot| {
+        let peer = self.engine.add_peer(|slot| {
             let peer = Peer::new(id.clone(), incarnation, slot, addr, epoch);
             if let Some(before) = evicted { peer.with_retired_state(before.memory) } else { peer }
         });

@@ -1,6 +1,6 @@
 //! Keeps the ledger in step with the peers and with their requests (pure).
 
-use super::{Output, State};
+use super::State;
 use crate::base::hash::HashMap;
 use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::replay::backfill::exchange::Request;
@@ -79,8 +79,6 @@ impl State {
             self.apply(Input::Checkpoint);
         }
         self.apply(Input::Linked(linked.len()));
-        // For the peers that are newer than their record.
-        self.output(Output::ReportCrashes);
     }
 
     pub(crate) fn on_peer_ended(&mut self, peer: &PeerView<'_>) {
