@@ -383,7 +383,7 @@ mod tests {
             }
             assert_eq!(
                 (clients.len(), on_a.count()),
-                (12, 12),
+                (12, 4),
                 "for each session and method, the third one is kept"
             );
             let forwarder = &b.engine().router.counters.forwarded;

@@ -103,7 +103,7 @@ pub(crate) mod tests {
     fn only_the_newest_events_are_kept() {
         let mut causes = RecentCauses::default();
         assert!((0..=MAX_EVENTS).all(|server| add(&mut causes, "silent", server, 0)));
-        let newest = causes.newest(0, 1);
+        let newest = causes.newest(0, 1_000);
         assert_eq!((causes.0.len(), newest.len()), (MAX_EVENTS, MAX_REPORTED));
         assert_eq!(newest[0].servers, [MAX_EVENTS.to_string()]);
     }

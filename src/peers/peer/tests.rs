@@ -8,6 +8,7 @@ use crate::quic::wire::{BroadcastHeader, Budget, FrameLimits, Header};
 impl Peer {
     /// Behaves as if there was a link, for tests without a network.
     pub(crate) fn pretend_link(&self) {
+        self.note(Evidence::LinkUp);
         self.state.store(LinkState::Up as u8, Ordering::Release);
     }
 
