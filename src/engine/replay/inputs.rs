@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use super::backfill::exchange::Kind;
 use super::backfill::rounds::Input;
+use super::boundary::Output;
 use super::ledger::Cause;
-use super::state::Output;
 use super::{Replay, instance_of};
 use crate::base::ids::{InstanceId, PeerSlot};
 use crate::engine::router::Replica;

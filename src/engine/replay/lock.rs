@@ -5,11 +5,10 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
+use super::boundary::{Output, PeerView, Time};
 use super::clock::Stamp;
 use super::ledger::{Doubt, Observation};
-use super::log::offset::origin_name;
-use super::state::peers::PeerView;
-use super::state::{Output, Time};
+use super::offset::origin_name;
 use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::InstanceId;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
+use super::clock::{FIRST_STAMP, Stamp};
 use crate::base::ids::InstanceId;
-use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::decode_value;
 
@@ -43,13 +43,13 @@ pub(crate) struct Offset {
 }
 
 impl Offset {
-    pub(in crate::engine::replay) fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (origin, number) = text.split_once('.')?;
         Some(Self { origin: parse_origin(origin)?, number: number.parse().ok()? })
     }
 
     /// The number, if it is a stamp of the logical clock. Only then does a client's position say anything about the message.
-    pub(in crate::engine::replay) fn stamp(self) -> Option<Stamp> {
+    pub(super) fn stamp(self) -> Option<Stamp> {
         (self.number >= FIRST_STAMP).then_some(Stamp(self.number))
     }
 }

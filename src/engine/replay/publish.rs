@@ -10,13 +10,12 @@ use socketioxide_core::adapter::BroadcastFlags;
 
 use super::clock::Stamp;
 use super::log::Message;
-use super::log::offset::{Encoded, Offset};
+use super::offset::{Encoded, Offset};
 use super::session::SessionState;
-use super::session::verdict::Incomplete;
-use super::{Gate, client_hash, room_keys};
+use super::verdict::Incomplete;
+use super::{Gate, Replay, client_hash, room_keys};
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::fan_out::FanOut;
-use crate::engine::replay::Replay;
 use crate::engine::router::{Copies, Receipt};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;

@@ -12,10 +12,10 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::{Continuity, Summary};
-use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::offset::Offset;
 use crate::engine::replay::session::catch_up::form;
 use crate::engine::replay::session::proof::Relayed;
-use crate::engine::replay::session::verdict::{Incomplete, Loss};
+use crate::engine::replay::verdict::{Incomplete, Loss};
 
 /// Which messages a response has.
 #[derive(Clone, Copy, PartialEq, Eq)]

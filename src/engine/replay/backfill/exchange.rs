@@ -6,21 +6,20 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use smallvec::smallvec;
+use smallvec::{SmallVec, smallvec};
 
-use super::Query;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Backup, Horizon, Host, LogFate, Record, Sighting, Site};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
-use crate::engine::replay::log::offset::Offset;
-use crate::engine::replay::replication::replicas::MessageRange;
-use crate::engine::replay::session::verdict::Loss;
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::session::needs::Query;
+use crate::engine::replay::verdict::Loss;
 use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, servers};
 use crate::peers::peer::Peer;
-use crate::quic::wire::{EndStatus, Op, PayloadKind, encode_body};
+use crate::quic::wire::{EndStatus, Op, PayloadKind, encode_body, list};
 
 /// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
 pub(crate) const REQUEST: &str = "\x01replay";
@@ -128,6 +127,15 @@ pub(crate) struct Status {
     pub(crate) version: u64,
     /// The servers that the sender has declared lost.
     pub(crate) lost: Vec<InstanceId>,
+}
+
+/// The messages of some origins between two stamps, both included.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MessageRange {
+    pub(crate) oldest: Stamp,
+    pub(crate) newest: Stamp,
+    #[serde(deserialize_with = "list::read")]
+    pub(crate) origins: SmallVec<[InstanceId; 2]>,
 }
 
 /// Decodes a request and a response, for `crate::fuzz`. Returns the number of messages.

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use super::{Queries, RoundId};
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::session::verdict::{ALL_EMITTERS, Cursor, Loss, ReplayRange};
+use crate::engine::replay::session::needs::{Queries, RoundId};
+use crate::engine::replay::verdict::{ALL_EMITTERS, Cursor, Loss, ReplayRange};
 use crate::rooms::RoomMap;
 
 /// How far back a server fetches, and for how long after its start. That is twice the longest reconnection delay of socket.io-client.

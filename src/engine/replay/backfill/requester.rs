@@ -2,18 +2,18 @@
 
 use std::mem::take;
 
-use super::Query;
 use super::exchange::{Kind, Part, Status};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::State;
+use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, Host, Ledger, Record, Sighting};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
-use crate::engine::replay::log::offset::Offset;
-use crate::engine::replay::session::verdict::Loss;
-use crate::engine::replay::state::peers::{Contact, PeerView};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::session::needs::Query;
+use crate::engine::replay::verdict::Loss;
+use crate::engine::replay::{Contact, State};
 use crate::quic::wire::extensions::Extension;
 
 /// The parts of a complete response.

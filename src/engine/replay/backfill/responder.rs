@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use super::Query;
-use super::exchange::{Part, Status};
+use super::exchange::{MessageRange, Part, Status};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::State;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{Entry, ReplayLog};
-use crate::engine::replay::replication::replicas::MessageRange;
-use crate::engine::replay::session::verdict::{Floor, Loss};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::session::needs::Query;
+use crate::engine::replay::verdict::{Floor, Loss};
 
 /// The most bytes in a response with journals. A server that is further behind fetches only what its clients need.
 const JOURNAL_BYTES: usize = 4 << 20;

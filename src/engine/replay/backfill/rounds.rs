@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Fetched, Need, Progress, Refetch, RoundId};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::CHECKPOINT_MS;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
+use crate::engine::replay::session::needs::{Fetched, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::session::proof::{Barrier, RoundEnd};
-use crate::engine::replay::session::verdict::Loss;
+use crate::engine::replay::verdict::Loss;
 use crate::rooms::RoomMap;
 
 /// The shortest pause between two checkpoints, while servers end.

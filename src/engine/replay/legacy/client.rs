@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use socketioxide_core::Value;
 
-use crate::engine::replay::log::offset::Encoded;
+use crate::engine::replay::offset::Encoded;
 use crate::engine::replay::session::protocol::{Control, RoomName, Version, event};
 use crate::quic::wire::PayloadKind;
 

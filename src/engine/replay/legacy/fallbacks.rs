@@ -2,10 +2,10 @@
 
 use crate::engine::replay::State;
 use crate::engine::replay::backfill::rounds::Input;
+use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
-use crate::engine::replay::state::peers::PeerView;
 use crate::peers::peer::LinkState;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::FIRST_MESSAGE;

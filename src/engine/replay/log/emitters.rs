@@ -12,10 +12,10 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 
 use super::Entry;
-use super::offset::Offset;
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::offset::Offset;
 
 /// Above this many origins, the one that has been quiet for longest is forgotten. Its next message then costs a backfill.
 const MAX_ORIGINS: usize = 4096;

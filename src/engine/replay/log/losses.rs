@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::offset::Offset;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::session::verdict::{Incomplete, Loss};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::verdict::{Incomplete, Loss};
 
 /// The maximum number of records. Cost: about 60 bytes each.
 const MAX_RECORDS: usize = 1 << 18;

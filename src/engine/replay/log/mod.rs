@@ -5,7 +5,6 @@
 
 pub(super) mod emitters;
 mod losses;
-pub(crate) mod offset;
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use self::losses::Losses;
-use self::offset::{Encoded, Offset};
 use super::CHECKPOINT_MS;
 use super::clock::Stamp;
-use super::session::verdict::{Floor, Incomplete, Loss};
+use super::offset::{Encoded, Offset};
+use super::verdict::{Floor, Incomplete, Loss};
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::quic::wire::{PayloadKind, list};
 use crate::rooms::RoomMap;

@@ -12,10 +12,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::Reply;
-use crate::engine::replay::Replay;
 use crate::engine::replay::backfill::exchange::{Kind, Part, send_batch};
 use crate::engine::replay::ledger::LogFate;
-use crate::engine::replay::{instance_of, is_linked};
+use crate::engine::replay::{Replay, instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;

@@ -6,27 +6,17 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 
 use crate::base::ids::{InstanceId, Seq};
+use crate::engine::replay::backfill::exchange::MessageRange;
 use crate::engine::replay::clock::Stamp;
 use crate::peers::peer::Peer;
-use crate::quic::wire::list;
 
 /// The most batches that are listed for one replica. Further ones are merged into the last, so its flushes wait for them too.
 const MAX_SPANS: usize = 256;
 /// The frame of messages that no acknowledgement can confirm.
 const NEVER: Seq = Seq(u64::MAX);
-
-/// The messages of some origins between two stamps, both included.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MessageRange {
-    pub(crate) oldest: Stamp,
-    pub(crate) newest: Stamp,
-    #[serde(deserialize_with = "list::read")]
-    pub(crate) origins: SmallVec<[InstanceId; 2]>,
-}
 
 #[derive(Default)]
 pub(crate) struct Replicas {

@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::replicas::MessageRange;
 use crate::base::tasks;
 use crate::engine::Reply;
-use crate::engine::replay::Replay;
 use crate::engine::replay::backfill::absorb::Selection;
-use crate::engine::replay::backfill::exchange::{Kind, Part, send_batch};
+use crate::engine::replay::backfill::exchange::{Kind, MessageRange, Part, send_batch};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::{State, instance_of};
+use crate::engine::replay::{Replay, State, instance_of};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;

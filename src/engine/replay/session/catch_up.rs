@@ -11,15 +11,15 @@ use socketioxide_core::Value;
 use super::proof::Route;
 use super::protocol::{RoomName, Version};
 use super::ticket::{MARKED, Since};
-use super::verdict::{Incomplete, judge, judge_again};
 use super::{Lack, Report, Room, SessionState, Stage, Waiter};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
 use crate::engine::replay::ledger::{Cause, Horizon};
-use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{Entry, Message, shared};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::verdict::{Incomplete, judge, judge_again};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;

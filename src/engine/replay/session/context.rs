@@ -4,15 +4,15 @@ use std::sync::atomic::AtomicU64;
 
 use ring::hmac;
 
-use super::Room;
 use super::protocol::{Control, RoomName, Version};
-use super::ticket::{self, Since, Ticket};
-use super::verdict::{Incomplete, Loss, ReplayRange};
+use super::ticket::{Since, Ticket};
+use super::{Room, ticket};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
 use crate::engine::replay::log::emitters::Emitters;
+use crate::engine::replay::verdict::{Incomplete, Loss, ReplayRange};
 use crate::peers::peer::count;
 
 /// The shared state that a session reads during an update.

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
+use super::needs::Need;
 use super::proof::{Relayed, Route};
 use super::ticket::Since;
-use super::verdict::{Floor, Incomplete};
 use super::{Claim, Lack, Room, SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
-use crate::engine::replay::backfill::Need;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
-use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{List, Message, shared};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::verdict::{Floor, Incomplete};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
 
@@ -168,7 +168,7 @@ impl SessionState {
 
     /// Makes every reconnect incomplete until [`report_gap`](Self::report_gap). The client's cursor passes the gap meanwhile, and this server
     /// may crash before any other has heard of it. A ticket in the format of 0.2.0 cannot have a mark.
-    pub(super) fn mark_tickets(&mut self, cx: &Context<'_>) {
+    pub(crate) fn mark_tickets(&mut self, cx: &Context<'_>) {
         if self.version.has_controls() && !self.is_stand_in {
             self.set_marks(true, cx);
             self.flush();
@@ -193,7 +193,7 @@ impl SessionState {
     }
 
     /// The same for some of its rooms. A room that waits for `rejoin` keeps its old state, so its replay finds the loss.
-    pub(super) fn report_loss(
+    pub(crate) fn report_loss(
         &mut self,
         reason: Incomplete,
         is_affected: impl Fn(RoomKey, &Room) -> bool,

@@ -6,7 +6,7 @@ use socketioxide_core::Value;
 
 use super::catch_up::form;
 use crate::engine::replay::log::Entry;
-use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::offset::Offset;
 use crate::engine::replay::{Admission, Incomplete, SessionId, State};
 
 /// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.

@@ -7,14 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::protocol::{ResumeRequest, RoomName, Version};
-use super::verdict::Incomplete;
 use super::{ReplayTarget, SessionState, Waiter};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId};
-use crate::engine::replay::Replay;
-use crate::engine::replay::SessionId;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::{Context, State};
+use crate::engine::replay::verdict::Incomplete;
+use crate::engine::replay::{Context, Replay, SessionId, State};
 use crate::peers::peer::count;
 
 /// A client that has sent the field `roomcast`. Dropping it ends the session.
@@ -55,7 +53,7 @@ impl Session {
 
     /// The client has got these messages as plain events, before the adapter saw its handshake. Call it before [`connected`](Self::connected).
     #[cfg(feature = "socketioxide")]
-    pub(crate) fn skip(&self, early: Vec<crate::engine::replay::log::offset::Offset>) {
+    pub(crate) fn skip(&self, early: Vec<crate::engine::replay::offset::Offset>) {
         self.change(&[], |session, _| session.early = early);
     }
 

@@ -7,9 +7,9 @@
 pub(super) mod catch_up;
 pub(super) mod context;
 pub(super) mod delivery;
-mod drops;
 pub(super) mod gate;
 pub(super) mod handle;
+pub(super) mod needs;
 #[cfg(feature = "bridge")]
 pub(super) mod overflow;
 pub(super) mod prefetch;
@@ -19,24 +19,23 @@ pub(super) mod table;
 #[cfg(test)]
 mod tests;
 pub(super) mod ticket;
-pub(super) mod verdict;
 
 use std::sync::Arc;
 
 use socketioxide_core::Value;
 
+use self::needs::{Need, RoundId};
 use self::proof::Proof;
 use self::protocol::{Control, ResumeRequest, RoomName, Version};
 use self::ticket::{MARKED, Since, Ticket};
-use self::verdict::{Incomplete, ReplayRange};
-use super::backfill::{Need, RoundId};
 use super::clock::Stamp;
+use super::ledger::Cause;
 use super::log::ReplayLog;
-use super::log::offset::Offset;
+use super::offset::Offset;
+use super::verdict::{Incomplete, ReplayRange};
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
-use crate::engine::replay::ledger::Cause;
 use crate::quic::wire::PayloadKind;
 use crate::rooms::RoomMap;
 
@@ -158,20 +157,20 @@ pub(crate) struct Room {
     pub(crate) name: RoomName,
     pub(crate) range: ReplayRange,
     /// The stamp at which a plain join was carried out. A command of another server makes the membership begin earlier.
-    joined: Stamp,
+    pub(crate) joined: Stamp,
     pub(crate) proof: Proof,
     stage: Stage,
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Whether the membership began before the client was connected.
-    is_resumed: bool,
+    pub(crate) is_resumed: bool,
     /// Whether the client has a ticket. A client of 0.2.0 only gets one from `rejoin`.
     has_ticket: bool,
     /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
     /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
-    is_join_misdated: bool,
+    pub(crate) is_join_misdated: bool,
     /// See [`SessionState::mark_tickets`].
-    is_marked: bool,
+    pub(crate) is_marked: bool,
 }
 
 pub(crate) struct SessionState {

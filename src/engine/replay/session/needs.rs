@@ -1,22 +1,13 @@
 //! The content of a backfill: the queries for the messages that clients lack, and what their rooms learn from the responses (pure).
 
-pub(super) mod absorb;
-pub(super) mod exchange;
-mod fetch;
-pub(super) mod preload;
-mod requester;
-mod responder;
-pub(super) mod rounds;
-mod serve;
-
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::Stamp;
-use super::session::verdict::{Cursor, Loss, ReplayRange};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::verdict::{Cursor, Loss, ReplayRange};
 use crate::rooms::RoomMap;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +62,7 @@ impl Query {
     }
 
     /// Widens the query to the range of another client.
-    fn include(&mut self, range: &ReplayRange) {
+    pub(crate) fn include(&mut self, range: &ReplayRange) {
         self.position = self.position.min(range.position);
         self.first_readable = self.first_readable.min(range.first_readable());
         self.cursor.retain_mut(|(origin, last)| {
@@ -107,7 +98,7 @@ pub(crate) struct Fetched {
     /// `None` if the server gives no stamps.
     pub(crate) watermark: Option<Stamp>,
     /// Whether the server has named the emitter messages that it has.
-    covers_emitters: bool,
+    pub(crate) covers_emitters: bool,
     pub(crate) losses: Vec<(RoomKey, Loss)>,
 }
 

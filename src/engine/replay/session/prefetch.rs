@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
+use super::needs::Progress;
 use super::protocol::{ResumeRequest, RoomName, Version};
 use super::{ReplayTarget, Room, SessionState, Stage};
 use crate::base::ids::RoomKey;
-use crate::engine::replay::backfill::Progress;
+use crate::engine::replay::boundary::Output;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::state::Output;
 use crate::engine::replay::{Context, SessionId, State};
 use crate::quic::wire::PayloadKind;
 

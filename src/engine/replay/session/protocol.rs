@@ -7,10 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use socketioxide_core::Value;
 
-use super::verdict::{Cursor, Incomplete};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::log::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
+use crate::engine::replay::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
+use crate::engine::replay::verdict::{Cursor, Incomplete};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
 
@@ -119,7 +119,7 @@ pub(crate) struct Control {
     pub(crate) progress: BTreeMap<RoomName, Cursor>,
     pub(crate) live: Vec<RoomName>,
     pub(crate) position: Option<Offset>,
-    /// Comes with a position: the stamp for [`ALL_EMITTERS`](super::verdict::ALL_EMITTERS), and the emitters that stay in the cursor.
+    /// Comes with a position: the stamp for [`ALL_EMITTERS`](crate::engine::replay::verdict::ALL_EMITTERS), and the emitters that stay in the cursor.
     pub(crate) emitters: Option<(Stamp, Vec<InstanceId>)>,
     pub(crate) rejoined: BTreeMap<RoomName, Option<Incomplete>>,
 }

@@ -8,13 +8,13 @@ use serde_json::{Value as Json, json};
 use socketioxide_core::Value;
 
 use super::catch_up::Next;
+use super::needs::Progress;
 use super::*;
-use crate::engine::replay::backfill::Progress;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Emitters;
-use crate::engine::replay::log::offset::origin_name;
 use crate::engine::replay::log::tests::message;
+use crate::engine::replay::offset::origin_name;
 use crate::engine::replay::{Admission, clock, log, offset};
 use crate::engine::router::counters::REPLAY_VERDICTS;
 use crate::quic::wire::PayloadKind;

@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
-use super::verdict::{Incomplete, Loss};
-use super::{Room, SessionState};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::backfill::Need;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
-use crate::engine::replay::state::timers::Timer;
+use crate::engine::replay::session::needs::Need;
+use crate::engine::replay::session::{Room, SessionState};
+use crate::engine::replay::timers::Timer;
+use crate::engine::replay::verdict::{Incomplete, Loss};
 use crate::engine::replay::{SessionId, State};
 
 /// A link notices a clock jump within this time, in microseconds. A link that is silent for longer has ended.

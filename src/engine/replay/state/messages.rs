@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use super::State;
 use crate::base::hash::HashSet;
 use crate::base::ids::RoomKey;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::log::emitters::Continuity;
-use crate::engine::replay::log::offset::Offset;
 use crate::engine::replay::log::{Entry, Message};
-use crate::engine::replay::session::verdict::Loss;
-use crate::engine::replay::{Admission, Incomplete, MissedConfig, Source};
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::verdict::Loss;
+use crate::engine::replay::{Admission, Incomplete, MissedConfig, Source, State};
 use crate::engine::router::Replica;
 
 impl State {

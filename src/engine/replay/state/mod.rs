@@ -1,125 +1,24 @@
-//! Everything that the replay lock covers, and the outputs of its decisions (pure).
+//! The decisions of the [`State`] that involve several parts of replay (pure).
 
+mod drops;
 mod messages;
-pub(super) mod peers;
-pub(super) mod schedule;
-pub(super) mod timers;
+mod peers;
+mod schedule;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
-use ring::hmac;
-
-use self::peers::Contact;
-use self::timers::TimerTable;
-use super::backfill::preload::Preload;
-use super::backfill::rounds::{Input, Rounds};
+use super::backfill::rounds::Input;
+use super::boundary::{Output, Settings};
 use super::clock::{LogicalClock, Stamp};
 use super::ledger::{Cause, Doubt, Ledger, Scope};
 use super::log::ReplayLog;
-use super::log::emitters::Emitters;
-use super::replication::handover::Handover;
-use super::replication::replicas::Replicas;
 use super::session::SessionState;
-use super::session::prefetch::Prefetch;
 use super::session::table::Sessions;
-use super::{Context, MissedConfig, SessionId};
-use crate::base::domain::{Place, ReplicationMode};
-use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{InstanceId, RoomKey};
+use super::{ClockSync, Context, MissedConfig, SessionId, State};
+use crate::base::domain::Place;
+use crate::base::ids::InstanceId;
 use crate::engine::router::counters::REPLAY_VERDICTS;
-
-/// - **Inputs:** set [`time`](Self::time), and then call any number of methods. Each part of replay has its own `impl` block.
-/// - **Outputs:** execute those of [`take_outputs`](Self::take_outputs) in order, before the lock is released.
-#[derive(Default)]
-pub(crate) struct State {
-    pub(crate) settings: Settings,
-    pub(crate) time: Time,
-    outputs: Vec<Output>,
-    /// The version of the ledger when the outputs were last taken.
-    reported_version: u64,
-    /// The server's counters of verdicts.
-    verdicts: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
-    /// This instance.
-    pub(crate) own: InstanceId,
-    pub(crate) clock: LogicalClock,
-    clock_sync: ClockSync,
-    pub(crate) log: ReplayLog,
-    pub(crate) ledger: Ledger,
-    pub(crate) sessions: Sessions,
-    pub(crate) rounds: Rounds,
-    pub(crate) emitters: Emitters,
-    pub(crate) handover: Handover,
-    pub(crate) replicas: Replicas,
-    pub(crate) preload: Preload,
-    /// By the session of their client.
-    pub(crate) prefetches: BTreeMap<SessionId, Prefetch>,
-    pub(crate) timers: TimerTable,
-    pub(crate) contacts: HashMap<InstanceId, Contact>,
-    /// The linked servers of 0.2.0 or older.
-    pub(crate) legacy_peers: HashSet<InstanceId>,
-    /// When this server first published or issued a ticket, on its monotonic clock.
-    active_since_us: Option<u64>,
-    /// Whether messages were lost too soon after the last report to the clients.
-    pub(crate) has_unreported_gap: bool,
-    /// For how long this process had been stalled in total when the driver last looked.
-    pub(crate) stalled: Duration,
-    /// In an emitter: the number of its last message.
-    emitted: u64,
-}
-
-#[derive(Default)]
-pub(crate) struct Settings {
-    /// [`MissedConfig::time`].
-    pub(crate) retention: Duration,
-    /// The keys for tickets. `None` until the server starts.
-    pub(crate) keys: Option<Vec<hmac::Key>>,
-    pub(crate) resume_window: Duration,
-    /// See [`VERDICT_MS`](super::backfill::rounds::VERDICT_MS).
-    pub(crate) verdict_ms: u64,
-}
-
-/// The [clock of the server](crate::base::clock) when the lock was taken.
-#[derive(Default, Clone, Copy)]
-pub(crate) struct Time {
-    /// Monotonic time, for stamps.
-    pub(crate) us: u64,
-    /// Active time, for timeouts.
-    pub(crate) ms: u64,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Output {
-    /// The driver has work sooner than it expects.
-    Wake,
-    /// Have the messages of a room routed here, although it may have no member.
-    Subscribe(RoomKey),
-    Unsubscribe(RoomKey),
-    /// Tell each peer's [`Liveness`](crate::peers::liveness::Liveness) whether the ledger counts it as crashed.
-    ReportCrashes,
-    /// Tell flushes, the status and the other servers of this server's new mode.
-    Mode(ReplicationMode),
-    /// Log why clients are told "incomplete", and list it in the cluster report. `age_us` is that of the doubt's stamp.
-    Explain {
-        doubt: Doubt,
-        age_us: u64,
-        is_warning: bool,
-    },
-    /// Warn that rounds have given up on a server whose link is up.
-    Lagging(InstanceId),
-}
-
-/// Whether this server has compared its clock with that of another one.
-#[derive(Default, Clone, Copy, PartialEq, Eq)]
-enum ClockSync {
-    #[default]
-    Unused,
-    /// It has given stamps to messages or tickets without that.
-    Unsynced,
-    Synced,
-}
 
 impl State {
     pub(crate) fn new(

@@ -1,53 +1,14 @@
 //! Keeps the ledger in step with the peers and with their requests (pure).
 
-use super::State;
 use crate::base::hash::HashMap;
-use crate::base::ids::{InstanceId, NodeId};
+use crate::base::ids::InstanceId;
+use crate::engine::replay::State;
 use crate::engine::replay::backfill::exchange::Request;
 use crate::engine::replay::backfill::rounds::Input;
+use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Cause, LogFate, Observation, Record};
-use crate::peers::liveness::Liveness;
+use crate::engine::replay::ledger::{Cause, LogFate, Record};
 use crate::peers::peer::LinkState;
-use crate::quic::wire::extensions::{Extension, Extensions};
-
-/// A snapshot of a [`Peer`](crate::peers::peer::Peer).
-pub(crate) struct PeerView<'a> {
-    pub(crate) id: InstanceId,
-    pub(crate) name: &'a NodeId,
-    /// `None` before its first link.
-    pub(crate) extensions: Option<&'a Extensions>,
-    pub(crate) state: LinkState,
-    pub(crate) liveness: Liveness,
-    /// When its link came up, if it has one.
-    pub(crate) link_ms: Option<u64>,
-    /// Since when broadcasts are queued for it.
-    pub(crate) added_us: u64,
-    /// For a server of 0.2.0 or older: how far its monotonic clock is ahead, once heartbeats have measured that.
-    pub(crate) legacy_clock_us: Option<i64>,
-    pub(crate) observation: Observation,
-}
-
-/// The state of the exchange with a live server.
-#[derive(Default, Clone, Copy)]
-pub(crate) struct Contact {
-    /// The versions of its ledger and of its emitters that this server has merged.
-    pub(crate) ledger_version: u64,
-    pub(crate) emitters_version: u64,
-    pub(super) has_requested: bool,
-    /// For a server of 0.3.0 or older: when its last link came up.
-    pub(crate) link_ms: Option<u64>,
-}
-
-impl PeerView<'_> {
-    pub(crate) fn is_linked(&self) -> bool {
-        self.link_ms.is_some()
-    }
-
-    pub(crate) fn knows(&self, extension: Extension) -> bool {
-        self.extensions.is_some_and(|extensions| extensions.has(extension))
-    }
-}
 
 impl State {
     /// Takes all peers. Call it regularly, and when a link has changed.

@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::State;
-use super::timers::Timer;
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::SessionId;
 use crate::engine::replay::backfill::preload::Preload;
 use crate::engine::replay::backfill::rounds::{Input, Now, Output, Rounds};
-use crate::engine::replay::backfill::{Backfill, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Lookup;
-use crate::engine::replay::session::verdict::ReplayRange;
+use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
+use crate::engine::replay::timers::Timer;
+use crate::engine::replay::verdict::ReplayRange;
+use crate::engine::replay::{SessionId, State};
 
 /// The longest pause of the driver, and the pause while a round waits.
 const IDLE_MS: u64 = 1_000;

@@ -10,12 +10,12 @@
 
 use std::sync::Arc;
 
-use super::verdict::ReplayRange;
+use super::needs::Progress;
 use crate::base::hash::HashSet;
 use crate::base::ids::InstanceId;
-use crate::engine::replay::backfill::Progress;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::log::offset::Offset;
+use crate::engine::replay::offset::Offset;
+use crate::engine::replay::verdict::ReplayRange;
 
 /// What a server knows of the messages to one room of one client.
 #[derive(Debug, Default)]

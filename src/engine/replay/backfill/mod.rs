@@ -1,0 +1,13 @@
+//! Fetches the messages that [sessions need](super::session::needs) from the other servers.
+//!
+//! [`rounds`] decides when, and [`exchange`] is the wire format. [`fetch`] and [`serve`] are its two sides, with their decisions in [`requester`],
+//! [`absorb`] and [`responder`].
+
+pub(super) mod absorb;
+pub(super) mod exchange;
+mod fetch;
+pub(super) mod preload;
+mod requester;
+mod responder;
+pub(super) mod rounds;
+mod serve;
