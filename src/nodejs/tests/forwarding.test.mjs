@@ -419,9 +419,12 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("an idle pooled connection does not keep the process alive", async () => {
-    const active = () => process.getActiveResourcesInfo().filter((name) => name === "PipeWrap").length;
+    const active = () => home.node.anyServer.pipes.active.size;
     const before = active();
     const id = await start(home);
+    // The connections of the first two requests are not pooled.
+    assert.equal(await (await poll(other.url, id, "3")).text(), "ok");
+    assert.equal(await (await poll(other.url, id, "3")).text(), "ok");
     const opened = once(home.node.anyServer.server, "connection");
     assert.equal(await (await poll(other.url, id, "3")).text(), "ok");
     const [connection] = await opened;
