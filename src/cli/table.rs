@@ -193,6 +193,18 @@ mod tests {
     }
 
     #[test]
+    fn the_causes_of_incomplete_replays_are_listed_with_their_age() {
+        let cause = json!({
+            "kind": "silent", "servers": ["b"], "reported_by": ["a"], "message": "b is silent", "time_unix_ms": 2000, "until_unix_ms": 0,
+        });
+        let report = json!({
+            "cluster": "chat", "node": "a", "time_unix_ms": 9000, "healthy": true, "problems": [], "servers": [], "incomplete_causes": [cause],
+        });
+        let text = cluster_table(&serde_json::from_value(report).unwrap());
+        assert!(text.contains("replays can be incomplete because:\n    7 s ago: b is silent\n"), "{text}");
+    }
+
+    #[test]
     fn servers_of_other_versions_are_shown() {
         let versions = |status: &str| {
             let text = own_table(&serde_json::from_str(status).unwrap(), None);

@@ -55,12 +55,14 @@ impl Replay {
     /// Call it with the lock, so that the state sees no view after a newer one.
     pub(super) fn view<'a>(&self, peer: &'a Peer) -> PeerView<'a> {
         let routes = &self.router.rooms.routes;
+        // The link is set last, so a view with a link has its extensions.
+        let link_ms = peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms);
         PeerView {
             id: instance_of(peer),
             name: &peer.id,
             extensions: peer.extensions(),
             state: peer.state(),
-            link_ms: peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms),
+            link_ms,
             liveness: peer.liveness(),
             added_us: peer.added_us,
             legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),

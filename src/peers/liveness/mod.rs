@@ -81,6 +81,8 @@ impl Liveness {
                 self.inquiry = None;
                 self.end = None;
             }
+            // Another thread has drawn this conclusion just before the link came up.
+            (Evidence::Inquiry { .. } | Evidence::End(EndSignal::ClosedPort), _) if self.is_linked => {}
             (Evidence::LinkDown, _) => self.is_linked = false,
             (Evidence::Silence(is_silent), _) => self.is_silent = is_silent,
             (Evidence::PortClosed, _) => self.is_port_closed = true,
@@ -172,6 +174,11 @@ pub(crate) mod tests {
         let relinked = after(&[&SUSPECTED[..], &[End(EndSignal::ClosedPort), LinkUp]].concat());
         assert_eq!(relinked, Liveness { is_firewalled: true, ..after(&[LinkUp]) });
         assert!(!after(&[LinkUp, LinkDown, LinkUp]).is_firewalled());
+    }
+
+    #[test]
+    fn a_conclusion_that_a_link_has_overtaken_is_ignored() {
+        assert_eq!(after(&[LinkUp, Inquiry { now_ms: 1 }, End(EndSignal::ClosedPort)]), after(&[LinkUp]));
     }
 
     #[test]
