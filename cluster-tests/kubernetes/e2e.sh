@@ -4,7 +4,7 @@
 #   e2e.sh [--short] [--rollouts N] [--language rust|nodejs|python]... [SCENE]...
 #   e2e.sh --nodes [--power-offs N] [--language rust|nodejs|python]... [SCENE]...
 #
-# The first form has one node. The second has three worker nodes, and its own scenes: an update from the last release, and node failures.
+# The first form has one node. The second has three worker nodes, and its own scenes: an update, a bad release, and node failures.
 # Without a language it runs all three, or with --short the first two.
 # `WHEEL` names a wheel for the Python example. A rollout has twelve workers, which nearly fill two cores with the unoptimised build.
 # Exits with 77 if this machine cannot have a cluster. A missing tool, or a cluster that does not start, is a failure.
@@ -50,11 +50,11 @@ load_rust() {
     "$cluster" load-image "roomcast-chat$1" 65532 "$scratch/chat"
 }
 
-# The Node.js example, as its Dockerfile installs it. Its command line checks the health of all examples.
+# The Node.js example, as its Dockerfile installs it, and the programs of the scenes. Its command line checks the health of all examples.
 load_nodejs() {
     local app=$scratch/app$1 package=$scratch/app$1/node_modules/roomcast
     mkdir -p "$package"
-    cp "$2"/examples/nodejs/{package.json,server.js} "$app"
+    cp "$2"/examples/nodejs/{package.json,server.js} cluster-tests/js/kubernetes/programs/*.mjs "$app"
     tar -cC src/nodejs --exclude typescript --exclude @types --exclude '*redis*' --exclude .bin node_modules | tar -xC "$app"
     cp -r "$3"/src/nodejs/{package.json,dist} "$package"
     # The build of a release has no bundle, which only the example's web page uses.

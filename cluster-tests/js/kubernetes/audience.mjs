@@ -117,6 +117,18 @@ export class Audience {
     return text;
   }
 
+  /** The next judgement expects a message that another author has flushed. */
+  expectFlushed(text) {
+    this.#accepted.push({ text, isFlushed: true });
+  }
+
+  /** Closes the connections of half the clients, always the same, and returns their number. They reconnect after 0.5 to 1.5 s. */
+  interruptHalf() {
+    const clients = this.#clients.slice(CLIENTS / 2).filter(({ isLive }) => isLive);
+    for (const { socket } of clients) socket.io.engine.close();
+    return clients.length;
+  }
+
   /** Each presence list must have every client, with one connection. */
   #wrongLists() {
     const isRight = (people) =>

@@ -76,13 +76,17 @@ for (const language of values.language) {
       const { faults, figures } = await audience.judge();
       report(site, `${name}, ${stage}`, faults, figures);
     };
-    const { note, killedAt, mayBeLost } =
-      (await play(site, { ...options, round, audience, judgeSoFar })) ?? {};
+    const {
+      note,
+      killedAt,
+      mayBeLost,
+      faults: sceneFaults = [],
+    } = (await play(site, { ...options, round, audience, judgeSoFar })) ?? {};
     const [{ faults, figures }, health] = await Promise.all([
       audience.judge(killedAt, mayBeLost),
       loop?.finish(),
     ]);
-    faults.push(...(health?.faults ?? []));
+    faults.push(...sceneFaults, ...(health?.faults ?? []));
     expected.push(
       ...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({
         pattern,

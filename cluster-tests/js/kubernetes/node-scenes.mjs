@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
 import { keepUp } from "../../../src/nodejs/dist/client.js";
+import { EmitterPod } from "./emitter-pod.mjs";
 import { check, untilHealthy } from "./health.mjs";
 import { blockUdp, cutOff, powerOff, powerOn, reconnect, untilUnreachable } from "./nodes.mjs";
 import { CRASH, POSITION_MS, SILENCE_MS, busiest, seconds } from "./scenes.mjs";
@@ -21,6 +22,13 @@ const PODS_PER_NODE = 2;
 const FLUSHING = ["nodejs", "python"];
 /** How long new pods wait if they reach only each other, in milliseconds. */
 const ISLAND_MS = 30_000;
+/** How long a bad release stays deployed, in milliseconds. */
+const CRASH_LOOP_MS = 120_000;
+/** Its pods crash when the clock reaches a multiple of this, in milliseconds. */
+const CRASH_PERIOD_MS = 5000;
+/** Clients disconnect this long before each such time, so that they are away during a crash, in milliseconds. */
+const AWAY_MS = 300;
+const BAD_RELEASE = [...CRASH, /this release cannot start/];
 const PARTITION = [
   ...CRASH,
   /messages from another server were lost/,
@@ -31,6 +39,7 @@ const ISLAND = [/not ready: other servers may run, but none answers/, /firewall/
 
 export const NODE_SCENES = {
   "from-release": { isOrderly: true, play: updateFromRelease },
+  "bad-release": { languages: ["nodejs"], warnings: BAD_RELEASE, play: deployBadRelease },
   drain: { isOrderly: true, play: drain },
   "short-notice": { isOrderly: true, play: giveShortNotice },
   "power-off": { languages: FLUSHING, flushes: true, warnings: CRASH, play: losePower },
@@ -50,6 +59,60 @@ async function updateFromRelease(site) {
   await site.rollOut();
   assert.equal(await countReleased(), 0, "the release's pods after the update");
   await untilSpread(site);
+}
+
+/**
+ * New pods link and throw in a crash loop, until the rollout is undone. Half the clients stay connected, and the others keep reconnecting.
+ * @param {Site} site
+ * @param {Options} options
+ */
+async function deployBadRelease(site, { audience }) {
+  await untilSpread(site);
+  await sleep(POSITION_MS);
+  const old = names(await site.pods());
+  const command = ["/usr/local/bin/node", "bad-release.mjs", String(CRASH_PERIOD_MS)];
+  const spec = { template: { spec: { containers: [{ name: "chat", command }] } } };
+  await site.kubectl("patch", site.workload, "--patch", JSON.stringify({ spec }));
+  await interruptClients(audience, CRASH_LOOP_MS);
+  const bad = (await site.pods()).filter(({ metadata }) => !old.includes(metadata.name));
+  await site.kubectl("rollout", "undo", site.workload);
+  await site.settled();
+  await interruptClients(audience, SILENCE_MS);
+  assert.deepEqual(names(await site.pods()), old, "the old pods serve throughout");
+  await untilHealthy(site);
+
+  const crashes = [...site.log().matchAll(/crashing: (\{.*\})$/gm)]
+    .map(([, json]) => JSON.parse(json))
+    .filter(({ peers }) => old.every((name) => peers.includes(name)));
+  assert.equal(bad.length, site.replicas, "the pods of the bad release");
+  for (const { metadata, status } of bad) {
+    const { restartCount } = status.containerStatuses[0];
+    const linked = crashes.filter(({ pod }) => pod === metadata.name).length;
+    assert.ok(restartCount >= 2, `${metadata.name} has restarted only ${restartCount} times`);
+    assert.ok(
+      linked >= restartCount,
+      `${metadata.name} was linked before only ${linked} of ${restartCount} restarts`,
+    );
+  }
+  const together = crashes.filter((one) => crashes.some((other) => other !== one && other.at === one.at));
+  assert.ok(together.length > 0, "no two pods have crashed together");
+  return {
+    note: `${crashes.length} crashes of ${bad.length} linked pods, ${together.length} of them simultaneous`,
+  };
+}
+
+/**
+ * @param {Audience} audience
+ * @param {number} durationMs
+ */
+async function interruptClients(audience, durationMs) {
+  const end = Date.now() + durationMs;
+  let interrupted = 0;
+  while (Date.now() < end) {
+    await sleep(CRASH_PERIOD_MS - ((Date.now() + AWAY_MS) % CRASH_PERIOD_MS));
+    interrupted += audience.interruptHalf();
+  }
+  assert.ok(interrupted > 0, "no client had to reconnect");
 }
 
 /** @param {Site} site */
@@ -82,19 +145,23 @@ async function giveShortNotice(site) {
 }
 
 /**
- * In turns, the node returns with its pods, or they are first replaced on the other nodes.
+ * In turns, the node returns with its pods, or they are first replaced on the other nodes. In Node.js, an emitter on another node
+ * flushes throughout.
  * @param {Site} site
  * @param {Options} options
  */
-async function losePower(site, { round, judgeSoFar }) {
+async function losePower(site, { round, audience, judgeSoFar }) {
   await spread(site);
   const node = (await busiest(site)).spec.nodeName;
   const [pods, others] = [await podsOn(site, node), await podsBeside(site, node)];
   const isReplaced = round % 2 === 1;
+  const emitter =
+    site.language === "nodejs" ? await EmitterPod.start(site, audience, others[0].spec.nodeName) : undefined;
   await powerOff(node);
   if (isReplaced) await site.kubectl("cordon", node);
   if (isReplaced) await site.kubectl("delete", "pods", ...names(pods), "--force");
   await untilUnreachable(node);
+  await emitter?.settle();
   await judgeSoFar("down");
   await untilAll(site, "fenced", 0, others);
   if (isReplaced) {
@@ -113,7 +180,10 @@ async function losePower(site, { round, judgeSoFar }) {
   }
   await powerOn(node);
   await spread(site);
-  return { note: `round ${round + 1}: ${node}, pods ${isReplaced ? "replaced" : "restarted"}` };
+  const note = `round ${round + 1}: ${node}, pods ${isReplaced ? "replaced" : "restarted"}`;
+  if (!emitter) return { note };
+  const { faults, figures } = await emitter.finish();
+  return { faults, note: `${figures}; ${note}` };
 }
 
 /**

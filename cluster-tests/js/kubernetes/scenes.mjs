@@ -1,4 +1,4 @@
-// The scenes that the pods go through, in order. A scene may return `{ note, killedAt, mayBeLost }`, and lists the warnings that it
+// The scenes that the pods go through, in order. A scene may return `{ note, faults, killedAt, mayBeLost }`, and lists the warnings that it
 // expects. With `killedAt`, those of a crash are expected too. During a scene with `isOrderly`, the health check must never fail.
 
 import assert from "node:assert/strict";

@@ -154,8 +154,9 @@ export class Site {
     return `${this.kind.toLowerCase()}/chat`;
   }
 
+  /** The pods of the servers. */
   async pods() {
-    return JSON.parse(await this.kubectl("get", "pods", "--output", "json")).items;
+    return JSON.parse(await this.kubectl("get", "pods", "--selector=app=chat", "--output", "json")).items;
   }
 
   /** The ids of the running server containers, including those of force-deleted pods. */
@@ -258,6 +259,12 @@ export class Site {
   takeWarnings() {
     this.#readLogs();
     return this.#warnings.splice(0);
+  }
+
+  /** The output of all servers so far, including containers that have ended. */
+  log() {
+    this.#readLogs();
+    return readFileSync(`${this.folder}/pods.log`, "utf8");
   }
 
   #readLogs() {
