@@ -86,7 +86,18 @@ impl InstanceId {
         Self([!first, a, b, c, d, e])
     }
 
-    /// Both replay origins of this instance.
+    /// The origin of the emitter with which this server's process goes on after it has left. Applying it twice returns the original id.
+    pub(crate) fn late_origin(mut self) -> Self {
+        self.0[1] = !self.0[1];
+        self
+    }
+
+    /// The origins that a gate holds back together, given any of them. That keeps the messages of a process in order.
+    pub(crate) fn process_origins(self) -> [Self; 4] {
+        [self, self.event_origin(), self.late_origin(), self.event_origin().late_origin()]
+    }
+
+    /// Both origins for which this instance responds to a backfill.
     pub(crate) fn origins(self) -> [Self; 2] {
         [self, self.event_origin()]
     }

@@ -148,7 +148,7 @@ impl Launch {
         let ports = std::mem::take(&mut builder.ports);
         let node = match role {
             Role::Server => builder.start().await?,
-            Role::Emitter => builder.start_as(true).await?,
+            Role::Emitter => builder.start_as(true).await.inspect(super::late_origin::take)?,
         };
         let prepared = prepare(&node);
         let worker = turn.and_then(|turn| turn.register(&node).inspect_err(warn).ok());
@@ -335,6 +335,9 @@ impl Host {
     /// Leaves the cluster when the other servers have received everything, then stops. Lost messages are reported as events.
     pub fn drain(&self) -> impl Future<Output = ()> + use<> {
         let running = self.running.lock().take();
+        if let Some(server) = running.as_ref().filter(|_| self.role == Role::Server) {
+            super::late_origin::offer(server);
+        }
         let (left, leaving) = oneshot::channel();
         let earlier = self.leaving.lock().replace(leaving);
         let barriers = self.barriers.clone();
@@ -355,7 +358,7 @@ impl Host {
         }
     }
 
-    /// For a process that exits: waits up to `limit` until the other servers have received everything, and tells them that it stops.
+    /// For a process that exits: waits up to `limit` until the other servers have its log and all messages, and tells them that it stops.
     pub async fn stop(&self, limit: Duration, has_failed: bool) {
         let leaving = self.leaving.lock().take();
         if let Some(leaving) = leaving {
@@ -368,8 +371,12 @@ impl Host {
             let router = &node.engine().router;
             router.rooms.routes.leave(&Pushes::new(router));
             match self.role {
-                Role::Server => _ = timeout(limit, router.flushed()).await,
-                Role::Emitter => _ = router.flushed_or_stuck(limit).await,
+                Role::Server => {
+                    let deadline = tokio::time::Instant::now() + limit;
+                    node.hand_over(deadline - limit / 2).await;
+                    let _ = tokio::time::timeout_at(deadline, router.flushed()).await;
+                }
+                Role::Emitter => router.drained_or_stuck(limit).await,
             }
             if has_failed {
                 node.inner.shut_down(ExitKind::Failed);

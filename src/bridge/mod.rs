@@ -13,6 +13,7 @@ mod accept_queue;
 mod cluster;
 mod forwarding;
 mod host;
+mod late_origin;
 mod log;
 mod messages;
 mod nodejs;

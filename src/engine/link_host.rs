@@ -63,6 +63,11 @@ impl LinkHost for Engine {
         self.links.is_leaving.load(Ordering::Acquire)
     }
 
+    #[cfg(feature = "events")]
+    fn is_idle(&self) -> bool {
+        self.replay.is_idle()
+    }
+
     fn replication_mode(&self) -> ReplicationMode {
         self.router.replication_mode.get()
     }

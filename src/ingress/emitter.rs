@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::adapters::native::Namespace;
 use crate::base::event::Events;
-use crate::base::ids::IdError;
+use crate::base::ids::{IdError, InstanceId};
 use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
 use crate::node::{Node, NodeBuilder};
@@ -43,6 +43,18 @@ const NO_SEEDS: &str = "an emitter needs the address of a server, like 10.0.0.7:
 #[derive(Clone, Debug)]
 pub struct Emitter {
     pub(crate) node: Node,
+}
+
+/// The origin for the events that a process emits after its server has left. Only one emitter may [use](Emitter::follow) it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LateOrigin(InstanceId);
+
+impl Node {
+    #[doc(hidden)]
+    pub fn late_origin(&self) -> LateOrigin {
+        LateOrigin(self.engine().replay.origin().late_origin())
+    }
 }
 
 /// Why an emitter failed to connect. Nothing is left running.
@@ -96,6 +108,12 @@ impl Emitter {
         self
     }
 
+    /// For bindings and simulations: clients with replay get this emitter's events after those of a server that has left.
+    #[doc(hidden)]
+    pub fn follow(&self, server: &LateOrigin) {
+        self.node.engine().replay.follow(server.0);
+    }
+
     /// Subscribes to events about links, lost messages and members, from now on.
     pub fn events(&self) -> Events {
         self.node.events()
@@ -103,6 +121,8 @@ impl Emitter {
 
     /// Waits until every server has received all previously emitted messages. Call it before the process may be paused, as at the end of
     /// a call on a function platform. Without a server, it fails after [`resume_window`](crate::config::LinkConfig::resume_window). Cancel safe.
+    ///
+    /// With [`keep_missed`](Self::keep_missed) and named failure domains, it does not wait for a silent domain once two others have the events.
     ///
     /// # Errors
     /// [`Lost`] if any message was lost since the emitter connected.

@@ -20,7 +20,7 @@ impl Node {
     ///
     /// It takes one round trip to the servers that the messages were queued for, and concurrent calls share round trips. It does not wait
     /// for a server that has drained or crashed. With replay, it does not wait for a suspect one either, once a responsive replica has the
-    /// messages. A server that knows of no other one succeeds at once. Cancel safe.
+    /// messages. A server that knows of no other one succeeds at once, with replay only if it has stopped looking for them. Cancel safe.
     ///
     /// # Errors
     /// [`FlushError`] after [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout), if a message was dropped since the last

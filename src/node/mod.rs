@@ -44,8 +44,10 @@ use crate::gossip::readiness::Readiness;
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::peers::close::{CloseCode, ExitKind};
+use crate::peers::link::LinkHost;
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
+use crate::quic::wire::extensions::Extension;
 
 /// How long after startup a server holds back clients while it has found no other server.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -378,7 +380,12 @@ impl Inner {
         }
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         let end = if has_drained { ExitKind::Drained } else { end };
-        self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), end.reason());
+        let older = self.engine.router.peers().into_iter().filter(|peer| peer.lacks(Extension::NarrowDoubts));
+        for link in older.filter_map(|peer| peer.link()) {
+            link.close(CloseCode::Left, &end.goodbye(false));
+        }
+        let goodbye = end.goodbye(self.engine.is_idle());
+        self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), goodbye.as_bytes());
         self.actors.stop();
         self.engine.flushes.on_stopped();
         self.engine.router.room_events.stop();

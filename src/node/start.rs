@@ -24,6 +24,7 @@ use crate::base::ids::{Incarnation, NodeId};
 use crate::base::parse::{MAX_PORTS, each_port, own_addresses, plain};
 use crate::base::tasks;
 use crate::engine::Engine;
+use crate::engine::flush::Start;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::session_id::SessionIds;
 use crate::engine::router::{Router, RouterConfig};
@@ -121,9 +122,13 @@ impl NodeBuilder {
         let (progress_tx, readiness) =
             watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
         let progress = readiness.clone();
-        engine
-            .flushes
-            .watch_start(move || matches!(*progress.borrow(), Readiness::Looking | Readiness::Bootstrap));
+        engine.flushes.watch_start(move || match *progress.borrow() {
+            Readiness::Ready => Start::Ready,
+            Readiness::Bootstrap => Start::Joining,
+            Readiness::Looking | Readiness::Unlisted | Readiness::Unanswered(_) | Readiness::Refused(_) => {
+                Start::Apart
+            }
+        });
         let deps = Deps {
             engine: Arc::clone(&engine),
             gossip: gossip.clone(),

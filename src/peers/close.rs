@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::peers::LinkError;
 use crate::quic::tls;
 
+/// Ends the reason of an idle server's goodbye.
+const IDLE: &str = ", and was idle";
+
 /// Why a connection is closed, as a QUIC application error code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseCode {
@@ -57,6 +60,11 @@ impl ExitKind {
         }
     }
 
+    /// The reason, for a server that may be [idle](is_idle_goodbye). Older servers take any longer reason for a drain.
+    pub(crate) fn goodbye(self, is_idle: bool) -> String {
+        String::from_utf8_lossy(self.reason()).into_owned() + if is_idle { IDLE } else { "" }
+    }
+
     /// What the other side of a connection has said. Call it before closing the connection.
     pub(crate) fn of(conn: &Connection) -> Self {
         match conn.close_reason() {
@@ -65,12 +73,18 @@ impl ExitKind {
             {
                 [Self::Failed, Self::Stopped]
                     .into_iter()
-                    .find(|end| close.reason == end.reason())
+                    .find(|end| close.reason.starts_with(end.reason()))
                     .unwrap_or(Self::Drained)
             }
             _ => Self::Unknown,
         }
     }
+}
+
+/// Whether the other side has left, and says that it has not emitted, served a client or taken a log over.
+pub(crate) fn is_idle_goodbye(conn: &Connection) -> bool {
+    matches!(conn.close_reason(), Some(ConnectionError::ApplicationClosed(close))
+        if u64::from(close.error_code) == CloseCode::Left as u64 && close.reason.ends_with(IDLE.as_bytes()))
 }
 
 /// Converts the QUIC error that ended a connection.

@@ -17,13 +17,25 @@ pub(super) struct Snapshot {
     pub(super) required: Replica,
     /// Whether some of the kept messages have no confirmed replica.
     pub(super) has_unconfirmed: bool,
-    /// Whether this server is new, and has yet to find the servers that may be running.
-    pub(super) is_starting: bool,
+    /// Whether it has emitted any kept message.
+    pub(super) has_kept: bool,
+    pub(super) start: Start,
     /// Whether it has left the cluster before it could send the messages.
     pub(super) has_left: bool,
     /// Whether it has dropped a message since the previous flush.
     pub(super) has_lost: bool,
     pub(super) is_overdue: bool,
+}
+
+/// How far a new server has joined its cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// Servers may be running that it has not reached. It may have links to the other workers of its pod.
+    Apart,
+    /// It is linking to the servers that it has found.
+    Joining,
+    #[default]
+    Ready,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -100,7 +112,12 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
         return Decision::Failed(Failure::Lost);
     }
     // A restarted server whose seeds are down is alone until the others dial it. It must not conclude that no replica exists.
-    if snapshot.is_starting && *has_unconfirmed {
+    let lacks_cluster = match snapshot.start {
+        Start::Apart => snapshot.has_kept,
+        Start::Joining => *has_unconfirmed,
+        Start::Ready => false,
+    };
+    if lacks_cluster {
         return if *is_overdue {
             Decision::Failed(Failure::Starting)
         } else {
@@ -223,7 +240,8 @@ mod tests {
             confirmed(&[SUSPECT, SIBLING]),
             confirmed(&[Server { log: Log::HandedOver, ..SUSPECT }, UP]),
             Snapshot { has_replay: false, ..confirmed(&[Server { is_behind: false, ..SUSPECT }]) },
-            Snapshot { is_starting: true, is_overdue: true, ..confirmed(&[]) },
+            Snapshot { start: Start::Joining, has_kept: true, is_overdue: true, ..confirmed(&[]) },
+            Snapshot { start: Start::Apart, is_overdue: true, ..confirmed(&[]) },
         ] {
             assert_eq!(decide(&snapshot), Decision::Done, "{snapshot:?}");
         }
@@ -293,7 +311,10 @@ mod tests {
 
     #[test]
     fn the_state_of_this_server_comes_first() {
-        let starting = Snapshot { is_starting: true, ..unconfirmed(&[BEHIND]) };
+        let beside_workers =
+            Snapshot { start: Start::Apart, has_kept: true, is_overdue: true, ..confirmed(&[]) };
+        assert_eq!(decide(&beside_workers), Decision::Failed(Failure::Starting));
+        let starting = Snapshot { start: Start::Joining, ..unconfirmed(&[BEHIND]) };
         assert_eq!(decide(&starting), Decision::Wait { ask: Vec::new(), remedy: None });
         for (snapshot, failure) in [
             (Snapshot { is_overdue: true, ..starting }, Failure::Starting),

@@ -17,6 +17,7 @@ use smallvec::smallvec;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+pub(crate) use self::decision::Start;
 use self::decision::{Decision, Failure, Log, Server, Snapshot, State};
 #[cfg(feature = "events")]
 use super::replay::{Remedy, Replay};
@@ -55,8 +56,7 @@ pub(crate) struct Flushes {
     replay: Arc<Replay>,
     is_displaced: watch::Receiver<bool>,
     departure: OnceLock<Departure>,
-    /// Whether this server is new, and has yet to find the servers that may be running.
-    is_starting: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    start: OnceLock<Box<dyn Fn() -> Start + Send + Sync>>,
 }
 
 /// How this server has left the cluster.
@@ -75,6 +75,8 @@ struct Goal {
     messages: u64,
     /// Losses up to this number have failed an earlier flush.
     reported_losses: u64,
+    /// Whether this server has emitted any kept message.
+    has_kept: bool,
     /// `None` without replay.
     #[cfg(feature = "events")]
     batch: Option<u64>,
@@ -92,12 +94,12 @@ impl Flushes {
             replay: Arc::clone(replay),
             is_displaced,
             departure: OnceLock::new(),
-            is_starting: OnceLock::new(),
+            start: OnceLock::new(),
         })
     }
 
-    pub(crate) fn watch_start(&self, is_starting: impl Fn() -> bool + Send + Sync + 'static) {
-        let _ = self.is_starting.set(Box::new(is_starting));
+    pub(crate) fn watch_start(&self, start: impl Fn() -> Start + Send + Sync + 'static) {
+        let _ = self.start.set(Box::new(start));
     }
 
     /// Flushes the messages before this call, even if the future is polled later. Cancel safe.
@@ -135,6 +137,10 @@ impl Flushes {
             reported_losses,
             messages: router.counters.messages(),
             #[cfg(feature = "events")]
+            has_kept: self.replay.has_kept(),
+            #[cfg(not(feature = "events"))]
+            has_kept: false,
+            #[cfg(feature = "events")]
             batch: self.replay.close_batch(),
             queues: router.peers().into_iter().filter_map(queue).collect(),
         }
@@ -168,7 +174,7 @@ impl Flushes {
     /// Also returns the peers in the order of the snapshot.
     fn snapshot(&self, goal: &Goal, is_overdue: bool) -> (Vec<Arc<Peer>>, Snapshot) {
         let router = self.router();
-        let is_starting = self.departure.get().is_none() && self.is_starting.get().is_some_and(|it| it());
+        let start = self.start.get().map_or(Start::Ready, |start| start());
         let peers = router.peers();
         let mut servers: Vec<_> = peers.iter().map(|peer| self.describe(peer)).collect();
         let index = |peer: &Arc<Peer>| {
@@ -183,8 +189,11 @@ impl Flushes {
         let mut snapshot = Snapshot {
             servers,
             replication_mode: router.replication_mode.get(),
-            is_starting,
-            is_overdue,
+            start,
+            // A server that has left finds no others any more.
+            is_overdue: is_overdue
+                || (goal.has_kept && start != Start::Ready && self.departure.get().is_some()),
+            has_kept: goal.has_kept,
             ..Snapshot::default()
         };
         #[cfg(feature = "events")]

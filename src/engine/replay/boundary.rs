@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ring::hmac;
 
+use super::clock::Stamp;
 use super::ledger::{Doubt, Observation};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, NodeId, RoomKey};
@@ -35,6 +36,8 @@ pub(crate) struct Time {
 pub(crate) struct PeerView<'a> {
     pub(crate) id: InstanceId,
     pub(crate) name: &'a NodeId,
+    /// By its wall clock, which no stamp of it precedes.
+    pub(crate) started: Stamp,
     /// `None` before its first link.
     pub(crate) extensions: Option<&'a Extensions>,
     pub(crate) state: LinkState,

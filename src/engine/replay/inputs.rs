@@ -28,7 +28,7 @@ impl Replay {
         }
     }
 
-    /// Messages from another server or an emitter were lost. Every connected client is notified before it gets a later message.
+    /// Messages from another server or an emitter were lost. The connected clients that may lack one are told.
     pub(crate) fn on_gap(&self, from: &Peer) {
         let mut state = self.lock();
         if from.slot == PeerSlot::EMITTER {
@@ -36,8 +36,10 @@ impl Replay {
         } else {
             state.record_now(Cause::LinkGap, &[instance_of(from)]);
         }
-        if self.is_enabled() {
+        if self.is_enabled() && (from.slot == PeerSlot::EMITTER || self.router.config.is_emitter) {
             state.report_gap();
+        } else if self.is_enabled() {
+            state.on_link_gap(&self.view(from));
         }
     }
 
@@ -74,6 +76,11 @@ impl Replay {
     /// An instance has sent a handshake after a newer one has replaced it.
     pub(crate) fn on_displaced(&self, id: InstanceId) {
         self.lock().on_displaced(id);
+    }
+
+    /// This server is ready, and has a link.
+    pub(crate) fn on_joined(&self) {
+        self.lock().joined_us.get_or_insert(self.router.clock.now_us());
     }
 
     /// This server has another incarnation now.

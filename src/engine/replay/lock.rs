@@ -32,6 +32,11 @@ impl StateLock {
         Self(state.into())
     }
 
+    /// The same as [`read`](Self::read) for a destructor, which may run while its own thread has the lock.
+    pub(super) fn try_read<T>(&self, read: impl FnOnce(&State) -> T) -> Option<T> {
+        self.0.try_lock_for(std::time::Duration::from_millis(100)).map(|state| read(&state))
+    }
+
     /// For a value that does not depend on the time.
     pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.0.lock())
@@ -60,6 +65,7 @@ impl Replay {
         PeerView {
             id: instance_of(peer),
             name: &peer.id,
+            started: Stamp(peer.incarnation.0),
             extensions: peer.extensions(),
             state: peer.state(),
             link_ms,

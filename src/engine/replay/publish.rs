@@ -67,7 +67,10 @@ impl Replay {
                 let Some(stamp) = offset.stamp() else {
                     state.note_emitted(offset);
                     trailed.flags |= if offset.number == 1 { FIRST_MESSAGE } else { 0 };
-                    return (deliver(None), self.router.emit(ns, route, trailed, &wire));
+                    return (
+                        deliver(None),
+                        self.router.emit_copies(ns, route, trailed, &wire, Copies::Everywhere).0,
+                    );
                 };
                 let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
                 let logged = state.log_message(message);

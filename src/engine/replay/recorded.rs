@@ -120,6 +120,7 @@ fn response_parts_match_the_released_bytes() {
             epoch: None,
             host: None,
             site: None,
+            covered: Vec::new(),
         }),
     );
     for (name, end) in [("crashed server", LogFate::Crashed), ("drained server", HANDED_OVER)] {
@@ -134,6 +135,7 @@ fn response_parts_match_the_released_bytes() {
                 epoch: Some(-70_000),
                 host: None,
                 site: None,
+                covered: Vec::new(),
             }),
         );
     }
@@ -252,6 +254,15 @@ fn backups_and_sites_match_the_released_bytes() {
     ] {
         recording.check_body(name, &vec![part]);
     }
+}
+
+#[test]
+fn covered_servers_and_room_lists_match_the_released_bytes() {
+    let mut recording = Recording::of("replay doubts");
+    recording.check_body("request covered", &request(Kind::Covered(vec![A, B])));
+    recording.check_body("request rooms", &request(Kind::Rooms { after: Some(Stamp(STAMP)) }));
+    recording.check_body("part covered", &vec![Part::Covered(vec![A, B])]);
+    recording.check_bytes("idle goodbye", crate::peers::close::ExitKind::Failed.goodbye(true));
 }
 
 #[test]

@@ -60,6 +60,8 @@ const HEADROOM_DIVISOR: usize = 256;
 const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
 /// This much traffic shows that a large frame is on its way. Heartbeats and path probes take far less.
 const PROGRESS_BYTES: u64 = 256 << 10;
+/// How often an emitter that ends checks whether a silent server is dead.
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a broadcast, as far as this server knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,7 +83,7 @@ pub(crate) enum Copies {
     One,
     /// One replica as well, in case this server crashes. It is as distant as possible, because neighbours often crash together.
     Two,
-    /// All logs, because this server has handed its own over.
+    /// All logs, because this is an emitter, or a server that has handed its own over.
     Everywhere,
 }
 
@@ -247,7 +249,7 @@ impl Router {
         let targets = match frame {
             Ok(frame) if !is_volatile => {
                 if let Some(retention) = &self.retention {
-                    let receipt = retention.send(self, frame);
+                    let receipt = retention.send(self, frame, copies != Copies::One);
                     self.free_memory();
                     return (receipt, Placement::default());
                 }
@@ -411,7 +413,8 @@ impl Router {
     /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
     pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
         let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
-        if frames == 0 || !peer.is_listed() {
+        let has_other_copies = outgoing && peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed);
+        if frames == 0 || !peer.is_listed() || has_other_copies {
             return;
         }
         let is_unflushed = || {
@@ -479,6 +482,24 @@ impl Router {
             }
         }
         true
+    }
+
+    /// The last wait of an emitter. It includes a dispensable server that may only be stalled, and may have clients without replay.
+    pub(crate) async fn drained_or_stuck(&self, period: Duration) {
+        let is_behind =
+            |peer: &Arc<Peer>| peer.is_listed() && !peer.is_dead() && !peer.has_confirmed(peer.last());
+        let began_ms = self.clock.now_ms();
+        self.flushed_or_stuck(period).await;
+        while let Some(peer) =
+            self.peers().into_iter().filter(is_behind).find(|it| it.is_dispensable.load(Ordering::Relaxed))
+        {
+            if Duration::from_millis(self.clock.now_ms() - began_ms) >= period {
+                ::tracing::warn!(node = %self.id, peer = %peer.id,
+                    "this emitter ends while a server is silent: if that server still runs, only its clients with replay get the last messages");
+                return;
+            }
+            let _ = tokio::time::timeout(CHECK_PAUSE, peer.flushed()).await;
+        }
     }
 
     /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.

@@ -3,6 +3,7 @@
 //! Invariant: a message is *settled* when a listed server has acknowledged it, and every other listed server has acknowledged it or has
 //! been reported as missing it. A server's member list precedes its acknowledgements and is applied first, so by then the emitter knows
 //! every server that could need the message. A message that is dropped unsettled becomes a gap for each server that the emitter meets.
+//! A silent server that lacks only kept messages can be [dispensable](State::find_dispensable), and then counts as not listed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Receipt, Router};
-use crate::base::domain::ReplicationMode;
+use crate::base::domain::{Place, ReplicationMode};
 use crate::base::ids::Seq;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{LinkState, Peer};
@@ -39,6 +40,8 @@ struct State {
     bytes: usize,
     /// The number of the newest message.
     last: u64,
+    /// The number of the newest one that no replay log keeps.
+    last_unkept: u64,
     settled: u64,
     /// Every message up to this number is settled, or reported as lost.
     resolved: u64,
@@ -69,13 +72,19 @@ struct Run {
 
 impl Retention {
     /// Retains a message, and queues it for every known server.
-    pub(crate) fn send(&self, router: &Router, frame: Frame) -> Receipt {
+    pub(crate) fn send(&self, router: &Router, frame: Frame, is_kept: bool) -> Receipt {
         let state = &mut *self.state.lock();
         let now_ms = router.clock.now_ms();
         state.last += 1;
+        if !is_kept {
+            state.last_unkept = state.last;
+        }
         frame.queued(state.recipients.len() + 1);
         let mut receipt = Receipt { targeted: state.recipients.len(), ..Receipt::default() };
         for recipient in &mut state.recipients {
+            if !is_kept {
+                recipient.peer.is_dispensable.store(false, Ordering::Relaxed);
+            }
             match recipient.peer.push(frame.clone(), 0, None, || now_ms) {
                 Ok(seq) => {
                     recipient.record(state.last, seq);
@@ -193,7 +202,7 @@ impl Retention {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
             let is_resolved = self.state.lock().resolved >= last;
-            if is_resolved && queues.iter().all(|(seq, peer)| !peer.is_listed() || peer.has_confirmed(*seq)) {
+            if is_resolved && queues.iter().all(|(seq, peer)| !is_awaited(peer) || peer.has_confirmed(*seq)) {
                 return;
             }
             changed.await;
@@ -204,6 +213,7 @@ impl Retention {
         let mut state = self.state.lock();
         state.recipients.retain(|recipient| recipient.peer.state() != LinkState::Gone);
         change(&mut state);
+        state.find_dispensable();
         if state.new_lists.is_empty() && !state.is_applying_lists {
             state.settle(router);
         }
@@ -212,6 +222,33 @@ impl Retention {
 }
 
 impl State {
+    /// Marks the servers of one silent domain, if servers with logs respond in two others. Their clients get kept messages from there.
+    fn find_dispensable(&self) {
+        let listed = || self.recipients.iter().map(|it| &*it.peer).filter(|peer| peer.is_listed());
+        let mut silent = listed().filter(|peer| !peer.is_responsive()).peekable();
+        let has_silent = silent.peek().is_some();
+        // A server that never had a link has not named its domain.
+        let mut named = silent.filter(|peer| peer.extensions().is_some()).map(Peer::place);
+        let domain = named.next();
+        let is_inside = |place| domain.is_some_and(|domain| domain.shares_domain(place));
+        let has_log = |peer: &&Peer| {
+            let mode = peer.replication_mode.get();
+            peer.is_responsive() && matches!(mode, ReplicationMode::Replicated | ReplicationMode::CrossDomain)
+        };
+        let outside = listed().filter(has_log).map(Peer::place).filter(|place| !is_inside(*place));
+        let has_copies = has_silent && named.all(is_inside) && Place::count_domains(outside) >= 2;
+        for recipient in &self.recipients {
+            let peer = &recipient.peer;
+            let has_replay = || match peer.extensions() {
+                Some(_) => peer.replication_mode.get() > ReplicationMode::Independent,
+                None => peer.is_dead(),
+            };
+            let lacks_only_kept = || recipient.done().is_none_or(|done| done >= self.last_unkept);
+            let is_dispensable = has_copies && !peer.is_responsive() && has_replay() && lacks_only_kept();
+            peer.is_dispensable.store(is_dispensable, Ordering::Relaxed);
+        }
+    }
+
     fn settle(&mut self, router: &Router) {
         let done = self.done();
         self.settled = self.settled.max(done.min(self.acknowledged().unwrap_or(0)));
@@ -261,13 +298,12 @@ impl State {
     }
 
     fn listed(&self) -> impl Iterator<Item = &Recipient> {
-        self.recipients.iter().filter(|recipient| recipient.peer.is_listed())
+        self.recipients.iter().filter(|recipient| is_awaited(&recipient.peer))
     }
 
     /// No listed server waits for a message up to this number.
     fn done(&self) -> u64 {
-        let done = self.listed().filter_map(|it| it.last_message(it.acked.max(it.given_up))).min();
-        done.unwrap_or(self.last)
+        self.listed().filter_map(Recipient::done).min().unwrap_or(self.last)
     }
 
     /// The number of the last message that is no longer retained.
@@ -281,6 +317,11 @@ impl State {
 }
 
 impl Recipient {
+    /// The last message for which it does not wait. `None` if it waits for none.
+    fn done(&self) -> Option<u64> {
+        self.last_message(self.acked.max(self.given_up))
+    }
+
     fn record(&mut self, number: u64, Seq(seq): Seq) {
         match self.runs.back_mut() {
             Some(run) if run.number + run.len == number && run.seq + run.len == seq => run.len += 1,
@@ -297,6 +338,10 @@ impl Recipient {
         let run = self.runs.get(self.runs.partition_point(|run| run.seq + run.len <= seq + 1))?;
         Some(run.number - 1 + (seq + 1).saturating_sub(run.seq))
     }
+}
+
+fn is_awaited(peer: &Peer) -> bool {
+    peer.is_listed() && !peer.is_dispensable.load(Ordering::Relaxed)
 }
 
 /// The capacity that an empty queue keeps.

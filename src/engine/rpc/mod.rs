@@ -250,7 +250,7 @@ impl Rpc {
         if let (Some(retention), Targets::All, true) = (&self.router.retention, targets, is_message)
             && let Ok(frame) = self.encode(header.clone(), payload)
         {
-            let receipt = retention.send(&self.router, frame);
+            let receipt = retention.send(&self.router, frame, false);
             self.router.free_memory();
             return receipt;
         }

@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::base::tasks;
+use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
 use crate::gossip::actor::{Membership, Offer};
@@ -18,9 +19,10 @@ use crate::gossip::neighbours::Neighbours;
 use crate::gossip::table::Instance;
 use crate::peers::LinkError;
 use crate::peers::actor::{NewLink, PeerActor};
-use crate::peers::close::CloseCode;
+use crate::peers::close::{CloseCode, ExitKind};
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::{self, Established, ServerIdentity};
+use crate::peers::link::LinkHost;
 use crate::peers::peer::count;
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
@@ -37,10 +39,11 @@ pub(super) async fn dial(
     endpoint: &quinn::Endpoint,
     addr: SocketAddr,
     identity: &ServerIdentity,
-    router: &Router,
+    engine: &Engine,
     limit: Duration,
     membership: &Addr<Membership>,
 ) -> Result<Instance, LinkError> {
+    let router = &engine.router;
     let connecting = endpoint.connect(addr, &identity.cluster.server_name());
     let greeting = handshake::initiate(connecting, identity, router.config.limits, false);
     let established = tokio::time::timeout(limit, greeting).await;
@@ -58,7 +61,7 @@ pub(super) async fn dial(
                     _ = established.conn.closed() => {}
                 }
             }
-            CloseCode::Left.close(&established.conn, "the server leaves");
+            CloseCode::Left.close(&established.conn, &ExitKind::Drained.goodbye(engine.is_idle()));
         }
         Err(error) => CloseCode::Refused.close(&established.conn, &error.to_string()),
         Ok(_) => {}

@@ -195,15 +195,15 @@ impl Membership {
     fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
         tracing::debug!(node = %self.router().id, %addr, "dialling");
         self.deps.identity.nonce += 1;
-        let (router, endpoint, identity) =
-            (Arc::clone(self.router()), self.deps.endpoint.quinn(), self.deps.identity.clone());
+        let (engine, endpoint, identity) =
+            (Arc::clone(&self.deps.engine), self.deps.endpoint.quinn(), self.deps.identity.clone());
         let (limit, membership) = (self.deps.link.handshake_timeout, ctx.address());
         let (platform, begun_ms) = (Arc::clone(&self.deps.platform), self.now_ms());
         let probes = Arc::clone(&self.probes);
         let neighbours = self.deps.neighbours;
         let discovery = Arc::clone(&self.deps.discovery);
         let dialling = self.deps.runtime.spawn(async move {
-            let dial = dial(&endpoint, addr, &identity, &router, limit, &membership);
+            let dial = dial(&endpoint, addr, &identity, &engine, limit, &membership);
             let on_closed = || membership.do_send(PortClosed(addr));
             match dial_and_probe(dial, &*platform, &probes, addr, on_closed).await {
                 Err(error) if neighbours.may_explain(&error) => {

@@ -82,6 +82,10 @@ impl Membership {
         let island = if has_joined { self.check_island(now_ms) } else { None };
         let is_bootstrapped = is_bootstrapped && island.is_none();
         let readiness = island.map_or(readiness, Readiness::Unanswered);
+        #[cfg(feature = "events")]
+        if readiness == Readiness::Ready && !is_alone {
+            self.deps.engine.replay.on_joined();
+        }
         let node = &self.deps.identity.id;
         if readiness != before {
             match (&before, &readiness) {

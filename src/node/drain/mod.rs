@@ -5,6 +5,7 @@
 pub(crate) mod batches;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -13,7 +14,8 @@ use super::Node;
 use crate::base::ids::Seq;
 use crate::engine::router::Pushes;
 use crate::gossip::actor::Stage;
-use crate::peers::close::CloseCode;
+use crate::peers::close::{CloseCode, ExitKind};
+use crate::peers::link::LinkHost;
 use crate::peers::peer::{LinkState, Peer};
 
 /// How long disconnect handlers may still emit after a Socket.IO server has closed.
@@ -51,27 +53,35 @@ impl Node {
         let mut deadline = Instant::now() + limit;
         let closing_time = CLOSING_TIME.min(limit / 5);
         #[cfg(feature = "events")]
-        {
-            let members = self.members();
-            let is_leaving =
-                |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
-            engine.replay.hand_over(is_leaving, deadline - 2 * closing_time).await;
-        }
+        self.hand_over(deadline - 2 * closing_time).await;
         // Until the next stage, this server still restores lost links.
         if is_emitter {
-            engine.router.flushed_or_stuck(limit - closing_time).await;
+            engine.router.drained_or_stuck(limit - closing_time).await;
             deadline = Instant::now() + closing_time;
         } else {
             // This includes a crashed server. Meanwhile its clients reconnect, and their replays need this server's response to be complete.
-            for (last, peer) in self.awaited() {
-                let _ = timeout_at(deadline - closing_time, peer.confirmed(last)).await;
-            }
+            let confirmed = async {
+                for (last, peer) in self.awaited() {
+                    peer.confirmed(last).await;
+                }
+            };
+            #[cfg(feature = "events")]
+            let confirmed = engine.replay.cover_silent(confirmed);
+            let _ = timeout_at(deadline - closing_time, confirmed).await;
         }
         // A survey has its own time limit. In a rollout, new servers on a busy machine can take most of it.
         #[cfg(feature = "status")]
         let _ = timeout_at(deadline - closing_time, self.last_survey()).await;
         self.close_links(deadline).await;
         *has_drained = true;
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) async fn hand_over(&self, deadline: Instant) {
+        let members = self.members();
+        let is_leaving =
+            |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
+        self.engine().replay.hand_over(is_leaving, deadline).await;
     }
 
     /// The peers whose acknowledgement a drain needs, each with its last frame.
@@ -81,7 +91,7 @@ impl Node {
         // too.
         let needs_ack = |peer: &Arc<Peer>| {
             if router.config.is_emitter {
-                peer.is_listed()
+                peer.is_listed() && !peer.is_dispensable.load(Ordering::Relaxed)
             } else {
                 peer.extensions().is_some() || !peer.is_dead()
             }
@@ -94,6 +104,8 @@ impl Node {
         let engine = &self.inner.engine;
         self.inner.enter(Stage::Draining);
         let awaited = self.awaited();
+        #[cfg(feature = "events")]
+        engine.replay.announce_covered();
         engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
         let peers = engine.router.peers();
         // A frame that a peer has received but not yet applied would be lost with the link.
@@ -130,7 +142,7 @@ impl Node {
         }
         for peer in late {
             if let Some(link) = peer.link() {
-                link.close(CloseCode::Left, "the server leaves");
+                link.close(CloseCode::Left, &ExitKind::Drained.goodbye(engine.is_idle()));
             }
             engine.close_peer(peer, false);
         }

@@ -28,9 +28,10 @@ use crate::base::clock::Clock;
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::Seq;
 use crate::peers::LinkError;
-use crate::peers::close::{CloseCode, ExitKind, connection_error};
+use crate::peers::close::{CloseCode, ExitKind, connection_error, is_idle_goodbye};
 use crate::peers::config::LinkConfig;
 use crate::peers::handshake::Established;
+use crate::peers::liveness::Evidence;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::{FrameLimits, Header, RoomsPart};
@@ -48,6 +49,10 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
+    /// Whether this server's goodbye says that it was [idle](is_idle_goodbye).
+    fn is_idle(&self) -> bool {
+        false
+    }
     /// The replication mode that heartbeats announce.
     fn replication_mode(&self) -> ReplicationMode {
         ReplicationMode::Independent
@@ -166,7 +171,11 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
         _ => CloseCode::Refused,
     };
     let end = ExitKind::of(&conn);
-    code.close(&conn, &error.to_string());
+    if is_idle_goodbye(&conn) {
+        peer.note(Evidence::Idle);
+    }
+    let is_idle = code == CloseCode::Left && host.is_idle();
+    code.close(&conn, &if is_idle { ExitKind::Drained.goodbye(true) } else { error.to_string() });
     tasks.shutdown().await;
     peer.link_down(host.clock().now_ms());
     let was_useful = signals.progress.load(Ordering::Acquire);

@@ -15,6 +15,7 @@ pub(crate) struct Liveness {
     inquiry: Option<Inquiry>,
     end: Option<EndSignal>,
     is_firewalled: bool,
+    was_idle: bool,
     is_crash_reported: bool,
 }
 
@@ -45,6 +46,8 @@ pub(crate) enum Evidence {
     },
     /// Its end is established. For a closed port, [`witnesses::judge`] decides that.
     End(EndSignal),
+    /// Its goodbye says that it was [idle](super::close::is_idle_goodbye).
+    Idle,
     /// Whether the replay ledger counts it as crashed. The ledger also inherits the findings of other servers.
     CrashReported(bool),
 }
@@ -85,6 +88,7 @@ impl Liveness {
             (Evidence::Inquiry { .. } | Evidence::End(EndSignal::ClosedPort), _) if self.is_linked => {}
             (Evidence::LinkDown, _) => self.is_linked = false,
             (Evidence::Silence(is_silent), _) => self.is_silent = is_silent,
+            (Evidence::Idle, _) => self.was_idle = true,
             (Evidence::PortClosed, _) => self.is_port_closed = true,
             (Evidence::End(signal), _) => self.end = self.end.max(Some(signal)),
             (Evidence::CrashReported(is_reported), _) => self.is_crash_reported = is_reported,
@@ -140,6 +144,11 @@ impl Liveness {
     /// Whether it has linked again after its port was found closed. Probes then prove nothing.
     pub(crate) fn is_firewalled(self) -> bool {
         self.is_firewalled
+    }
+
+    #[cfg(feature = "events")]
+    pub(crate) fn was_idle(self) -> bool {
+        self.was_idle
     }
 
     pub(crate) fn is_crash_reported(self) -> bool {

@@ -63,6 +63,8 @@ pub(crate) struct Peer {
     is_listed: AtomicBool,
     /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
     pub(crate) is_second_copy: AtomicBool,
+    /// In an emitter: whether the peer is silent, and two other failure domains log all that it lacks.
+    pub(crate) is_dispensable: AtomicBool,
     /// No other lock is taken while this one is held.
     liveness: Mutex<Liveness>,
     /// Whether another server has found its port closed, so that this one has to probe it too.
@@ -71,6 +73,9 @@ pub(crate) struct Peer {
     pub(crate) flushed_until: AtomicU64,
     /// Whether a flush has a request in flight.
     pub(crate) is_asked_to_flush: AtomicBool,
+    /// Held while replay asks for the rooms to which it has emitted.
+    #[cfg(feature = "events")]
+    pub(crate) rooms_request: tokio::sync::Mutex<()>,
     /// For an emitter: how long before the start of this server it emitted the frames that arrive now, in microseconds.
     pub(crate) before_start_us: AtomicU64,
     /// Since when broadcasts are queued for the peer, in microseconds on the local clock.
@@ -161,10 +166,13 @@ impl Peer {
             was_in_seeds: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),
+            is_dispensable: AtomicBool::new(false),
             liveness: Mutex::default(),
             wants_probe: AtomicBool::new(false),
             flushed_until: AtomicU64::new(0),
             is_asked_to_flush: AtomicBool::new(false),
+            #[cfg(feature = "events")]
+            rooms_request: tokio::sync::Mutex::default(),
             before_start_us: AtomicU64::new(0),
             added_us: 0,
             applied: AtomicU64::new(0),
@@ -606,7 +614,9 @@ impl Peer {
 
     /// Whether the frames up to `seq` are acknowledged or evicted.
     pub(crate) fn has_confirmed(&self, seq: Seq) -> bool {
-        !self.outbox.lock().holds(seq)
+        let outbox = self.outbox.lock();
+        // A retired peer has given its outbox away, with the sequence numbers.
+        self.state() == LinkState::Gone || !outbox.holds(seq)
     }
 
     /// Waits until all currently queued frames are acknowledged or evicted. Cancel safe.

@@ -51,6 +51,8 @@ pub(crate) enum Extension {
     SessionFlush = 18,
     /// A forwarding connection between two such servers has one stream after its handshake, which is a [trunk](crate::quic::trunk).
     Trunk = 19,
+    /// The server reads the goodbye of an idle server and the servers that a handover covers, and lists the rooms to which it has emitted.
+    NarrowDoubts = 20,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -105,6 +107,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
         (Extension::SessionFlush, b""),
         (Extension::Trunk, b""),
+        (Extension::NarrowDoubts, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

@@ -68,7 +68,7 @@ impl State {
 
     /// A server has not confirmed in time that it knows of new rooms. Its messages to these wait, so that they overtake no earlier ones.
     pub(crate) fn hold_unproven(&mut self, server: InstanceId) {
-        let origins = Arc::new(HashSet::from_iter(server.origins()));
+        let origins = Arc::new(HashSet::from_iter(server.process_origins()));
         for id in self.sessions.in_rounds() {
             self.with_session(id, |session, _| session.hold_unproven(server, &origins));
         }
@@ -87,6 +87,17 @@ impl State {
         let origins = Arc::new(origins);
         for id in self.sessions.ids() {
             self.with_session(id, |session, cx| session.hold_origins(&origins, cx));
+        }
+    }
+
+    /// A process goes on with an emitter after its server has left. Unless that server has said goodbye here, its last messages may
+    /// have to be fetched first.
+    pub(crate) fn hold_for_server(&mut self, Offset { origin, number }: Offset) {
+        if number == 1
+            && !self.emitters.knows(origin)
+            && self.ledger.may_owe(origin.late_origin(), self.rounds.settled())
+        {
+            self.repair(HashSet::from_iter(origin.process_origins()), || true);
         }
     }
 
@@ -122,13 +133,14 @@ impl State {
             return;
         }
         let origin = relayed.offset.origin;
-        let origins = Arc::new(HashSet::from_iter(origin.origins()));
+        let origins = Arc::new(HashSet::from_iter(origin.process_origins()));
         for id in ids {
             self.with_session(id, |session, cx| session.hold_origins(&origins, cx));
         }
     }
 
     fn absorb_one(&mut self, message: Message, at_ms: i64, selection: Selection) {
+        self.hold_for_server(message.offset);
         let is_next = selection == Selection::Journals
             && self.emitters.accept(message.offset, 0, message.arrival) == Continuity::Next;
         let has_dropped = !is_next && self.log.has_dropped(&message);

@@ -83,6 +83,12 @@ pub(crate) enum Kind {
     BackUp,
     /// Announces that the sender is shutting down, and has a backup. It has no response.
     BackedUp(Backup),
+    /// Announces that the sender's handover includes the messages of these silent servers. It has no response. This variant and the next
+    /// one need [`Extension::NarrowDoubts`](crate::quic::wire::extensions::Extension::NarrowDoubts).
+    Covered(Vec<InstanceId>),
+    /// Requests a [`Part::Loss`] for each room to which the receiver has emitted after a stamp, or while it was alone. [`Part::Accepted`]
+    /// follows if no other room can be affected.
+    Rooms { after: Option<Stamp> },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,6 +120,9 @@ pub(crate) enum Part {
     /// The site of the preceding [`Sighting`](Self::Sighting).
     SightingSite(Site),
     BackedUp(Backup),
+    /// The servers that the handover of the preceding [`Server`](Self::Server) has covered. It needs
+    /// [`Extension::NarrowDoubts`](crate::quic::wire::extensions::Extension::NarrowDoubts).
+    Covered(Vec<InstanceId>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -45,6 +45,7 @@ impl Replay {
             if let Some(peer) = self.linked_peer(server)
                 && let Some(fetched) =
                     self.fetch_queries(&peer, &backfill.queries, &backfill.responders).await
+                && self.close_doubts(&peer).await.is_some()
             {
                 self.lock().apply(Input::Responded { round, server, fetched });
                 return;
@@ -82,7 +83,8 @@ impl Replay {
         mut messages: Vec<(Message, u32)>,
         selection: Selection,
     ) {
-        messages.sort_by_key(|(message, _)| message.offset);
+        // The two origins of a server share its stamps, and the emitter after its shutdown comes last.
+        messages.sort_by_key(|(Message { offset, .. }, _)| (offset.stamp().is_none(), offset.number));
         let received = self.with_state(|state, now| (now, state.log_time_ms()));
         let mut messages = messages.into_iter().peekable();
         while messages.peek().is_some() {
@@ -91,6 +93,19 @@ impl Replay {
             });
             yield_now().await;
         }
+    }
+
+    /// Asks a server that was apart for the rooms to which it has emitted.
+    async fn close_doubts(&self, peer: &Arc<Peer>) -> Option<()> {
+        let id = instance_of(peer);
+        while self.state.read(|state| state.ledger.doubt(id).is_some()) {
+            // Many rounds can be waiting for this server, and one list serves all.
+            let _turn = peer.rooms_request.lock().await;
+            let Some(doubt) = self.state.read(|state| state.ledger.doubt(id)) else { break };
+            let response = self.response_to(peer, Kind::Rooms { after: doubt.heard_until }).await?;
+            self.lock().close_doubt(id, doubt, response.is_accepted.then_some(response.losses));
+        }
+        Some(())
     }
 
     async fn fetch_queries(

@@ -20,6 +20,7 @@ use crate::quic::wire::extensions::Extension;
 #[derive(Default)]
 pub(crate) struct Response {
     pub(super) status: Option<Status>,
+    pub(super) is_accepted: bool,
     records: Vec<Record>,
     sightings: Vec<Sighting>,
     pub(crate) losses: Vec<(RoomKey, Loss)>,
@@ -57,7 +58,13 @@ impl Response {
                     sighting.site = Some(site);
                 }
             }
-            Part::Accepted | Part::TakenOver(_) | Part::BackedUp(_) => {}
+            Part::Covered(servers) => {
+                if let Some(record) = self.records.last_mut() {
+                    record.covered = servers;
+                }
+            }
+            Part::Accepted => self.is_accepted = true,
+            Part::TakenOver(_) | Part::BackedUp(_) => {}
         }
     }
 }

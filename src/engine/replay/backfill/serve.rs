@@ -75,6 +75,14 @@ impl Replay {
                 return;
             }
             Kind::BackedUp(backup) => return state.ledger.note_backup(instance_of(from), backup),
+            Kind::Covered(servers) => return state.ledger.note_covered(instance_of(from), servers),
+            Kind::Rooms { after } => {
+                let Some(rooms) = state.rooms_for(&self.view(from), after).filter(|_| has_replay) else {
+                    return;
+                };
+                let losses = rooms.into_iter().map(|(room, loss)| Part::Loss(room.0, loss));
+                losses.chain([Part::Accepted]).map(Outgoing::Part).collect()
+            }
             Kind::FetchRange(range) => select_range(&state.log, &range),
             Kind::Unsent(rooms) => {
                 if has_replay {
@@ -136,10 +144,16 @@ impl Replay {
             }
             bytes += size;
             match part {
-                Outgoing::Part(Part::Server(record)) => {
+                Outgoing::Part(Part::Server(mut record)) => {
+                    let (host, site, covered) =
+                        (record.host, record.site, std::mem::take(&mut record.covered));
                     batch.push(Part::Server(record));
-                    batch.extend(record.host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
-                    batch.extend(record.site.filter(|_| has_sites).map(Part::ServerSite));
+                    if !covered.is_empty() && to.knows(Extension::NarrowDoubts) {
+                        bytes += size_of_val(&covered[..]);
+                        batch.push(Part::Covered(covered));
+                    }
+                    batch.extend(host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
+                    batch.extend(site.filter(|_| has_sites).map(Part::ServerSite));
                 }
                 Outgoing::Part(Part::Sighting(sighting)) => {
                     batch.push(Part::Sighting(sighting));

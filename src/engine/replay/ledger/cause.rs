@@ -18,6 +18,7 @@ pub(crate) enum Cause {
     /// The fence has begun or ended.
     Fenced,
     Split,
+    Alone,
     Displaced,
     Stall,
     EmitterGap,
@@ -81,7 +82,7 @@ impl Cause {
             Self::Fenced => Scope::All,
             Self::WithoutReplay | Self::InheritedUnkept => Scope::Unkept,
             Self::ClockJump | Self::InheritedClockJump => Scope::RecentJoins,
-            Self::LinkGap | Self::Undeliverable | Self::UnknownIssuer => Scope::Direct,
+            Self::Alone | Self::LinkGap | Self::Undeliverable | Self::UnknownIssuer => Scope::Direct,
         }
     }
 
@@ -100,6 +101,7 @@ impl Cause {
             Self::Disputed => ("disputed", "the first of these servers has given up on the second, which is running"),
             Self::Fenced => ("fenced", "a server was cut off from the other failure domains"),
             Self::Split => ("split", "two servers were both active before they knew of each other"),
+            Self::Alone => ("alone", "a new server has emitted to some rooms before it had found the cluster"),
             Self::Displaced => ("displaced", "a process kept running after a newer one had taken its server id"),
             Self::Stall => ("stall", "a server was stalled for longer than the resume window"),
             Self::EmitterGap => ("emitter_gap", "messages of an emitter were lost"),

@@ -229,6 +229,18 @@ impl Ledger {
         until < *began && !omitted.iter().filter_map(|other| self.instances.get(other)).any(relied_on_it)
     }
 
+    /// Whether a server that started before this one has each message that an emitter has flushed. Among three domains, an emitter
+    /// may have left out one.
+    pub(crate) fn has_older_copies(&self, started: Stamp) -> bool {
+        let place = |it: &Instance| it.site.map(|site| site.place).filter(|place| place.domain.is_some());
+        let is_older =
+            |it: &&Instance| it.may_run() && it.epoch.is_some_and(|epoch| epoch < started.as_epoch());
+        let has_overlapped = |it: &&Instance| it.may_run() || it.first_link.is_some();
+        Place::count_domains(self.instances.values().filter(has_overlapped).filter_map(place).chain(self.own))
+            < 3
+            || Place::count_domains(self.instances.values().filter(is_older).filter_map(place)) >= 2
+    }
+
     /// The number of other named domains that count, up to two.
     fn other_domains(&self) -> usize {
         let Some(own) = self.own else { return 0 };

@@ -5,14 +5,16 @@
 //! that merely stops responding may still accept messages, so it moves the horizon to the present.
 //!
 //! The second copy is on another [`Host`] if there is one. Then crashes on one host count as a single end, as when a pod with several
-//! workers is killed. [`domains`] extends that to named failure domains.
+//! workers is killed. [`ends`] has these rules, and [`domains`] extends them to named failure domains.
 //!
 //! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`sightings`] decides when
-//! a silent server counts as ended.
+//! a silent server counts as ended, and [`reunions`] what remains in doubt when it returns.
 
 mod cause;
 mod domains;
+mod ends;
 mod horizon;
+mod reunions;
 mod sightings;
 
 use std::net::IpAddr;
@@ -24,6 +26,7 @@ use self::domains::DomainEnds;
 pub(crate) use self::domains::{Backup, Lookup, Observation, Site};
 use self::horizon::Horizons;
 pub(crate) use self::horizon::{Doubt, Horizon};
+pub(crate) use self::reunions::OpenDoubt;
 pub(crate) use self::sightings::Sighting;
 use super::clock::Stamp;
 use crate::base::domain::{Place, ReplicationMode};
@@ -87,6 +90,17 @@ struct Instance {
     gone: Stamp,
     /// Whether its handover notice has arrived here, and with it all its messages for this server.
     has_announced_handover: bool,
+    /// When it last counted as crashed or lost.
+    last_crash: Stamp,
+    /// The silent servers whose messages its handover includes.
+    covered: Vec<InstanceId>,
+    /// The newest stamp that its link has brought without a gap.
+    heard_until: Stamp,
+    /// Its `heard_until` when it last returned after it had counted as crashed or lost.
+    passed_after: Option<Stamp>,
+    /// Whether it has not responded since that return.
+    is_returning: bool,
+    doubt: Option<OpenDoubt>,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     /// Whether the ledger has applied the start of a link, and not yet its end.
@@ -132,7 +146,7 @@ impl Instance {
 }
 
 /// An instance on the wire.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) id: InstanceId,
     pub(crate) ended: Option<(LogFate, Stamp)>,
@@ -146,6 +160,9 @@ pub(crate) struct Record {
     /// For an instance in a named domain. It also travels in a part of its own.
     #[serde(skip)]
     pub(crate) site: Option<Site>,
+    /// See [`Ledger::note_covered`]. It has a part of its own too.
+    #[serde(skip)]
+    pub(crate) covered: Vec<InstanceId>,
 }
 
 impl Record {
@@ -159,6 +176,7 @@ impl Record {
             epoch: None,
             host: None,
             site: None,
+            covered: Vec::new(),
         }
     }
 
@@ -181,8 +199,8 @@ pub(crate) struct Ledger {
     pub(crate) unseen_ends: u64,
     /// The stamp of the last end of a server with a log, as this server knows it.
     last_end: Stamp,
-    /// The same for an end without a handover.
-    last_crash: Stamp,
+    /// The handovers that have covered silent servers, with their stamps. They count only once another server ends.
+    covering_ends: Vec<(InstanceId, Stamp)>,
     /// See [`set_gossiped`](Self::set_gossiped).
     gossiped: Vec<InstanceId>,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
@@ -314,13 +332,9 @@ impl Ledger {
 
     /// Notes that an instance has accepted messages or clients in isolation from this server: before they first linked, or after a newer
     /// process took its id. Returns whether this is new information.
-    pub(crate) fn diverge(&mut self, id: InstanceId, cause: Cause, now: Stamp) -> bool {
+    pub(crate) fn diverge(&mut self, id: InstanceId) -> bool {
         let Some(instance) = self.instances.get_mut(&id) else { return false };
-        let is_new = !instance.has_announced_handover && !std::mem::replace(&mut instance.has_diverged, true);
-        if is_new {
-            self.record(cause, &[id], now);
-        }
-        is_new
+        !instance.has_announced_handover && !std::mem::replace(&mut instance.has_diverged, true)
     }
 
     /// Merges the horizon that an instance has sent.
@@ -376,7 +390,7 @@ impl Ledger {
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not seen.
     pub(crate) fn merge(&mut self, record: Record, now: Stamp) {
-        let Record { id, ended, gone, has_replay, epoch, host, site } = record;
+        let Record { id, ended, gone, has_replay, epoch, host, site, covered } = record;
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
@@ -391,6 +405,7 @@ impl Ledger {
             instance.gone = instance.gone.max(gone);
         }
         self.describe(id, has_replay, epoch);
+        self.note_covered(id, covered);
         match ended {
             Some((end, stamp)) if is_new => {
                 let instance = self.instance(id);
@@ -406,14 +421,15 @@ impl Ledger {
 
     /// Like [`merge`](Self::merge), for a record in a response of the server `from`.
     pub(crate) fn merge_from(&mut self, from: InstanceId, record: Record, now: Stamp) {
+        let Record { id, ended, .. } = record;
         self.merge(record, now);
-        let Some(instance) = self.instances.get_mut(&record.id) else { return };
+        let Some(instance) = self.instances.get_mut(&id) else { return };
         let mut reporters = std::mem::take(&mut instance.crash_reporters);
         reporters.retain(|it| *it != from && self.is_linked(*it));
-        if matches!(record.ended, Some((LogFate::Crashed, at)) if now.us_since(at) < RECENT_US) {
+        if matches!(ended, Some((LogFate::Crashed, at)) if now.us_since(at) < RECENT_US) {
             reporters.push(from);
         }
-        self.instance(record.id).crash_reporters = reporters;
+        self.instance(id).crash_reporters = reporters;
     }
 
     /// The records that have changed after a version.
@@ -433,6 +449,7 @@ impl Ledger {
                     epoch: instance.epoch,
                     host: instance.host.filter(|_| !instance.is_linked),
                     site: instance.shared_site(),
+                    covered: instance.covered.clone(),
                 })
             },
         )
@@ -472,7 +489,7 @@ impl Ledger {
         let unaware =
             self.instances.iter().filter(|(_, it)| until(it) >= join && it.has_replay != Some(false));
         let latest = unaware.clone().map(|(_, it)| until(it)).max().unwrap_or_default();
-        (unaware.flat_map(|(id, _)| id.origins()).collect(), latest)
+        (unaware.flat_map(|(id, _)| id.process_origins()).collect(), latest)
     }
 
     /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
@@ -483,7 +500,14 @@ impl Ledger {
             Status::Lost(at) => at > stamp,
         };
         let relayed = self.instances.iter().filter(|(_, instance)| is_relayed(instance));
-        relayed.flat_map(|(id, _)| id.origins()).collect()
+        relayed.flat_map(|(id, _)| id.process_origins()).collect()
+    }
+
+    /// Whether a server may have sent messages that neither its link nor a round up to `settled` has brought.
+    pub(crate) fn may_owe(&self, id: InstanceId, settled: Stamp) -> bool {
+        self.instances
+            .get(&id)
+            .is_some_and(|it| it.may_run() || (!it.has_announced_handover && it.gone >= settled))
     }
 
     pub(crate) fn has_crashed(&self, id: InstanceId) -> bool {
@@ -534,127 +558,6 @@ impl Ledger {
     pub(crate) fn safe_position(&self) -> Stamp {
         let Horizon { lost_until, unkept_until, single_copy_until, last_end, .. } = self.horizon();
         last_end.max(lost_until).max(unkept_until).max(single_copy_until).max(self.last_single_copy)
-    }
-
-    /// Applies a reported end.
-    fn settle(&mut self, id: InstanceId, now: Stamp) {
-        let instance = self.instance(id);
-        // A crash was a mistake if the instance has run since.
-        instance.reported.take_if(|(end, at)| *end == LogFate::Crashed && instance.ran_until > *at);
-        let Some((end, _)) = instance.reported.filter(|_| instance.may_run() && !instance.is_linked) else {
-            return;
-        };
-        let Instance {
-            has_replay,
-            has_announced_handover,
-            single_copy_until,
-            gone,
-            host,
-            site,
-            is_owing,
-            ..
-        } = *instance;
-        if end == LogFate::Crashed && self.may_be_firewalled(id) {
-            return;
-        }
-        let host = host.filter(|_| end == LogFate::Crashed);
-        let is_handed_over = matches!(end, LogFate::HandedOver { began, .. } if !self.has_crash_since(began));
-        match has_replay {
-            _ if is_handed_over => {}
-            Some(true) => {
-                let previous_end = self.previous_end(host, site).max(single_copy_until);
-                if !self.is_backed_up(id, previous_end) {
-                    if previous_end == single_copy_until {
-                        self.record(Cause::SingleCopy, &[id], previous_end);
-                    } else {
-                        self.record_second_end(Cause::SecondEnd, id, previous_end);
-                    }
-                }
-            }
-            Some(false) => self.record(Cause::WithoutReplay, &[id], now),
-            None => self.record(Cause::EarlyEnd, &[id], now),
-        }
-        if is_owing && !has_announced_handover {
-            self.record(Cause::Omitted, &[id], now);
-        }
-        tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon(), "an instance has ended");
-        self.instance(id).status = Status::Ended(end, now);
-        self.instance(id).backup = None;
-        self.crashes += u64::from(!has_announced_handover);
-        if has_replay != Some(false) {
-            self.note_end(id, gone, end == LogFate::Crashed);
-            self.horizons.note_end(gone);
-        }
-        self.touch(id);
-    }
-
-    /// Also names the first other server that had ended at `until` or later.
-    fn record_second_end(&mut self, cause: Cause, id: InstanceId, until: Stamp) {
-        let ends = self.instances.iter().filter_map(|(other, instance)| match instance.status {
-            Status::Ended(..) => Some((instance.gone, *other)),
-            Status::Lost(at) => Some((at, *other)),
-            Status::Alive | Status::Unreachable(_) => None,
-        });
-        let earlier = ends.filter(|(at, other)| *at >= until && *other != id).min();
-        let servers = Vec::from_iter(earlier.map(|(_, other)| other).into_iter().chain([id]));
-        self.record(cause, &servers, until);
-    }
-
-    /// The last end that may have taken one copy of a message whose other copy is on this host and in this domain.
-    fn previous_end(&self, host: Option<Host>, site: Option<Site>) -> Stamp {
-        let limits =
-            [self.with_ends_elsewhere(host).map(|it| it.until), self.ends_in(site).map(|it| it.until)];
-        limits.into_iter().flatten().fold(self.last_end, Stamp::min)
-    }
-
-    /// Raises the stamp of a host to the last end that was no crash there.
-    fn with_ends_elsewhere(&self, host: Option<Host>) -> Option<Host> {
-        let Host { ip, until } = host?;
-        let elsewhere = self.crashed_host.filter(|it| it.ip == ip).map_or(self.last_end, |it| it.until);
-        Some(Host { ip, until: until.max(elsewhere) })
-    }
-
-    fn note_end(&mut self, id: InstanceId, gone: Stamp, is_crash: bool) {
-        let Instance { host, site, .. } = self.instances[&id];
-        let host = host.filter(|_| is_crash);
-        let previous_end = self.previous_end(host, site);
-        // A successor leaves out the messages of a crashed server if it has not noticed that crash yet.
-        let missed_until = if is_crash { previous_end } else { previous_end.min(self.last_crash) };
-        if missed_until > self.missed_until() {
-            self.record_second_end(Cause::SecondEndBeforeRound, id, missed_until);
-        }
-        self.crashed_host = self.with_ends_elsewhere(host);
-        self.domain_ends = self.ends_in(site);
-        self.last_end = self.last_end.max(gone);
-        if is_crash {
-            self.last_crash = self.last_crash.max(gone);
-        }
-    }
-
-    /// Whether an instance has gone silent together with a crashed one on another host and in another domain. The two may be one side of a rejecting firewall, even
-    /// if two servers have each found just one of their ports closed.
-    ///
-    /// A server that never had a link to the instance follows one that counts both as crashed, as it would have if that response had been
-    /// its first. It has no evidence of its own, such as a newer process with the same id.
-    fn may_be_firewalled(&self, id: InstanceId) -> bool {
-        let is_uncertain = |it: &&Instance| it.host.is_some() && !it.liveness.has_certainly_ended();
-        let Some(instance) = self.instances.get(&id).filter(is_uncertain) else { return false };
-        self.instances.values().any(|other| {
-            let is_elsewhere = other.host.is_some() && !instance.fails_with(other);
-            let is_decided = instance.first_link.is_none()
-                && instance.crash_reporters.iter().any(|it| other.crash_reporters.contains(it));
-            is_elsewhere
-                && !is_decided
-                && matches!(other.status, Status::Ended(LogFate::Crashed, _))
-                && other.gone > instance.ran_until
-        })
-    }
-
-    fn has_crash_since(&self, began: Stamp) -> bool {
-        self.instances.values().any(|instance| match instance.status {
-            Status::Ended(LogFate::Crashed, stamp) | Status::Lost(stamp) => stamp >= began,
-            Status::Alive | Status::Unreachable(_) | Status::Ended(LogFate::HandedOver { .. }, _) => false,
-        })
     }
 
     /// Returns false if the ledger is full of live instances.

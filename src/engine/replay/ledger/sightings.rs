@@ -108,7 +108,11 @@ impl Ledger {
         let mut note = |id| {
             let instance = self.instances.get_mut(&id)?;
             instance.ran_until = instance.ran_until.max(stamp);
-            Some(instance.is_owing || instance.status != Status::Alive)
+            let is_owing = instance.is_owing || instance.status != Status::Alive;
+            if !is_owing {
+                instance.heard_until = instance.heard_until.max(stamp);
+            }
+            Some(is_owing)
         };
         note(origin).or_else(|| note(origin.event_origin())).unwrap_or(false)
     }
@@ -116,7 +120,7 @@ impl Ledger {
     /// An instance has responded, so its link has brought all its earlier messages, or reported their gap.
     pub(crate) fn responded(&mut self, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.status == Status::Alive) {
-            instance.is_owing = false;
+            (instance.is_owing, instance.is_returning) = (false, false);
         }
     }
 
@@ -125,6 +129,7 @@ impl Ledger {
         if !self.is_alive(id) {
             return;
         }
+        self.widen_doubt(id, now);
         if self.is_reached_by_others(id) {
             let instance = self.instance(id);
             (instance.status, instance.is_owing) = (Status::Unreachable(now), true);
@@ -157,6 +162,8 @@ impl Ledger {
     pub(super) fn revive(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
         (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
+        instance.passed_after = Some(instance.heard_until).filter(|stamp| *stamp > Stamp::ZERO);
+        instance.is_returning = true;
         instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
         instance.cross_domain_reporters = Vec::new();
         instance.crash_reporters = Vec::new();

@@ -51,6 +51,29 @@ fn a_crash_loses_messages_older_than_the_previous_end() {
     );
 }
 
+#[test]
+fn a_doubt_concerns_all_clients_if_its_server_ends_before_it_has_listed_its_rooms() {
+    for (has_listed, until) in [(true, 0), (false, 10)] {
+        let mut ledger = ledger();
+        ledger.open_doubt(A, Stamp(5));
+        let outdated = ledger.doubt(A).unwrap();
+        ledger.open_doubt(A, Stamp(6));
+        let answered = if has_listed { ledger.doubt(A).unwrap() } else { outdated };
+        assert_eq!(ledger.close_doubt(A, answered), has_listed);
+        assert_eq!([end(&mut ledger, A, handover(9), 10), ledger.missed_until().0], [until; 2]);
+    }
+}
+
+#[test]
+fn a_handover_is_no_earlier_end_for_the_servers_that_it_covers_up_to_the_limit() {
+    for (others, lost_until) in [(255, 0), (256, 10)] {
+        let mut ledger = ledger();
+        ledger.note_covered(A, [vec![InstanceId([9; 6]); others], vec![B]].concat());
+        end(&mut ledger, A, handover(9), 10);
+        assert_eq!(end(&mut ledger, B, LogFate::Crashed, 20), lost_until);
+    }
+}
+
 /// A ledger in which A, B and C are on these hosts, and had no replica elsewhere until these stamps.
 fn placed(hosts: [(u8, u64); 3]) -> Ledger {
     let mut ledger = ledger();
@@ -151,6 +174,7 @@ fn a_missed_handover_notice_is_no_crash_if_another_server_received_it() {
             epoch: None,
             host: None,
             site: None,
+            covered: Vec::new(),
         },
         Stamp(30),
     );
@@ -236,6 +260,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
                 epoch: None,
                 host: None,
                 site: None,
+                covered: Vec::new(),
             },
             Stamp(0),
         );
@@ -422,6 +447,7 @@ fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
                     epoch: None,
                     host,
                     site: None,
+                    covered: Vec::new(),
                 };
                 ledger.merge_from(from, record, Stamp(20));
             }

@@ -21,7 +21,7 @@ const AGING_PAUSE_US: u64 = 60_000_000;
 /// The most origins with a record in one room.
 const MAX_ORIGINS: usize = 64;
 /// The number of buckets. Cost: 16 bytes each. In a handover, a key below this number stands for a bucket.
-const BUCKETS: u64 = 1 << 14;
+pub(super) const BUCKETS: u64 = 1 << 14;
 
 /// A room, and an origin unless the record stands for any.
 type Key = (u64, Option<InstanceId>);

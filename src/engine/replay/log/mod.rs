@@ -280,6 +280,18 @@ impl ReplayLog {
         self.old_losses.all().chain(listed)
     }
 
+    /// The rooms to which a server may have emitted after a stamp, each with its newest messages. `None` if a record has lost its room.
+    pub(crate) fn rooms_of(&self, server: InstanceId, after: Stamp) -> Option<Vec<(RoomKey, Loss)>> {
+        let newest = |list: &List| Some(list.entries.back()?.message.loss(Incomplete::Lost));
+        let logged = self
+            .rooms()
+            .flat_map(|room| self.lists(room).iter().filter_map(newest).map(move |it| (room, it)));
+        let may_be_own = |loss: &Loss| loss.offset.is_none_or(|it| server.origins().contains(&it.origin));
+        let rooms =
+            logged.chain(self.all_losses()).filter(|(_, loss)| loss.stamp > after && may_be_own(loss));
+        rooms.map(|(room, loss)| (room.0 >= losses::BUCKETS).then_some((room, loss))).collect()
+    }
+
     fn listed_losses(&self, room: RoomKey) -> impl Iterator<Item = Loss> {
         self.lists(room).iter().filter_map(|list| Some(list.dropped?.0))
     }

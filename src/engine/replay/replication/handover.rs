@@ -2,6 +2,7 @@
 //!
 //! The successor fetches the log as in a backfill. If it begins to drain before it has everything, it refuses; afterwards it hands the
 //! messages over with its own. A server counts as crashed unless it has announced its successor to the others.
+//! An *idle* server has nothing to transfer, and names itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,8 +14,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::base::ids::{InstanceId, NodeId};
 use crate::engine::Reply;
 use crate::engine::replay::backfill::exchange::{Kind, Part, send_batch};
+use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::LogFate;
-use crate::engine::replay::{Replay, instance_of, is_linked};
+use crate::engine::replay::{Replay, State, instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;
@@ -37,6 +39,10 @@ pub(crate) struct Handover {
     pub(crate) is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
     predecessors: Vec<InstanceId>,
+    /// Whether this server has copied the messages of a silent server for a draining one.
+    pub(super) has_third_copies: bool,
+    pub(super) successor: Option<InstanceId>,
+    pub(super) covered: Vec<super::cover::Covered>,
 }
 
 impl Handover {
@@ -60,7 +66,16 @@ impl Replay {
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
-        let Ok(Some(end)) = timeout_at(deadline, self.find_successor(is_leaving)).await else { return };
+        let began = Stamp(self.router.incarnation.0);
+        let end = if self.is_idle() && !self.lock().ledger.has_crash_since(began, &[]) {
+            LogFate::HandedOver { successor: self.origin(), began }
+        } else {
+            let Ok(Some(end)) = timeout_at(deadline, self.find_successor(is_leaving)).await else { return };
+            end
+        };
+        if let LogFate::HandedOver { successor, .. } = end {
+            self.lock().handover.successor = Some(successor);
+        }
         let peers = self.router.peers();
         let notices: Vec<_> = peers
             .iter()
@@ -69,6 +84,20 @@ impl Replay {
             .collect();
         // The drain waits for every queued frame, so nobody has to wait for the responses.
         drop(notices);
+    }
+
+    /// Whether this server has had no broadcast and no client, and no server that has left relies on its log.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_idle = |state: &State| {
+            let Handover { predecessors, has_third_copies, .. } = &state.handover;
+            state.active_since_us.is_none()
+                && predecessors.is_empty()
+                && !has_third_copies
+                && (state.emitters.is_empty() || state.ledger.has_older_copies(state.clock.epoch))
+        };
+        !self.router.config.is_emitter
+            && self.router.counters.ordinary.load(Ordering::Relaxed) == 0
+            && self.state.try_read(is_idle) == Some(true)
     }
 
     /// Fetches the log of a server that drains.

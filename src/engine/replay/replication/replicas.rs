@@ -22,6 +22,8 @@ const NEVER: Seq = Seq(u64::MAX);
 pub(crate) struct Replicas {
     backlogs: Vec<Backlog>,
     last_batch: u64,
+    /// Whether any message was ever listed.
+    pub(super) is_used: bool,
     /// Whether a copy is under way. It covers the spans that are [`is_copied`](Span::is_copied).
     is_copying: bool,
 }
@@ -46,6 +48,7 @@ struct Span {
 impl Replicas {
     /// Lists a message that has been queued for its replica.
     pub(crate) fn add(&mut self, replica: Option<Arc<Peer>>, origin: InstanceId, stamp: Stamp) {
+        self.is_used = true;
         let known = self.backlogs.iter().position(|backlog| backlog.is_for(replica.as_ref()));
         let index = known.unwrap_or_else(|| {
             self.backlogs.push(Backlog { replica, open: None, spans: VecDeque::new() });

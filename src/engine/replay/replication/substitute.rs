@@ -20,7 +20,7 @@ use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;
 
 /// How often a copy checks that its servers still respond, and the pause after a failed one.
-const CHECK_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// How unconfirmed messages become safe.
 pub(in crate::engine) enum Remedy {
@@ -34,6 +34,11 @@ impl Replay {
     /// The batch that covers this server's messages so far. `None` without replay.
     pub(in crate::engine) fn close_batch(&self) -> Option<u64> {
         self.is_enabled().then(|| self.lock().replicas.close_batch())
+    }
+
+    /// Whether this server has emitted a kept message.
+    pub(in crate::engine) fn has_kept(&self) -> bool {
+        self.is_enabled() && self.state.read(|state| state.replicas.is_used)
     }
 
     /// How distant a replica has to be, and the replicas that have not confirmed their part of a batch. `None` stands for messages without one.
@@ -80,6 +85,8 @@ impl Replay {
         range: MessageRange,
         reply: Reply,
     ) {
+        let own = instance_of(&from).origins();
+        self.lock().handover.has_third_copies |= range.origins.iter().any(|origin| !own.contains(origin));
         let Some(response) = self.response_to(&from, Kind::FetchRange(range)).await else { return };
         self.add_losses(&response.losses).await;
         self.absorb(response.messages, Selection::Rooms(instance_of(&from))).await;
@@ -89,21 +96,26 @@ impl Replay {
     }
 
     async fn apply_remedy(self: Arc<Self>, remedy: Remedy, range: MessageRange) {
-        let has_suspect = async {
-            while remedy.servers().iter().all(|peer| peer.is_responsive()) {
-                sleep(CHECK_PAUSE).await;
-            }
-        };
-        let has_succeeded = tokio::select! {
-            biased;
-            has_succeeded = self.request_remedy(&remedy, range) => has_succeeded,
-            () = has_suspect => false,
-        };
+        let has_succeeded = self.try_remedy(&remedy, range).await;
         if !has_succeeded {
             sleep(CHECK_PAUSE).await;
         }
         self.lock().replicas.end_copy(has_succeeded);
         self.router.flush_progress.notify_waiters();
+    }
+
+    /// Returns whether it has succeeded. It ends when one of its servers no longer responds.
+    pub(super) async fn try_remedy(&self, remedy: &Remedy, range: MessageRange) -> bool {
+        let has_suspect = async {
+            while remedy.servers().iter().all(|peer| peer.is_responsive()) {
+                sleep(CHECK_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            has_succeeded = self.request_remedy(remedy, range) => has_succeeded,
+            () = has_suspect => false,
+        }
     }
 
     async fn request_remedy(&self, remedy: &Remedy, range: MessageRange) -> bool {

@@ -222,6 +222,12 @@ impl SessionState {
         self.flush();
     }
 
+    /// Tells the client "lost" in these sorted rooms, and in all of its own if one is its id.
+    pub(crate) fn report_rooms(&mut self, rooms: &[u64], cx: &Context<'_>) {
+        let is_named = self.own_ids.iter().any(|id| rooms.binary_search(id).is_ok());
+        self.report_loss(Incomplete::Lost, |key, _| is_named || rooms.binary_search(&key.0).is_ok(), cx);
+    }
+
     /// Backpressure: gates all rooms from the message `first` on. The client catches up from the log when it reads again.
     pub(crate) fn hold(&mut self, first: Offset, cx: &Context<'_>) {
         self.expire_claims(u64::MAX, cx);
@@ -238,7 +244,7 @@ impl SessionState {
     /// Like [`hold`](Self::hold), but only for the origin of `first`. An adapter that delivers by itself goes on sending its own messages.
     #[cfg(feature = "bridge")]
     pub(super) fn hold_origin_from(&mut self, first: Offset, cx: &Context<'_>) {
-        let origins = Arc::new(HashSet::from_iter([first.origin]));
+        let origins = Arc::new(HashSet::from_iter([first.origin, first.origin.late_origin()]));
         self.expire_claims(u64::MAX, cx);
         self.suspend(cx, |room| {
             room.proof.rewind(&mut room.range, first);

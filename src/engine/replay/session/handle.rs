@@ -42,6 +42,7 @@ impl Session {
         let version = request.version;
         let id = replay.with_state(|state, _| {
             state.note_activity();
+            state.serving_since_us.get_or_insert(state.time.us);
             let (sessions, cx) = state.sessions();
             sessions.insert(SessionState::new(ns, client, request, target, &cx))
         });

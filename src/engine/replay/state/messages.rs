@@ -16,7 +16,10 @@ impl State {
     /// The offset of this process's next message. An emitter must [confirm](Self::note_emitted) that it has used the number.
     pub(crate) fn next_offset(&mut self, source: Source, is_emitter: bool) -> Offset {
         match source {
-            _ if is_emitter => Offset { origin: self.own.event_origin(), number: self.emitted + 1 },
+            _ if is_emitter => Offset {
+                origin: self.late_origin.unwrap_or(self.own.event_origin()),
+                number: self.emitted + 1,
+            },
             Source::Numbered(offset) => offset,
             Source::Event => Offset { origin: self.own.event_origin(), number: self.next_stamp().0 },
             Source::Adapter | Source::Unkept => Offset { origin: self.own, number: self.next_stamp().0 },
@@ -77,6 +80,7 @@ impl State {
     ) -> (Arc<Entry>, bool) {
         let Message { offset, arrival: now, .. } = message;
         self.clock_sync.note_use();
+        self.hold_for_server(offset);
         let previous = if follows { 0 } else { offset.number.saturating_sub(1) };
         match self.emitters.accept(offset, previous, now) {
             Continuity::Known(arrival) => {

@@ -3,6 +3,7 @@
 mod drops;
 mod messages;
 mod peers;
+mod reunions;
 mod schedule;
 
 use std::sync::Arc;
@@ -94,7 +95,9 @@ impl State {
             self.ledger.clock_jumped(now);
             if before == ClockSync::Unsynced {
                 // Its messages so far may be older than positions that the cluster has given out.
-                self.ledger.record(Cause::ClockBehind, &[], now);
+                if !(self.emitters.is_empty() && self.serving_since_us.is_none() && self.doubt_own_rooms()) {
+                    self.ledger.record(Cause::ClockBehind, &[], now);
+                }
             } else if before == ClockSync::Synced {
                 self.ledger.record(Cause::ClockJump, &[from], now);
             }

@@ -47,6 +47,9 @@ impl State {
         self.ledger.set_linked(peer.id, peer.is_linked(), now);
         self.ledger.set_name(peer.id, peer.name);
         self.ledger.read_liveness(peer.id, peer.liveness, now, self.time.ms);
+        if peer.liveness.was_idle() {
+            self.ledger.note_idle_end(peer.id, peer.started, now);
+        }
         self.wake();
     }
 
@@ -63,8 +66,8 @@ impl State {
         if request.was_apart && is_first {
             self.log.whole_after = now;
         }
-        if request.was_apart && self.was_apart_from(from) && self.ledger.diverge(id, Cause::Split, now) {
-            self.report_gap();
+        if request.was_apart && self.was_apart_from(from) && self.ledger.diverge(id) {
+            self.on_split(from, now);
         }
         self.wake();
     }
@@ -87,7 +90,8 @@ impl State {
     /// An instance that a newer one has replaced still runs. It may have accepted messages that it can no longer send.
     pub(crate) fn on_displaced(&mut self, id: InstanceId) {
         let now = self.now();
-        if self.ledger.diverge(id, Cause::Displaced, now) {
+        if self.ledger.diverge(id) {
+            self.ledger.record(Cause::Displaced, &[id], now);
             self.report_gap();
         }
     }

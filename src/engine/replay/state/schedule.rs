@@ -92,7 +92,7 @@ impl State {
             .filter(|it| it.stamp().is_none() && !self.emitters.knows(it.origin) && !is_server(it.origin));
         let servers = outstanding.into_iter().chain(self.ledger.recently_ended(now));
         let emitters = unknown.map(|offset| offset.origin).chain(self.emitters.with_holes());
-        emitters.chain(servers.flat_map(InstanceId::origins)).collect()
+        emitters.chain(servers.flat_map(InstanceId::process_origins)).collect()
     }
 
     fn execute(&mut self, output: Output, now: Stamp) -> Option<Arc<Backfill>> {

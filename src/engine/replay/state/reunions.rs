@@ -1,0 +1,110 @@
+//! Two servers meet after they were apart, and positions have passed each other's messages. Only the members of their rooms are told (pure).
+
+use crate::base::ids::{InstanceId, RoomKey};
+use crate::engine::replay::State;
+use crate::engine::replay::backfill::rounds::Input;
+use crate::engine::replay::boundary::PeerView;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::ledger::{Cause, OpenDoubt};
+use crate::engine::replay::verdict::{Incomplete, Loss};
+use crate::engine::router::Replica;
+use crate::quic::wire::extensions::Extension;
+
+/// A message from this long before a link's last one, in microseconds, may have had no responsive replica, or have waited for a late join.
+const UNSENT_US: u64 = 5_000_000;
+/// Within this time after it has joined, in microseconds, a new server knows of all others.
+const MEETING_US: u64 = 1_000_000;
+
+impl State {
+    /// Messages of a server were lost on its link.
+    pub(crate) fn on_link_gap(&mut self, from: &PeerView<'_>) {
+        let now = self.now();
+        self.ledger.set_linked(from.id, from.is_linked(), now);
+        if from.knows(Extension::NarrowDoubts) && self.ledger.is_returning(from.id) {
+            self.ask_for_rooms(from.id);
+        } else {
+            self.report_gap();
+        }
+    }
+
+    /// This server and a peer were both active before they knew of each other.
+    pub(super) fn on_split(&mut self, from: &PeerView<'_>, now: Stamp) {
+        if !from.knows(Extension::NarrowDoubts) || !self.ledger.is_alive(from.id) {
+            self.ledger.record(Cause::Split, &[from.id], now);
+            self.report_gap();
+        } else if self.ledger.has_returned(from.id) {
+            self.ledger.record(Cause::Returned, &[from.id], now);
+            self.ask_for_rooms(from.id);
+        } else if !(self.was_alone(from.added_us) && self.doubt_own_rooms()) {
+            self.ask_for_rooms(from.id);
+        }
+    }
+
+    /// The newest message of this server to each room, for a peer that has heard it until a stamp. `None` if other rooms can be affected too.
+    pub(crate) fn rooms_for(
+        &self,
+        peer: &PeerView<'_>,
+        heard_until: Option<Stamp>,
+    ) -> Option<Vec<(RoomKey, Loss)>> {
+        let is_whole = heard_until
+            .map_or_else(|| self.was_alone(peer.added_us), |stamp| !self.ledger.has_end_since(stamp));
+        is_whole.then(|| self.log.rooms_of(self.own, heard_until.unwrap_or_default().minus_us(UNSENT_US)))?
+    }
+
+    /// A server has responded with its [rooms](Self::rooms_for).
+    pub(crate) fn close_doubt(
+        &mut self,
+        from: InstanceId,
+        doubt: OpenDoubt,
+        rooms: Option<Vec<(RoomKey, Loss)>>,
+    ) {
+        if !self.ledger.close_doubt(from, doubt) {
+            return;
+        }
+        let Some(mut rooms) = rooms else {
+            self.record_now(Cause::Split, &[from]);
+            return self.report_gap();
+        };
+        rooms.retain(|(room, newest)| {
+            Some(newest.stamp) > doubt.heard_until
+                || !newest.offset.is_some_and(|it| self.log.has_reached(*room, it))
+        });
+        let mut rooms: Vec<_> = rooms.into_iter().map(|(room, _)| room.0).collect();
+        rooms.sort_unstable();
+        rooms.dedup();
+        if doubt.heard_until.is_none() {
+            // No horizon covers the clients that are away.
+            self.add_loss(&rooms, Incomplete::Lost);
+            self.record_now(Cause::Alone, &[from]);
+            self.apply(Input::Checkpoint);
+        }
+        for id in self.sessions.ids() {
+            self.with_session(id, |session, cx| session.report_rooms(&rooms, cx));
+        }
+    }
+
+    /// Whether this server has emitted before it joined the cluster, and has had no client, when it learned of a peer at `until_us`.
+    fn was_alone(&self, until_us: u64) -> bool {
+        self.serving_since_us.is_none_or(|since_us| since_us > until_us)
+            && self.joined_us.is_none_or(|joined_us| {
+                self.active_since_us < Some(joined_us) && until_us < joined_us + MEETING_US
+            })
+            && !self.ledger.has_end_since(Stamp::ZERO)
+    }
+
+    /// Records a loss in each room to which this server has emitted. Returns false if it no longer knows all of them.
+    pub(super) fn doubt_own_rooms(&mut self) -> bool {
+        let Some(rooms) = self.log.rooms_of(self.own, Stamp::ZERO) else { return false };
+        let stamp = self.add_loss(&Vec::from_iter(rooms.iter().map(|(room, _)| room.0)), Incomplete::Lost);
+        self.ledger.note_copies(Replica::None, stamp);
+        self.record_now(Cause::Alone, &[]);
+        true
+    }
+
+    fn ask_for_rooms(&mut self, id: InstanceId) {
+        let now = self.next_stamp();
+        self.log.whole_after = now;
+        self.ledger.open_doubt(id, now);
+        self.apply(Input::Checkpoint);
+    }
+}
