@@ -31,7 +31,11 @@ pub(crate) fn play(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sy
 }
 
 /// Like [`play`], and prints the sum of the counts that the plays return. Only a sweep shows it without `--nocapture`.
-pub(crate) fn play_and_sum<T>(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) -> T + Sync)
+/// Returns the sum, unless the environment has chosen the seeds.
+pub(crate) fn play_and_sum<T>(
+    seeds: impl IntoIterator<Item = u64>,
+    play: impl Fn(u64) -> T + Sync,
+) -> Option<T>
 where
     T: Default + AddAssign + Display + serde::Serialize + serde::de::DeserializeOwned,
 {
@@ -43,14 +47,19 @@ where
         println!("{COUNTS}{}", serde_json::to_string(&counts).unwrap());
         print(&counts);
     };
-    let Some(seeds) = to_spawn(seeds, report) else { return };
+    let seeds = to_spawn(seeds, report)?;
     let is_sweep = seeds.len() >= SWEEP || support::variable(SEEDS).is_some();
     let mut sum = T::default();
     for output in run_children(seeds) {
         let counts = output.lines().find_map(|line| line.strip_prefix(COUNTS));
         sum += serde_json::from_str(counts.expect("the process reports its counts")).unwrap();
     }
-    if is_sweep { print(&sum) } else { eprintln!("{name}: {sum}") }
+    if is_sweep {
+        print(&sum)
+    } else {
+        eprintln!("{name}: {sum}")
+    }
+    support::variable(SEEDS).is_none().then_some(sum)
 }
 
 /// Plays each seed in a child process, checks that all succeed, and returns the standard output of each.

@@ -12,9 +12,9 @@ use crate::seeded;
 /// Servers 0, 1 and 2 run at first.
 pub(super) const NODES: &[&str] = &["a", "b", "c", "a", "b", "c"];
 /// By then, a silent server has been given up.
-const GIVEN_UP: Duration = Duration::from_secs(22);
+pub(super) const GIVEN_UP: Duration = Duration::from_secs(22);
 
-fn directed(hosts: &'static [&'static str], test: impl AsyncFn(&mut World<'_>) + Sync) {
+pub(super) fn directed(hosts: &'static [&'static str], test: impl AsyncFn(&mut World<'_>) + Sync) {
     seeded::play_and_sum([2], |seed| {
         world::play_on_hosts(seed, hosts, async |world| {
             (world.rate, world.flush_rate) = (10, 100);
@@ -31,14 +31,14 @@ async fn post(world: &mut World<'_>, server: usize) -> Option<MissingReason> {
     result.err().map(|error| error.missing[0].reason)
 }
 
-async fn assert_nobody_reloads(world: &mut World<'_>) {
+pub(super) async fn assert_nobody_reloads(world: &mut World<'_>) {
     for client in 0..CLIENTS {
         assert_eq!(reconnect(world, client).await, [""; 0], "client {client}");
     }
 }
 
 /// Moves a client to a server. Returns whether its verdicts there are complete.
-async fn is_complete_on(world: &mut World<'_>, client: usize, server: usize) -> bool {
+pub(super) async fn is_complete_on(world: &mut World<'_>, client: usize, server: usize) -> bool {
     let before = world.clients[client].witness.reasons().len();
     world.disconnect(client, Duration::ZERO);
     world.clients[client].back.1 = Some(server);

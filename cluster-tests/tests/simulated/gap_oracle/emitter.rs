@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use roomcast::{Event, NodeBuilder};
+use roomcast::{Emitter, Event, NodeBuilder};
 use roomcast_testing::Rule;
 use roomcast_testing::backend::Backend;
 use tokio::sync::mpsc;
 
+use super::guests;
 use super::oracle::Said;
 use super::server::{PLAIN, Source};
 use super::world::{FOREVER, SERVERS, World};
@@ -46,6 +47,7 @@ struct Report {
     is_connected: bool,
     /// The last message before a successful `flush` or `close`.
     flushed: Option<usize>,
+    open_flushes: usize,
     error: Option<String>,
     /// The servers for which it has reported a gap.
     missed: Vec<String>,
@@ -61,10 +63,38 @@ impl Job {
 impl World<'_> {
     /// Starts an emitter that closes after this many messages. Returns its host.
     pub(super) fn start_emitter(&mut self, remaining: usize) -> usize {
-        let host = (SERVERS..usize::MAX).find(|host| !self.jobs.contains_key(host)).unwrap();
+        let process = self.next_process();
+        self.start_job(process, remaining, |_| ())
+    }
+
+    /// Starts a long-lived emitter that sends only kept messages.
+    pub(super) fn start_kept_emitter(&mut self) -> usize {
+        let process = self.next_process();
+        self.history.only_kept.insert(process);
+        self.start_job(process, usize::MAX, |_| ())
+    }
+
+    /// A process emits after its server has drained, as in Node.js and Python while HTTP requests finish.
+    pub(super) fn start_late_emitter(
+        &mut self,
+        process: usize,
+        follow: impl FnOnce(&Emitter) + Send + 'static,
+    ) -> usize {
+        self.history.only_kept.insert(process);
+        self.start_job(process, 9, follow)
+    }
+
+    fn start_job(
+        &mut self,
+        process: usize,
+        remaining: usize,
+        prepare: impl FnOnce(&Emitter) + Send + 'static,
+    ) -> usize {
+        let has_plain = !self.history.only_kept.contains(&process);
+        let host = (guests::HOSTS.end..usize::MAX).find(|host| !self.jobs.contains_key(host)).unwrap();
         let (messages, next) = mpsc::unbounded_channel();
         let job = Job {
-            process: self.next_process(),
+            process,
             messages: Some(messages),
             report: Arc::default(),
             remaining,
@@ -78,7 +108,7 @@ impl World<'_> {
         self.cluster.note(format!("emitter {host} starts as process {}", job.process));
         let report = Arc::clone(&job.report);
         self.cluster.simulation().start_emitter(host, SERVERS, async move |builder| {
-            let result = run(builder, next, &report).await;
+            let result = run(builder, prepare, has_plain, next, &report).await;
             let mut report = report.lock();
             report.error = result.err().map(|error| error.to_string());
             report.has_ended = true;
@@ -207,6 +237,7 @@ impl World<'_> {
                 self.emitter_errors.push(error);
             }
             if report.has_ended {
+                assert_eq!(report.open_flushes, 0, "a flush of emitter {host} outlasts its close");
                 drop(report);
                 self.kill_emitter(host);
             }
@@ -215,9 +246,11 @@ impl World<'_> {
 
     /// Closes all emitters, once their messages are due.
     pub(super) async fn finish_emitters(&mut self) {
-        self.job_rate = 0;
+        (self.rate, self.job_rate) = (0, 0);
         self.emitters().into_iter().for_each(|host| self.resume_emitter(host));
-        while self.jobs.values().any(|job| !job.pending.is_empty()) {
+        let end = self.now() + Duration::from_secs(60);
+        while self.jobs.values().any(|job| !job.pending.is_empty() || job.report.lock().open_flushes > 0) {
+            assert!(self.now() < end, "a flush of the emitters {:?} does not end", self.emitters());
             self.run_ms(20..21).await;
         }
         self.emitters().into_iter().for_each(|host| self.close_emitter(host));
@@ -259,10 +292,13 @@ impl World<'_> {
 
 async fn run(
     builder: NodeBuilder,
+    prepare: impl FnOnce(&Emitter),
+    has_plain: bool,
     mut next: mpsc::UnboundedReceiver<(usize, Vec<String>)>,
     report: &Arc<Mutex<Report>>,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let emitter = builder.connect().await?.keep_missed();
+    prepare(&emitter);
     report.lock().is_connected = true;
     let mut events = emitter.events();
     let pages = emitter.of("/")?;
@@ -271,7 +307,10 @@ async fn run(
     while let Some((id, rooms)) = next.recv().await {
         let selection = if rooms.is_empty() { pages.all() } else { pages.to(&rooms) };
         selection.emit_event("said", &(id, ""))?;
-        plain.all().emit(id.to_string())?;
+        if has_plain {
+            plain.all().emit(id.to_string())?;
+        }
+        report.lock().open_flushes += 1;
         last = Some(id);
         let emitter = emitter.clone();
         let report = Arc::clone(report);
@@ -280,9 +319,11 @@ async fn run(
                 let mut report = report.lock();
                 report.flushed = report.flushed.max(last);
             }
+            report.lock().open_flushes -= 1;
         });
     }
     let closed = emitter.close().await;
+    tokio::time::sleep(Duration::from_millis(1)).await;
     while let Some(event) = tokio::task::unconstrained(events.recv()).now_or_never().flatten() {
         if let Event::Gap { peer, .. } = event {
             report.lock().missed.push(peer.to_string());

@@ -67,12 +67,14 @@ pub(super) struct History {
     pub(super) left_unheard: BTreeSet<usize>,
     /// The periods in which a server was stalled or partitioned, or a link was broken.
     pub(super) silences: Vec<Range<Duration>>,
-    /// The indexes of those in which a server was cut off from all others, and was not pledged.
+    /// The indexes of those in which a server was cut off from all others, and was not in cross-domain mode.
     pub(super) partitions: Vec<usize>,
     /// The periods in which at most one server ran.
     pub(super) alone: Vec<Range<Duration>>,
     /// The periods in which the queue of a link dropped messages.
     pub(super) overflows: Vec<Range<Duration>>,
+    /// The processes whose emitter sends nothing to the clients without replay.
+    pub(super) only_kept: BTreeSet<usize>,
     pub(super) clock_jumps: Vec<Duration>,
     /// The periods in which an emitter was partitioned from some servers.
     pub(super) emitter_cuts: Vec<Range<Duration>>,
@@ -108,7 +110,10 @@ impl PlainClient {
             }
         }
         for (id, said) in history.said.iter().enumerate() {
-            if said.source != Source::Emitter || !self.connected.contains(&said.at) {
+            if said.source != Source::Emitter
+                || history.only_kept.contains(&said.process)
+                || !self.connected.contains(&said.at)
+            {
                 continue;
             }
             tally.plain_messages += 1;
@@ -133,7 +138,8 @@ impl PlainClient {
 pub(super) struct Witness {
     /// When it got each message.
     pub(super) got: BTreeMap<usize, Duration>,
-    newest: BTreeMap<(usize, Source, Room), usize>,
+    /// By process, whichever origin it has used. Messages that are not kept pass every gate, so they have an order of their own.
+    newest: BTreeMap<(usize, bool, Room), usize>,
     pub(super) rooms: BTreeMap<Room, Membership>,
     /// When the application first admitted it to each room.
     pub(super) admitted: BTreeMap<Room, Duration>,
@@ -176,7 +182,8 @@ impl Witness {
         if self.got.insert(id, now).is_some() && !self.on_arrival.accepts(excuse) {
             self.wrong.push(format!("twice: {id} {said:?} at {now:?}"));
         }
-        let newest = self.newest.entry((said.process, said.source, said.room.clone())).or_default();
+        let newest =
+            self.newest.entry((said.process, said.source == Source::Unkept, said.room.clone())).or_default();
         // A message from the moment before a join, or from before an incomplete replay, can come behind newer ones.
         let is_owed = self.rooms.get(&said.room).is_some_and(|room| room.owed_from <= said.at);
         // Once peers have given up on a server, its messages come from them, and also from the server itself if it returns.
@@ -250,6 +257,9 @@ impl Witness {
         let mut excused = BTreeSet::new();
         for verdict in &self.verdicts {
             if let Some(reason) = &verdict.reason {
+                let mut owed = history.said_to(&verdict.room, verdict.membership.owed_from..verdict.at);
+                tally.needless +=
+                    usize::from(reason == "lost" && owed.all(|(id, _)| self.got.contains_key(&id)));
                 if !tally.accepts(self.excuse_incomplete(verdict, reason, history)) {
                     wrong.push(format!("no such reason: {verdict:?}"));
                 }

@@ -12,10 +12,12 @@ use super::{SECOND, disturb_client, disturb_emitters, start_one};
 use crate::seeded;
 
 const FAULTS: usize = 4;
+/// The needless verdicts with the slow test's seeds. Only a fix for safety may raise it.
+const NEEDLESS: usize = 99_999;
 
 #[test]
 fn every_verdict_is_right_when_faults_overlap() {
-    seeded::play_and_sum(1..=if support::runs_slow_tests() { 8 } else { 1 }, |seed| {
+    let tally = seeded::play_and_sum(1..=if support::runs_slow_tests() { 8 } else { 1 }, |seed| {
         let hosts = match seed % 6 {
             0 | 2 => NODES,
             4 => &["a", "b", "c", "d", "e", "f"],
@@ -25,12 +27,15 @@ fn every_verdict_is_right_when_faults_overlap() {
             if seed % 3 == 2 {
                 share_hosts(world);
             }
-            world.flush_rate = 100;
+            (world.flush_rate, world.emits_late) = (100, true);
             for _ in 0..FAULTS {
                 while world.serving().len() < if hosts == NODES { 5 } else { 4 } {
                     start_one(world).await;
                 }
                 world.run_ms(1_000..5_000).await;
+                if !hosts.is_empty() && world.emitters().is_empty() {
+                    world.start_kept_emitter();
+                }
                 disturb_emitters(world);
                 overlap(world).await;
                 world.run_ms(3_000..6_000).await;
@@ -39,8 +44,12 @@ fn every_verdict_is_right_when_faults_overlap() {
             while hosts == NODES && world.serving().windows(2).all(|it| hosts[it[0]] == hosts[it[1]]) {
                 start_one(world).await;
             }
+            world.assert_recovers().await;
         })
     });
+    if let Some(tally) = tally.filter(|_| support::runs_slow_tests()) {
+        assert!(tally.needless <= NEEDLESS, "more than {NEEDLESS} needless verdicts: {tally}");
+    }
 }
 
 pub(super) async fn overlap(world: &mut World<'_>) {

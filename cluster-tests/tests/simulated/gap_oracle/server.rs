@@ -18,14 +18,14 @@ use socketioxide::SocketIo;
 use socketioxide::extract::Data;
 use socketioxide::handler::ConnectHandler;
 use tokio::io::DuplexStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 
 /// The application's database: the rooms that each user joins when it connects.
 pub(super) type Memberships = Arc<Mutex<BTreeMap<u64, Vec<String>>>>;
 
-/// The flushes that have ended, each with the id that followed its messages.
+/// The flushes that have ended, each with the id that followed its messages. A waiting flush holds a reference.
 pub(super) type FlushResults = Arc<Mutex<Vec<(usize, Result<(), FlushError>)>>>;
 
 /// The namespace of each server's client without replay, which gets the ids of the emitters' messages.
@@ -45,6 +45,8 @@ pub(super) enum Command {
         until: usize,
         results: FlushResults,
     },
+    /// Counts the clients of the cluster, and reports whether all servers have responded.
+    Ask(oneshot::Sender<bool>),
     /// Makes the server flush as in a cluster of 0.4.0.
     AssumeOlderPeers,
     /// `socketsJoin` for the sockets of a user.
@@ -156,6 +158,12 @@ pub(super) async fn serve(
                         let result = node.flush().await;
                         results.lock().push((until, result));
                     });
+                }
+                Command::Ask(result) => {
+                    let plain = node.namespace(PLAIN).unwrap();
+                    tokio::spawn(
+                        async move { result.send(plain.all().count().await.unwrap().is_complete()) },
+                    );
                 }
                 Command::AssumeOlderPeers => node.flush_without_substitutes(),
                 Command::Add { user, room } => io.to(format!("user {user}")).join(room).await.unwrap(),

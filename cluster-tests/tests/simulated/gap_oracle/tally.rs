@@ -85,6 +85,8 @@ pub(super) enum Excuse {
 #[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub(super) verdicts: usize,
+    /// The verdicts "lost" for a room in which the page has got every message all the same.
+    pub(super) needless: usize,
     /// The messages that the complete verdicts of pages cover.
     pub(super) messages: usize,
     /// Those among them that their server has flushed.
@@ -111,6 +113,7 @@ impl Tally {
 impl AddAssign for Tally {
     fn add_assign(&mut self, other: Self) {
         self.verdicts += other.verdicts;
+        self.needless += other.needless;
         self.messages += other.messages;
         self.flushed_messages += other.flushed_messages;
         self.flushes += other.flushes;
@@ -124,11 +127,19 @@ impl AddAssign for Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { verdicts, messages, flushed_messages, flushes, failed_flushes, plain_messages, excuses } =
-            self;
+        let Self {
+            verdicts,
+            needless,
+            messages,
+            flushed_messages,
+            flushes,
+            failed_flushes,
+            plain_messages,
+            excuses,
+        } = self;
         write!(
             out,
-            "judged {verdicts} verdicts, {messages} messages to pages, {plain_messages} to plain clients"
+            "judged {verdicts} verdicts ({needless} needlessly lost), {messages} messages to pages, {plain_messages} to plain clients"
         )?;
         write!(
             out,

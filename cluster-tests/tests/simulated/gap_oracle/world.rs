@@ -10,9 +10,10 @@ use roomcast_testing::history::What;
 use roomcast_testing::simulation::{UnusedSeeds, trace};
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::emitter::Job;
+use super::guests::Guests;
 use super::oracle::{BUSY, History, Membership, PlainClient, Said, Witness};
 use super::page::{Page, Room};
 use super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
@@ -29,6 +30,8 @@ pub(super) const LOBBY: &str = "lobby";
 /// Pages open this room by themselves, some time after they have connected.
 pub(super) const LATE: &str = "late";
 const TICK: Duration = Duration::from_millis(20);
+/// By then, the queue for a dead server is closed.
+const LONGEST_WAIT: Duration = Duration::from_secs(40);
 pub(super) const FOREVER: Duration = Duration::from_secs(1 << 20);
 
 pub(super) struct World<'c> {
@@ -53,6 +56,9 @@ pub(super) struct World<'c> {
     pub(super) jobs: BTreeMap<usize, Job>,
     /// The percentage of ticks that start a short-lived emitter.
     pub(super) job_rate: u64,
+    /// Whether a process goes on with an emitter after its drain.
+    pub(super) emits_late: bool,
+    pub(super) guests: Guests,
     /// The errors with which emitters have ended.
     pub(super) emitter_errors: Vec<String>,
     /// The client without replay of each server process.
@@ -170,6 +176,8 @@ impl<'c> World<'c> {
             is_busy: false,
             jobs: BTreeMap::new(),
             job_rate: 0,
+            emits_late: false,
+            guests: Guests::default(),
             emitter_errors: Vec::new(),
             plain: BTreeMap::new(),
             servers: (0..SERVERS).map(|_| None).collect(),
@@ -291,7 +299,46 @@ impl<'c> World<'c> {
 
     /// Runs until no server drains any more.
     pub(super) async fn drained(&mut self) {
-        while self.servers.iter().flatten().any(|server| server.draining.is_some()) {
+        self.run_until("a drain", |it| it.servers.iter().flatten().all(|it| it.draining.is_none())).await;
+    }
+
+    pub(super) async fn await_guests(&mut self) {
+        self.run_until("a guest", |it| it.guests.len() == 0).await;
+    }
+
+    /// Checks that each server's flushes and requests succeed again, at the latest when it has given up on the dead ones.
+    pub(super) async fn assert_recovers(&mut self) {
+        self.rate = 0;
+        let end = self.now() + LONGEST_WAIT;
+        for server in self.serving() {
+            while let Err(error) = self.try_server(server).await {
+                assert!(self.now() < end, "s{server} does not recover: {error}");
+                self.run(Duration::from_secs(1)).await;
+            }
+        }
+    }
+
+    async fn try_server(&mut self, server: usize) -> Result<(), String> {
+        self.await_flushes().await;
+        let (result, mut is_complete) = oneshot::channel();
+        self.command(server, Command::Ask(result));
+        self.say(server, Some(LOBBY), Source::Adapter);
+        self.flush(server);
+        self.await_flushes().await;
+        self.run_until("a request", |_| !is_complete.is_empty()).await;
+        self.flushes.last().unwrap().clone().map_err(|error| error.to_string())?;
+        if is_complete.try_recv().unwrap() { Ok(()) } else { Err("a server has not responded".into()) }
+    }
+
+    async fn await_flushes(&mut self) {
+        let is_idle = |it: &Server| it.is_stalled || Arc::strong_count(&it.flush_results) == 1;
+        self.run_until("a flush", |it| it.servers.iter().flatten().all(is_idle)).await;
+    }
+
+    async fn run_until(&mut self, subject: &str, has_ended: impl Fn(&Self) -> bool) {
+        let end = self.now() + LONGEST_WAIT;
+        while !has_ended(self) {
+            assert!(self.now() < end, "{subject} does not end");
             self.tick().await;
         }
     }
@@ -525,10 +572,17 @@ impl<'c> World<'c> {
             let draining = self.servers[server].as_ref().and_then(|server| server.draining.clone());
             if let Some((_, drain)) = draining.filter(|(is_over, _)| *is_over.borrow()) {
                 let process = self.servers[server].take().unwrap().process;
+                let origin = if self.emits_late {
+                    Some(self.cluster.on(server, async |node| node.late_origin()).await)
+                } else {
+                    None
+                };
                 self.cluster.shut_down(server).await;
                 self.history.drains[drain].end = self.now();
                 if self.has_left_unheard(server, self.history.drains[drain].start) {
                     self.history.left_unheard.insert(process);
+                } else if let Some(origin) = origin {
+                    self.start_late_emitter(process, move |emitter| emitter.follow(&origin));
                 }
             }
         }
@@ -536,6 +590,7 @@ impl<'c> World<'c> {
             self.history.alone.push(began..self.now() + Duration::from_secs(1));
         }
         self.watch_emitters();
+        self.guests.reap(self.cluster);
         (0..CLIENTS).for_each(|client| self.act(client));
     }
 
@@ -673,9 +728,9 @@ impl<'c> World<'c> {
     }
 
     async fn judge(&mut self) -> Tally {
-        self.rate = 0;
         self.is_busy = false;
         self.finish_emitters().await;
+        self.await_flushes().await;
         self.run(Duration::from_millis(500)).await;
         for client in 0..CLIENTS {
             self.disconnect(client, TICK);

@@ -15,10 +15,12 @@ use super::super::page::Room;
 /// A message. Its id is its index.
 #[derive(Debug)]
 pub(super) struct Said {
+    /// A server, or a higher number for another process.
     pub(super) server: usize,
     pub(super) rooms: Vec<Room>,
     pub(super) at: Duration,
     pub(super) flushed: Option<Duration>,
+    pub(super) has_flush_ended: bool,
 }
 
 #[derive(Default)]
@@ -49,6 +51,8 @@ pub(super) struct Inbox {
 pub(super) struct Findings {
     /// An example of each kind of violation.
     pub(super) wrong: BTreeMap<&'static str, String>,
+    /// The clients that got an "incomplete", once for each room.
+    pub(super) told: Vec<(usize, Room)>,
     pub(super) counts: Counts,
 }
 
@@ -58,8 +62,11 @@ pub(super) struct Counts {
     pub(super) owed: usize,
     clients: usize,
     /// The clients that got an "incomplete", and those among them that lack no flushed message.
-    pub(super) told: usize,
-    needless: usize,
+    told: usize,
+    pub(super) needless: usize,
+    /// The same for each room of a client, and for all messages. A server that returns with unflushed ones has to report them too.
+    told_rooms: usize,
+    pub(super) needless_rooms: usize,
 }
 
 impl History {
@@ -134,6 +141,16 @@ impl Inbox {
             if let Some(id) = ids.find(|id| newest.insert(history.said[*id].server, *id) > Some(*id)) {
                 note("order", format!("{room:?} gets {id} at {:?}: {:?}", got[&id], history.said[id]));
             }
+            if self.told.contains_key(room) {
+                let mut all = history
+                    .said
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, it)| it.at >= *joined && it.rooms.contains(room));
+                findings.counts.told_rooms += 1;
+                findings.counts.needless_rooms += usize::from(all.all(|(id, _)| got.contains_key(&id)));
+                findings.told.push((client, room.clone()));
+            }
             lacks_nothing &= history.owed(room, *joined).all(|(id, _)| got.contains_key(&id));
         }
         findings.counts.clients += 1;
@@ -148,15 +165,17 @@ impl AddAssign for Counts {
         self.clients += other.clients;
         self.told += other.told;
         self.needless += other.needless;
+        self.told_rooms += other.told_rooms;
+        self.needless_rooms += other.needless_rooms;
     }
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { owed, clients, told, needless } = self;
+        let Self { owed, clients, told, needless, told_rooms, needless_rooms } = self;
         write!(
             f,
-            "{owed} deliveries to {clients} clients; {told} were told \"incomplete\", {needless} of them needlessly"
+            "{owed} deliveries to {clients} clients; {told} were told \"incomplete\", {needless} of them needlessly; by rooms {told_rooms} and {needless_rooms}"
         )
     }
 }

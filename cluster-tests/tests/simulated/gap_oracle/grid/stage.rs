@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roomcast_testing::backend::Backend;
 use roomcast_testing::simulation::trace;
 use roomcast_testing::{Cluster, Rule};
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::super::SECOND;
+use super::super::guests::{self, Exit, Guests, Posts, delay_dns};
 use super::super::page::Page;
 use super::super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
 use super::check::{Findings, History, Inbox, Said};
@@ -21,27 +23,35 @@ const TICK: Duration = Duration::from_millis(25);
 const RESUME_WINDOW: Duration = Duration::from_secs(15);
 /// The room whose messages exceed the logs.
 const BULK: &str = "bulk";
+/// The room to which a server without DNS emits.
+pub(super) const STATS: &str = "r23";
+/// The numbers of the processes that are no servers of the stage.
+pub(super) const EMITTER: usize = SERVERS + 1;
+const GUEST: usize = SERVERS + 2;
 
 pub(super) struct Stage<'c> {
-    cluster: &'c mut Cluster,
+    pub(super) cluster: &'c mut Cluster,
+    pub(super) guests: Guests,
+    pub(super) emitter: Option<Posts>,
     hosts: Hosts,
     load: Load,
-    servers: [Server; SERVERS + 1],
+    pub(super) servers: [Server; SERVERS + 1],
     clients: Vec<Client>,
     /// The faults that are in effect, each with its end.
     faults: Vec<(Fault, Duration)>,
     memberships: Memberships,
     flushes: FlushResults,
-    history: History,
+    pub(super) history: History,
     is_emitting: bool,
     ticks: usize,
 }
 
 #[derive(Default)]
-struct Server {
+pub(super) struct Server {
     /// Set while it serves.
     commands: Arc<Mutex<Option<mpsc::UnboundedSender<Command>>>>,
-    drained: Option<watch::Receiver<bool>>,
+    pub(super) drained: Option<watch::Receiver<bool>>,
+    pub(super) requests: Vec<oneshot::Receiver<bool>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -80,7 +90,7 @@ impl Fault {
     /// Whether it keeps packets from one server from reaching another.
     fn blocks(self, from: usize, to: usize) -> bool {
         match self {
-            Self::Stall(_) => false,
+            Self::None | Self::Stall(_) => false,
             Self::Isolation(server) | Self::Failure(server) => from == server || to == server,
             Self::BrokenLink(one, other) => [(one, other), (other, one)].contains(&(from, to)),
             Self::OneWay(source, target) => (source, target) == (from, to),
@@ -99,6 +109,8 @@ impl<'c> Stage<'c> {
             Default::default();
         let mut stage = Self {
             cluster,
+            guests: Guests::default(),
+            emitter: None,
             hosts,
             load,
             servers,
@@ -126,6 +138,7 @@ impl<'c> Stage<'c> {
             stage.add_client(3, Habit::Stays, vec![BULK.into()]);
             stage.add_client(3, Habit::Roams, vec!["r00".into(), "r02".into()]);
         }
+        stage.emitter = (load == Load::Emitter).then(|| stage.guests.start_emitter(stage.cluster));
         stage.run(SECOND).await;
         stage
     }
@@ -136,7 +149,9 @@ impl<'c> Stage<'c> {
         self.begin_fault(fault, seconds * SECOND).await;
         let before = match event {
             _ if is_random => Duration::from_millis(self.cluster.pick(0..u64::from(seconds) * 1000)),
-            Event::FirstJoin(_) | Event::Start => SECOND / 4,
+            Event::FirstJoin(_) | Event::Start | Event::BadRelease | Event::LateDns | Event::NoDns => {
+                SECOND / 4
+            }
             // A drain waits 5 s for a silent server.
             Event::Drain(_) => seconds.saturating_sub(7).max(1) * SECOND,
             Event::Second(_) => seconds * SECOND * 2 / 3,
@@ -215,13 +230,19 @@ impl<'c> Stage<'c> {
     }
 
     async fn set_network(&mut self) {
-        let paths = (0..=SERVERS).flat_map(|from| (0..=SERVERS).map(move |to| (from, to)));
+        let hosts = || (0..=SERVERS).chain(guests::HOSTS);
+        let paths = hosts().flat_map(|from| hosts().map(move |to| (from, to)));
         for (from, to) in paths.filter(|(from, to)| from != to) {
             let faults = self.faults.iter().map(|(fault, _)| *fault).filter(|fault| fault.blocks(from, to));
             let (rejections, cuts): (Vec<_>, Vec<_>) =
                 faults.partition(|it| matches!(it, Fault::Rejection(..)));
             self.cluster.simulation().reject(from, to, !rejections.is_empty());
-            self.cluster.disturb(from, to, if cuts.is_empty() { Rule::default() } else { Rule::cut() }).await;
+            let rule = if cuts.is_empty() { Rule::default() } else { Rule::cut() };
+            if from.max(to) <= SERVERS {
+                self.cluster.disturb(from, to, rule).await;
+            } else {
+                self.cluster.simulation().rule(from, to, &rule);
+            }
         }
     }
 
@@ -246,6 +267,25 @@ impl<'c> Stage<'c> {
                 self.crash(server).await;
                 self.crash(server + 1).await;
             }
+            Event::BadRelease => {
+                for _ in 0..2 {
+                    self.guests.start_bad_release(self.cluster, self.hosts);
+                    for _ in 0..8 {
+                        if self.guests.len() > usize::from(self.emitter.is_some()) {
+                            self.run(SECOND).await;
+                        }
+                    }
+                }
+            }
+            Event::LateDns | Event::NoDns => {
+                let (delay, alone, lifetime) = if event == Event::LateDns { (2, 1, 6) } else { (20, 11, 12) };
+                delay_dns(self.cluster, delay * SECOND);
+                let posts = self.start_guest(lifetime * SECOND);
+                self.run(alone * SECOND).await;
+                self.post(&posts, STATS);
+                self.run((lifetime - alone) * SECOND).await;
+                delay_dns(self.cluster, Duration::ZERO);
+            }
             Event::FirstJoin(server) => {
                 for user in [2 * server, 2 * server + 1] {
                     let client = &mut self.clients[user];
@@ -267,6 +307,21 @@ impl<'c> Stage<'c> {
         }
     }
 
+    pub(super) fn start_guest(&mut self, lifetime: Duration) -> Posts {
+        self.guests.start_server(self.cluster, self.hosts.last().copied(), lifetime, Exit::Drain)
+    }
+
+    pub(super) fn post(&mut self, guest: &Posts, room: &str) {
+        let rooms = vec![room.to_owned()];
+        guest.send((self.record(GUEST, &rooms), rooms)).unwrap();
+    }
+
+    pub(super) fn ask(&mut self, server: usize) {
+        let (result, is_complete) = oneshot::channel();
+        self.command(server, Command::Ask(result));
+        self.servers[server].requests.push(is_complete);
+    }
+
     fn add_client(&mut self, server: usize, habit: Habit, rooms: Vec<String>) {
         self.memberships.lock().insert(self.clients.len() as u64, rooms);
         self.clients.push(Client { habit, server, ..Client::default() });
@@ -284,7 +339,7 @@ impl<'c> Stage<'c> {
         self.cluster.on(server, start).await;
     }
 
-    fn serves(&self, server: usize) -> bool {
+    pub(super) fn serves(&self, server: usize) -> bool {
         self.servers[server].commands.lock().is_some() && self.servers[server].drained.is_none()
     }
 
@@ -312,7 +367,7 @@ impl<'c> Stage<'c> {
         self.clients.iter_mut().filter(|it| it.server == from).for_each(|it| it.reconnect(to, at));
     }
 
-    async fn run(&mut self, time: Duration) {
+    pub(super) async fn run(&mut self, time: Duration) {
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
             self.tick().await;
@@ -325,11 +380,21 @@ impl<'c> Stage<'c> {
         let is_stalled = self.faults.iter().any(|(fault, _)| *fault == Fault::Stall(server));
         if self.is_emitting && self.serves(server) && !is_stalled {
             self.say(server);
+            if self.ticks.is_multiple_of(81) {
+                self.ask(server);
+            }
+        }
+        if self.is_emitting && self.emitter.is_some() && server == 0 {
+            self.say(EMITTER);
         }
         self.cluster.sleep(TICK).await;
-        for (id, result) in self.flushes.lock().drain(..) {
-            self.history.said[id].flushed = result.is_ok().then(|| self.cluster.now());
+        let mut flushes = std::mem::take(&mut *self.guests.flushes.lock());
+        flushes.extend(self.flushes.lock().drain(..).map(|(id, result)| (id, result.is_ok())));
+        for (id, is_flushed) in flushes {
+            self.history.said[id].flushed = is_flushed.then(|| self.cluster.now());
+            self.history.said[id].has_flush_ended = true;
         }
+        self.guests.reap(self.cluster);
         for server in 0..SERVERS {
             if self.servers[server].drained.as_ref().is_some_and(|it| *it.borrow()) {
                 self.cluster.shut_down(server).await;
@@ -340,7 +405,7 @@ impl<'c> Stage<'c> {
         (0..self.clients.len()).for_each(|user| self.act(user));
     }
 
-    fn say(&mut self, server: usize) {
+    pub(super) fn say(&mut self, server: usize) {
         let all = rooms();
         let [one, other] = [(); 2].map(|()| all[self.cluster.pick(0..all.len() as u64) as usize].clone());
         let (rooms, bytes) = match self.cluster.pick(0..16) {
@@ -349,11 +414,20 @@ impl<'c> Stage<'c> {
             5..7 if self.load == Load::Heavy => (vec![BULK.into()], 30_000),
             _ => (vec![one], 0),
         };
-        let to = if rooms.is_empty() { vec![None] } else { rooms.iter().cloned().map(Some).collect() };
-        let id = self.history.said.len();
-        self.history.said.push(Said { server, rooms: to, at: self.cluster.now(), flushed: None });
-        self.command(server, Command::Say { rooms, id, bytes, source: Source::Adapter });
+        let id = self.record(server, &rooms);
+        if server == EMITTER {
+            return self.emitter.as_ref().unwrap().send((id, rooms)).unwrap();
+        }
+        let source = if id.is_multiple_of(7) { Source::Event } else { Source::Adapter };
+        self.command(server, Command::Say { rooms, id, bytes, source });
         self.command(server, Command::Flush { until: id, results: Arc::clone(&self.flushes) });
+    }
+
+    fn record(&mut self, server: usize, rooms: &[String]) -> usize {
+        let rooms = if rooms.is_empty() { vec![None] } else { rooms.iter().cloned().map(Some).collect() };
+        let at = self.cluster.now();
+        self.history.said.push(Said { server, rooms, at, flushed: None, has_flush_ended: false });
+        self.history.said.len() - 1
     }
 
     fn act(&mut self, user: usize) {
