@@ -29,6 +29,11 @@ const CRASH_PERIOD_MS = 5000;
 /** Clients disconnect this long before each such time, so that they are away during a crash, in milliseconds. */
 const AWAY_MS = 300;
 const BAD_RELEASE = [...CRASH, /this release cannot start/];
+/** The replay log still reaches back to the crashes of the previous scene or round. Only doubts that are at least 10 s old are expected. */
+const POWER_OFF = [
+  ...CRASH,
+  /replays can be incomplete.* cause=(second_end|inherited) .*until_ms_ago=\d{5,}/,
+];
 const PARTITION = [
   ...CRASH,
   /messages from another server were lost/,
@@ -39,10 +44,10 @@ const ISLAND = [/not ready: other servers may run, but none answers/, /firewall/
 
 export const NODE_SCENES = {
   "from-release": { isOrderly: true, play: updateFromRelease },
-  "bad-release": { languages: ["nodejs"], warnings: BAD_RELEASE, play: deployBadRelease },
   drain: { isOrderly: true, play: drain },
   "short-notice": { isOrderly: true, play: giveShortNotice },
-  "power-off": { languages: FLUSHING, flushes: true, warnings: CRASH, play: losePower },
+  "bad-release": { languages: ["nodejs"], warnings: BAD_RELEASE, play: deployBadRelease },
+  "power-off": { languages: FLUSHING, flushes: true, warnings: POWER_OFF, play: losePower },
   "cut-off": { languages: FLUSHING, flushes: true, warnings: PARTITION, play: loseNetwork },
   "no-udp": { warnings: ISLAND, play: startBehindFirewall },
 };
@@ -67,8 +72,7 @@ async function updateFromRelease(site) {
  * @param {Options} options
  */
 async function deployBadRelease(site, { audience }) {
-  await untilSpread(site);
-  await sleep(POSITION_MS);
+  await spread(site);
   const old = names(await site.pods());
   const command = ["/usr/local/bin/node", "bad-release.mjs", String(CRASH_PERIOD_MS)];
   const spec = { template: { spec: { containers: [{ name: "chat", command }] } } };
