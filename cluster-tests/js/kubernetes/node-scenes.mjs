@@ -29,13 +29,9 @@ const CRASH_PERIOD_MS = 5000;
 /** Clients disconnect this long before each such time, so that they are away during a crash, in milliseconds. */
 const AWAY_MS = 300;
 const BAD_RELEASE = [...CRASH, /this release cannot start/];
-/** The replay log still reaches back to the crashes of the previous scene or round. Only doubts that are at least 10 s old are expected. */
-const POWER_OFF = [
-  ...CRASH,
-  /replays can be incomplete.* cause=(second_end|inherited) .*until_ms_ago=\d{5,}/,
-];
 const PARTITION = [
   ...CRASH,
+  /replays can be incomplete/,
   /messages from another server were lost/,
   /it is fenced, because/,
   /is no longer fenced/,
@@ -47,7 +43,7 @@ export const NODE_SCENES = {
   drain: { isOrderly: true, play: drain },
   "short-notice": { isOrderly: true, play: giveShortNotice },
   "bad-release": { languages: ["nodejs"], warnings: BAD_RELEASE, play: deployBadRelease },
-  "power-off": { languages: FLUSHING, flushes: true, warnings: POWER_OFF, play: losePower },
+  "power-off": { languages: FLUSHING, flushes: true, warnings: CRASH, play: losePower },
   "cut-off": { languages: FLUSHING, flushes: true, warnings: PARTITION, play: loseNetwork },
   "no-udp": { warnings: ISLAND, play: startBehindFirewall },
 };

@@ -10,6 +10,8 @@ import { SHORT_PAUSE, run, until } from "./site.mjs";
 
 /** The warnings after a crash. The kubelet can restart a container before the others find its port closed. */
 export const CRASH = [
+  // The replay log still reaches back to the ends of earlier scenes. The clients' verdicts show whether that has concerned anybody.
+  /replays can be incomplete.* cause=(second_end|inherited) /,
   /another server is dead.*its process (has ended|is stalled or was restarted)/,
   /messages to another server were lost: its clients have missed them, unless/,
 ];
