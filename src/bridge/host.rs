@@ -371,11 +371,7 @@ impl Host {
             let router = &node.engine().router;
             router.rooms.routes.leave(&Pushes::new(router));
             match self.role {
-                Role::Server => {
-                    let deadline = tokio::time::Instant::now() + limit;
-                    node.hand_over(deadline - limit / 2).await;
-                    let _ = tokio::time::timeout_at(deadline, router.flushed()).await;
-                }
+                Role::Server => node.prepare_exit(limit).await,
                 Role::Emitter => router.drained_or_stuck(limit).await,
             }
             if has_failed {

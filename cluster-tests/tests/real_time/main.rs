@@ -11,6 +11,7 @@ mod cli;
 mod delivery;
 mod docs;
 mod forwarding;
+mod goodbye;
 mod harness;
 mod last_hop;
 mod late_join;

@@ -60,7 +60,7 @@ const HEADROOM_DIVISOR: usize = 256;
 const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
 /// This much traffic shows that a large frame is on its way. Heartbeats and path probes take far less.
 const PROGRESS_BYTES: u64 = 256 << 10;
-/// How often an emitter that ends checks whether a silent server is dead.
+/// How often an emitter that ends looks at a silent server.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a broadcast, as far as this server knows it.
@@ -413,8 +413,11 @@ impl Router {
     /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
     pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
         let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
-        let has_other_copies = outgoing && peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed);
-        if frames == 0 || !peer.is_listed() || has_other_copies {
+        if !peer.is_listed() {
+            return;
+        }
+        let frames = if outgoing { self.waive(peer, frames) } else { frames };
+        if frames == 0 {
             return;
         }
         let is_unflushed = || {
@@ -444,6 +447,19 @@ impl Router {
             self.counters.lost_log.add(&peer.id, !outgoing, frames, self.clock.now_ms());
         }
         self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
+    }
+
+    /// Returns how many messages to a peer count as lost, now that `frames` more were dropped.
+    fn waive(&self, peer: &Peer, frames: u64) -> u64 {
+        let waived = &peer.counters.waived;
+        if !(peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed)) {
+            return frames + if peer.state().is_linked() { waived.swap(0, Ordering::Relaxed) } else { 0 };
+        }
+        if frames > 0 && waived.fetch_add(frames, Ordering::Relaxed) == 0 {
+            ::tracing::warn!(node = %self.id, peer = %peer.id,
+                "this emitter drops its messages for a silent server: two other failure domains have them, so only clients without replay can miss them");
+        }
+        0
     }
 
     /// Counts and reports messages of this emitter that no server has acknowledged.
@@ -486,19 +502,18 @@ impl Router {
 
     /// The last wait of an emitter. It includes a dispensable server that may only be stalled, and may have clients without replay.
     pub(crate) async fn drained_or_stuck(&self, period: Duration) {
-        let is_behind =
-            |peer: &Arc<Peer>| peer.is_listed() && !peer.is_dead() && !peer.has_confirmed(peer.last());
+        let is_behind = |peer: &Arc<Peer>| {
+            peer.is_listed()
+                && peer.is_dispensable.load(Ordering::Relaxed)
+                && !peer.has_confirmed(peer.last())
+        };
         let began_ms = self.clock.now_ms();
         self.flushed_or_stuck(period).await;
-        while let Some(peer) =
-            self.peers().into_iter().filter(is_behind).find(|it| it.is_dispensable.load(Ordering::Relaxed))
-        {
-            if Duration::from_millis(self.clock.now_ms() - began_ms) >= period {
-                ::tracing::warn!(node = %self.id, peer = %peer.id,
-                    "this emitter ends while a server is silent: if that server still runs, only its clients with replay get the last messages");
-                return;
-            }
-            let _ = tokio::time::timeout(CHECK_PAUSE, peer.flushed()).await;
+        let mut behind = self.peers();
+        behind.retain(is_behind);
+        while !behind.is_empty() && Duration::from_millis(self.clock.now_ms() - began_ms) < period {
+            tokio::time::sleep(CHECK_PAUSE).await;
+            behind.retain(|peer| peer.is_listed() && !peer.has_confirmed(peer.last()));
         }
     }
 

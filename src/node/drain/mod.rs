@@ -76,12 +76,41 @@ impl Node {
         *has_drained = true;
     }
 
+    /// For a process that exits without a drain: hands the replay log over, and waits for the other servers to receive everything.
+    #[cfg(feature = "bridge")]
+    pub(crate) async fn prepare_exit(&self, limit: Duration) {
+        let (engine, deadline) = (self.engine(), Instant::now() + limit);
+        let closing_time = CLOSING_TIME.min(limit / 5);
+        let earlier: Vec<_> = engine.router.peers().into_iter().map(|peer| (peer.last(), peer)).collect();
+        self.hand_over(deadline - limit / 2).await;
+        let confirmed = async {
+            for (last, peer) in earlier {
+                peer.confirmed(last).await;
+            }
+            self.received_by_responsive().await;
+        };
+        let _ = timeout_at(deadline - closing_time, engine.replay.cover_silent(confirmed)).await;
+        self.inner.enter(Stage::Draining);
+        if engine.replay.announce_covered() {
+            let _ = timeout_at(deadline, self.received_by_responsive()).await;
+        }
+    }
+
     #[cfg(feature = "events")]
-    pub(crate) async fn hand_over(&self, deadline: Instant) {
+    async fn hand_over(&self, deadline: Instant) {
         let members = self.members();
         let is_leaving =
             |id: &_| members.iter().any(|it| it.id == *id && it.state == crate::MemberState::Leaving);
         self.engine().replay.hand_over(is_leaving, deadline).await;
+    }
+
+    #[cfg(feature = "bridge")]
+    async fn received_by_responsive(&self) {
+        let queues: Vec<_> =
+            self.engine().router.peers().into_iter().map(|peer| (peer.last(), peer)).collect();
+        while queues.iter().any(|(last, peer)| peer.is_responsive() && !peer.has_confirmed(*last)) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// The peers whose acknowledgement a drain needs, each with its last frame.
@@ -91,7 +120,7 @@ impl Node {
         // too.
         let needs_ack = |peer: &Arc<Peer>| {
             if router.config.is_emitter {
-                peer.is_listed() && !peer.is_dispensable.load(Ordering::Relaxed)
+                peer.is_listed()
             } else {
                 peer.extensions().is_some() || !peer.is_dead()
             }
@@ -136,7 +165,12 @@ impl Node {
         };
         let late: Vec<_> = peers.iter().filter(is_late).collect();
         // One slow server can use up the time in which the links to all others would have closed. More time does not help a crashed one.
-        let servers = late.iter().filter(|peer| lacks_frames(peer) && !peer.has_ended()).count();
+        let servers = late
+            .iter()
+            .filter(|peer| {
+                lacks_frames(peer) && !peer.has_ended() && !peer.is_dispensable.load(Ordering::Relaxed)
+            })
+            .count();
         if servers > 0 {
             tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything: raise ROOMCAST_DRAIN_TIMEOUT if they are slow");
         }

@@ -151,13 +151,15 @@ fn a_domain_that_is_cut_off_is_fenced_until_it_returns() {
     });
 }
 
-/// Each of the two links reports a gap, and the rate limit delays the second report.
+/// Each of the two links reports a gap, for all rooms because a server has ended meanwhile. The rate limit delays the second report.
 #[test]
 fn a_page_that_opens_just_after_a_partition_is_not_told_of_its_gaps() {
     directed(NODES, async |world| {
         assert!(is_complete_on(world, 0, 0).await);
         world.disconnect(1, 1_000 * SECOND);
+        world.start(4, 0).await;
         let silence = world.isolate(0).await;
+        world.drain(4);
         world.run(GIVEN_UP).await;
         world.resume(silence).await;
         world.cluster.converged().await;

@@ -172,6 +172,74 @@ fn a_drain_that_covers_one_server_is_an_earlier_end_for_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_drain_does_not_cover_its_own_successor() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        start(world, 4).await;
+        start(world, 5).await;
+        post(world, 4).await;
+        world.run(5 * SECOND).await;
+        let silence = world.stall(0).await;
+        world.drain(4);
+        world.run(SECOND / 10).await;
+        world.evict(5).await;
+        world.drained().await;
+        world.resume(silence).await;
+        world.run(GIVEN_UP).await;
+        assert_verdicts(world, &["lost"]).await;
+    });
+}
+
+/// Starts server 4 where it finds nobody. Returns the silence.
+async fn start_alone(world: &mut World<'_>) -> usize {
+    world.cluster.isolate(4).await;
+    let silence = world.silence();
+    world.start(4, 0).await;
+    silence
+}
+
+async fn meet(world: &mut World<'_>, silence: usize) {
+    world.resume(silence).await;
+    world.cluster.converged().await;
+    world.run(6 * SECOND).await;
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_client_that_is_away_is_told_in_the_rooms_of_a_server_that_was_alone() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        let silence = start_alone(world).await;
+        post(world, 4).await;
+        world.run(GIVEN_UP).await;
+        // Its new position passes the messages.
+        world.clients[0].back.0 = Duration::ZERO;
+        world.run(SECOND / 2).await;
+        world.disconnect(0, 1_000 * SECOND);
+        meet(world, silence).await;
+        assert_verdicts(world, &["lost"]).await;
+        assert_eq!(reconnect(world, 1).await, [""; 0]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_has_had_a_client_was_not_alone() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        let silence = start_alone(world).await;
+        world.clients[0] = Default::default();
+        world.clients[0].back.1 = Some(4);
+        world.run(SECOND / 2).await;
+        post(world, 1).await;
+        world.run(GIVEN_UP + 5 * SECOND).await;
+        meet(world, silence).await;
+        assert_verdicts(world, &["lost"]).await;
+    });
+}
+
+#[test]
 fn a_domain_that_returns_reloads_only_the_rooms_to_which_it_has_emitted() {
     directed(NODES, async |world| {
         prepare(world).await;
@@ -182,9 +250,7 @@ fn a_domain_that_returns_reloads_only_the_rooms_to_which_it_has_emitted() {
         world.say(0, Some("user 0"), Source::Adapter);
         world.say(1, Some(LOBBY), Source::Adapter);
         world.run(GIVEN_UP + 8 * SECOND).await;
-        world.resume(silence).await;
-        world.cluster.converged().await;
-        world.run(6 * SECOND).await;
+        meet(world, silence).await;
         assert_verdicts(world, &["lost"]).await;
         assert_eq!(reconnect(world, 1).await, [""; 0]);
     });
@@ -204,9 +270,7 @@ fn a_domain_cannot_list_the_rooms_of_a_server_that_has_come_and_gone() {
         post(world, 4).await;
         world.drain(4);
         world.run(30 * SECOND).await;
-        world.resume(silence).await;
-        world.cluster.converged().await;
-        world.run(6 * SECOND).await;
+        meet(world, silence).await;
         assert_verdicts(world, &["lost"]).await;
     });
 }
@@ -249,5 +313,25 @@ fn the_emitter_after_a_drain_does_not_overtake_its_server() {
         world.run(SECOND).await;
         world.resume(silence).await;
         assert_verdicts(world, &[]).await;
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_emitter_reports_a_loss_when_a_server_returns_that_it_took_for_crashed() {
+    directed(NODES, async |world| {
+        world.rate = 0;
+        let emitter = world.start_kept_emitter();
+        world.run(SECOND).await;
+        let silence = world.isolate(0).await;
+        world.cut_emitter(emitter, &[0]);
+        let id = world.publish(emitter, Some(LOBBY), None);
+        world.run(GIVEN_UP).await;
+        assert!(world.history.said[id].due < world.now(), "the flush has succeeded");
+        world.resume(silence).await;
+        world.resume_emitter(emitter);
+        world.run(GIVEN_UP).await;
+        world.finish_emitters().await;
+        assert_eq!(world.emitter_errors.len(), 1);
     });
 }

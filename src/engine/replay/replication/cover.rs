@@ -32,14 +32,14 @@ impl Replay {
             self.cover().await;
             tokio::select! {
                 biased;
-                () = &mut confirmed => return,
+                () = &mut confirmed => return self.cover().await,
                 () = sleep(CHECK_PAUSE) => {}
             }
         }
     }
 
-    /// Call it when this server accepts no new links.
-    pub(crate) fn announce_covered(&self) {
+    /// Call it when this server accepts no new links. Returns whether it has covered any server.
+    pub(crate) fn announce_covered(&self) -> bool {
         let (mut covered, successor) = self
             .with_state(|state, _| (std::mem::take(&mut state.handover.covered), state.handover.successor));
         let peers = self.router.peers();
@@ -57,6 +57,7 @@ impl Replay {
                 drop(self.request(peer, Kind::Covered(servers.clone())));
             }
         }
+        !servers.is_empty()
     }
 
     async fn cover(&self) {
