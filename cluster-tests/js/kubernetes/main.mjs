@@ -88,10 +88,12 @@ for (const language of values.language) {
     ]);
     faults.push(...sceneFaults, ...(health?.faults ?? []));
     expected.push(
-      ...[...warnings, ...(killedAt ? CRASH : [])].map((pattern) => ({
-        pattern,
-        until: Date.now() + 20_000,
-      })),
+      ...[...warnings, ...(killedAt ? CRASH : []), ...(mayBeLost ? [/replays can be incomplete/] : [])].map(
+        (pattern) => ({
+          pattern,
+          until: Date.now() + 20_000,
+        }),
+      ),
     );
     const isExpected = (line) =>
       expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
