@@ -13,7 +13,7 @@ use crate::seeded;
 
 const FAULTS: usize = 4;
 /// The needless verdicts with the slow test's seeds. Only a fix for safety may raise it.
-const NEEDLESS: usize = 99_999;
+const NEEDLESS: usize = 77;
 
 #[test]
 fn every_verdict_is_right_when_faults_overlap() {

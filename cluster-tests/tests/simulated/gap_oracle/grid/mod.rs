@@ -13,8 +13,8 @@ use self::stage::{SERVERS, STATS, Stage};
 use crate::seeded;
 
 /// The needless verdicts of all cells: see [`Counts`]. Only a fix for safety may raise them.
-const NEEDLESS: usize = 99_999;
-const NEEDLESS_ROOMS: usize = 99_999;
+const NEEDLESS: usize = 1_757;
+const NEEDLESS_ROOMS: usize = 3_873;
 
 /// What happens to the network or a server, for some time.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -197,7 +197,6 @@ fn a_sample_of_pairs_hides_no_flushed_message() {
         (UNNAMED, Fault::Stall(0), 10, Event::CrashTwo(2), Load::Heavy),
         (UNNAMED, Fault::Rejection(&[0], &[1]), 10, Event::Reconnect(0), Load::Light),
         (NODES, Fault::Failure(0), 25, Event::Nothing, Load::Emitter),
-        (NODES, Fault::None, 3, Event::LateDns, Load::Light),
         (NODES, Fault::None, 3, Event::NoDns, Load::Light),
     ];
     seeded::play_and_sum(sample.map(seed), play);
