@@ -5,6 +5,8 @@
 
 pub(crate) mod causes;
 pub(crate) mod counters;
+mod flushes;
+mod losses;
 mod peer_losses;
 pub(crate) mod rejections;
 pub(crate) mod retention;
@@ -17,10 +19,8 @@ mod unflushed;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::net::IpAddr;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -38,7 +38,6 @@ use crate::base::domain::{AtomicReplicationMode, Domain, Place, ReplicationMode}
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::base::trace::Tracer;
-use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::VOLATILE;
@@ -58,10 +57,6 @@ const LATE_JOIN_DIVISOR: usize = 4;
 const HEADROOM_DIVISOR: usize = 256;
 /// The longest backlog of an emitter that waits for capacity. The rest of its budget is for bursts that do not wait.
 const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
-/// This much traffic shows that a large frame is on its way. Heartbeats and path probes take far less.
-const PROGRESS_BYTES: u64 = 256 << 10;
-/// How often an emitter that ends looks at a silent server.
-const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a broadcast, as far as this server knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -389,153 +384,6 @@ impl Router {
             for (bytes, peer) in queues.into_iter().take_while(|(bytes, _)| *bytes > longest / 2) {
                 let gap = peer.shrink(remainder(bytes), || self.budget.used() <= target);
                 self.lost(peer, &gap, None);
-            }
-        }
-    }
-
-    /// Counts a message that was not queued for a peer. Clients miss it only if it is too large: volatile messages may be dropped, and a
-    /// peer that has gone either has no clients, or counts its losses when it returns.
-    pub(crate) fn count_drop(&self, peer: &Peer, reason: DropReason) {
-        peer.count_drop(reason);
-        if reason == DropReason::TooLarge {
-            count(&self.counters.drops, 1);
-            self.fail_flushes(&peer.id);
-        }
-    }
-
-    /// A message for a server was dropped, or one of this server was never sent.
-    pub(crate) fn fail_flushes(&self, server: &NodeId) {
-        self.unflushed.lock().add(server);
-        self.flush_progress.notify_waiters();
-    }
-
-    /// Counts and reports lost messages. `clients` is `None` for messages to the peer, and the number of local clients for messages from
-    /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
-    pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
-        let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
-        if !peer.is_listed() {
-            return;
-        }
-        let frames = if outgoing { self.waive(peer, frames) } else { frames };
-        if frames == 0 {
-            return;
-        }
-        let is_unflushed = || {
-            numbers.end > peer.flushed_until.load(Ordering::Relaxed) + 1
-                && self.counters.messages() > self.unflushed.lock().flushed_messages
-        };
-        // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
-        let is_dispensable = || {
-            peer.replication_mode.get() >= ReplicationMode::CrossDomain
-                && peer.is_dead()
-                && self.replication_mode.get() > ReplicationMode::Independent
-                && self.best_replica() == Replica::OtherDomain
-        };
-        if outgoing && !peer.has_ended() && is_unflushed() && !is_dispensable() {
-            self.fail_flushes(&peer.id);
-        }
-        if clients != Some(0) {
-            count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
-            count(&self.counters.lost[usize::from(!outgoing)], frames);
-            let received = if outgoing { 0 } else { frames };
-            self.counters.peer_losses.lock().add(
-                &peer.id,
-                peer.incarnation,
-                received,
-                self.clock.uptime_ms(),
-            );
-            self.counters.lost_log.add(&peer.id, !outgoing, frames, self.clock.now_ms());
-        }
-        self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
-    }
-
-    /// Returns how many messages to a peer count as lost, now that `frames` more were dropped.
-    fn waive(&self, peer: &Peer, frames: u64) -> u64 {
-        let waived = &peer.counters.waived;
-        if !(peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed)) {
-            return frames + if peer.state().is_linked() { waived.swap(0, Ordering::Relaxed) } else { 0 };
-        }
-        if frames > 0 && waived.fetch_add(frames, Ordering::Relaxed) == 0 {
-            ::tracing::warn!(node = %self.id, peer = %peer.id,
-                "this emitter drops its messages for a silent server: two other failure domains have them, so only clients without replay can miss them");
-        }
-        0
-    }
-
-    /// Counts and reports messages of this emitter that no server has acknowledged.
-    fn lost_everywhere(&self, numbers: Range<u64>, frames: u64) {
-        count(&self.counters.lost[0], frames);
-        self.counters.lost_log.add(&self.id, false, frames, self.clock.now_ms());
-        self.event(Event::Gap { peer: self.id.clone(), frames, numbers, outgoing: true });
-    }
-
-    /// Waits until the peers have acknowledged all messages so far, or these are reported as lost. Cancel safe.
-    pub(crate) async fn flushed(&self) {
-        if let Some(retention) = &self.retention {
-            return retention.flushed(self).await;
-        }
-        for peer in self.peers() {
-            peer.flushed().await;
-        }
-    }
-
-    /// Like [`flushed`](Self::flushed), with a timeout for an emitter. It waits for `period`, and again as long as a server is still working
-    /// through its backlog. A pause of this process does not count. Returns false if it gives up.
-    pub(crate) async fn flushed_or_stuck(&self, period: Duration) -> bool {
-        let mut flushed = std::pin::pin!(self.flushed());
-        let progress = |peer: &Peer| (peer.acked(), peer.link().map_or(0, |link| link.carried_bytes()));
-        let mut backlogs: Vec<_> =
-            self.peers().into_iter().map(|peer| (progress(&peer), peer.last(), peer)).collect();
-        while self.clock.active.timeout(period, &mut flushed).await.is_none() {
-            backlogs.retain_mut(|(before, last, peer)| {
-                let (acked, bytes) = progress(peer);
-                let (acked_before, bytes_before) = std::mem::replace(before, (acked, bytes));
-                let has_moved = acked > acked_before || bytes > bytes_before + PROGRESS_BYTES;
-                has_moved && acked < *last && peer.is_responsive()
-            });
-            if backlogs.is_empty() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// The last wait of an emitter. It includes a dispensable server that may only be stalled, and may have clients without replay.
-    pub(crate) async fn drained_or_stuck(&self, period: Duration) {
-        let is_behind = |peer: &Arc<Peer>| {
-            peer.is_listed()
-                && peer.is_dispensable.load(Ordering::Relaxed)
-                && !peer.has_confirmed(peer.last())
-        };
-        let began_ms = self.clock.now_ms();
-        self.flushed_or_stuck(period).await;
-        let mut behind = self.peers();
-        behind.retain(is_behind);
-        while !behind.is_empty() && Duration::from_millis(self.clock.now_ms() - began_ms) < period {
-            tokio::time::sleep(CHECK_PAUSE).await;
-            behind.retain(|peer| peer.is_listed() && !peer.has_confirmed(peer.last()));
-        }
-    }
-
-    /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
-    pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
-        let node = &self.id;
-        for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
-            if peer == *node
-                && self
-                    .peers()
-                    .iter()
-                    .any(|it| it.is_responsive() && it.replication_mode.get() > ReplicationMode::Independent)
-            {
-                ::tracing::warn!(%node, messages, "messages of this emitter may be lost, because it reached only one failure domain, or only fenced servers");
-            } else if peer == *node {
-                ::tracing::warn!(%node, messages, "messages of this emitter were lost, because it reached no server: check its seeds");
-            } else if incoming {
-                ::tracing::warn!(%node, %peer, messages,
-                    "messages from another server were lost: clients of this server did not get them");
-            } else {
-                ::tracing::warn!(%node, %peer, messages, no_link = no_link(&peer),
-                    "messages to another server were lost: its clients have missed them, unless they reconnect with replay or connection state recovery");
             }
         }
     }

@@ -1,0 +1,112 @@
+//! Counts, reports and logs the messages that a peer or this server has missed.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use super::{Replica, Router};
+use crate::base::domain::ReplicationMode;
+use crate::base::event::{DropReason, Event};
+use crate::base::ids::NodeId;
+use crate::peers::outbox::Gap;
+use crate::peers::peer::{Peer, count};
+
+impl Router {
+    /// Counts a message that was not queued for a peer. Clients miss it only if it is too large: volatile messages may be dropped, and a
+    /// peer that has gone either has no clients, or counts its losses when it returns.
+    pub(crate) fn count_drop(&self, peer: &Peer, reason: DropReason) {
+        peer.count_drop(reason);
+        if reason == DropReason::TooLarge {
+            count(&self.counters.drops, 1);
+            self.fail_flushes(&peer.id);
+        }
+    }
+
+    /// A message for a server was dropped, or one of this server was never sent.
+    pub(crate) fn fail_flushes(&self, server: &NodeId) {
+        self.unflushed.lock().add(server);
+        self.flush_progress.notify_waiters();
+    }
+
+    /// Counts and reports lost messages. `clients` is `None` for messages to the peer, and the number of local clients for messages from
+    /// it. Without local clients, only the event is sent, for server event handlers that may have missed something.
+    pub(crate) fn lost(&self, peer: &Peer, gap: &Gap, clients: Option<usize>) {
+        let (Gap { numbers, frames, .. }, outgoing) = (gap.clone(), clients.is_none());
+        if !peer.is_listed() {
+            return;
+        }
+        let frames = if outgoing { self.waive(peer, frames) } else { frames };
+        if frames == 0 {
+            return;
+        }
+        let is_unflushed = || {
+            numbers.end > peer.flushed_until.load(Ordering::Relaxed) + 1
+                && self.counters.messages() > self.unflushed.lock().flushed_messages
+        };
+        // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
+        let is_dispensable = || {
+            peer.replication_mode.get() >= ReplicationMode::CrossDomain
+                && peer.is_dead()
+                && self.replication_mode.get() > ReplicationMode::Independent
+                && self.best_replica() == Replica::OtherDomain
+        };
+        if outgoing && !peer.has_ended() && is_unflushed() && !is_dispensable() {
+            self.fail_flushes(&peer.id);
+        }
+        if clients != Some(0) {
+            count(if outgoing { &peer.counters.lost_sent } else { &peer.counters.lost_received }, frames);
+            count(&self.counters.lost[usize::from(!outgoing)], frames);
+            let received = if outgoing { 0 } else { frames };
+            self.counters.peer_losses.lock().add(
+                &peer.id,
+                peer.incarnation,
+                received,
+                self.clock.uptime_ms(),
+            );
+            self.counters.lost_log.add(&peer.id, !outgoing, frames, self.clock.now_ms());
+        }
+        self.event(Event::Gap { peer: peer.id.clone(), frames, numbers, outgoing });
+    }
+
+    /// Returns how many messages to a peer count as lost, now that `frames` more were dropped.
+    fn waive(&self, peer: &Peer, frames: u64) -> u64 {
+        let waived = &peer.counters.waived;
+        if !(peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed)) {
+            return frames + if peer.state().is_linked() { waived.swap(0, Ordering::Relaxed) } else { 0 };
+        }
+        if frames > 0 && waived.fetch_add(frames, Ordering::Relaxed) == 0 {
+            tracing::warn!(node = %self.id, peer = %peer.id,
+                "this emitter drops its messages for a silent server: two other failure domains have them, so only clients without replay can miss them");
+        }
+        0
+    }
+
+    /// Counts and reports messages of this emitter that no server has acknowledged.
+    pub(super) fn lost_everywhere(&self, numbers: Range<u64>, frames: u64) {
+        count(&self.counters.lost[0], frames);
+        self.counters.lost_log.add(&self.id, false, frames, self.clock.now_ms());
+        self.event(Event::Gap { peer: self.id.clone(), frames, numbers, outgoing: true });
+    }
+
+    /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
+    pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
+        let node = &self.id;
+        for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
+            if peer == *node
+                && self
+                    .peers()
+                    .iter()
+                    .any(|it| it.is_responsive() && it.replication_mode.get() > ReplicationMode::Independent)
+            {
+                tracing::warn!(%node, messages, "messages of this emitter may be lost, because it reached only one failure domain, or only fenced servers");
+            } else if peer == *node {
+                tracing::warn!(%node, messages, "messages of this emitter were lost, because it reached no server: check its seeds");
+            } else if incoming {
+                tracing::warn!(%node, %peer, messages,
+                    "messages from another server were lost: clients of this server did not get them");
+            } else {
+                tracing::warn!(%node, %peer, messages, no_link = no_link(&peer),
+                    "messages to another server were lost: its clients have missed them, unless they reconnect with replay or connection state recovery");
+            }
+        }
+    }
+}
