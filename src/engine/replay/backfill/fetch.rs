@@ -188,14 +188,15 @@ impl Replay {
         let is_sending = |emitter: &Peer| {
             self.router.clock.now_ms() < emitter.burst_until_ms.load(Ordering::Relaxed) && is_linked(emitter)
         };
+        let origin_of = |emitter: &Arc<Peer>| instance_of(emitter).event_origin();
         let mut emitters = self.directory.emitters();
+        let origins: Vec<_> = emitters.iter().map(origin_of).collect();
         wait_while_behind(|| {
             emitters.retain(|emitter| {
-                is_sending(emitter) && {
-                    let origin = instance_of(emitter).event_origin();
-                    let summary = summaries.iter().find(|it| it.newest.origin == origin);
-                    summary.is_some_and(|it| self.with_state(|state, _| state.emitters.behind(it).is_some()))
-                }
+                is_sending(emitter)
+                    && self.with_state(|state, _| {
+                        state.emitters.may_lag(origin_of(emitter), &origins, summaries)
+                    })
             });
             if !emitters.is_empty() {
                 self.lock().apply(Input::Deferred(server));

@@ -122,6 +122,14 @@ impl Emitters {
         self.accept(summary.newest, summary.newest.number, summary.last_arrival) == Continuity::Hole
     }
 
+    /// Whether another server may have more messages of the emitter with the origin `own`. `linked` has the origins of all linked emitters.
+    /// An emitter that has never used its own origin may use a [late one](InstanceId::late_origin), which its link does not reveal.
+    pub(crate) fn may_lag(&self, own: InstanceId, linked: &[InstanceId], summaries: &[Summary]) -> bool {
+        let uses_own = self.knows(own) || summaries.iter().any(|it| it.newest.origin == own);
+        let may_use = |origin| if uses_own { origin == own } else { !linked.contains(&origin) };
+        summaries.iter().any(|it| may_use(it.newest.origin) && self.behind(it).is_some())
+    }
+
     /// Whether clients got a coverage that a summary proves wrong, because its server was in another cluster then. True once for each origin.
     pub(crate) fn is_refuted_by(&mut self, summary: &Summary) -> bool {
         let Some(origin) = self.origins.get_mut(&summary.newest.origin) else { return false };
@@ -316,5 +324,22 @@ mod tests {
         emitters.cover(Stamp(2 * COVERAGE_MARGIN_US));
         assert!(!emitters.learn(&summary(1)) && !emitters.knows(summary(1).newest.origin));
         assert_eq!(emitters.origins.len(), MAX_ORIGINS);
+    }
+
+    #[test]
+    fn an_origin_of_no_linked_emitter_may_belong_to_one_that_has_not_used_its_own() {
+        let [own, other, late] = [1, 2, 3].map(|byte| InstanceId([byte; 6]));
+        let lags = |origins: &[InstanceId], emitters: &Emitters| {
+            let summary = |&origin| Summary {
+                newest: Offset { origin, number: 1 },
+                first_arrival: Stamp(9),
+                last_arrival: Stamp(9),
+            };
+            emitters.may_lag(own, &[own, other], &origins.iter().map(summary).collect::<Vec<_>>())
+        };
+        let mut emitters = Emitters::default();
+        assert_eq!([own, other, late].map(|origin| lags(&[origin], &emitters)), [true, false, true]);
+        emitters.accept(Offset { origin: own, number: 1 }, 0, Stamp(9));
+        assert!(!lags(&[own, other, late], &emitters));
     }
 }
