@@ -23,7 +23,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -406,18 +405,9 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        let peers = self.engine.router.peers();
         self.shut_down(if std::thread::panicking() { ExitKind::Failed } else { ExitKind::Stopped });
-        // When `main` returns or panics, the runtime ends next, before its workers have sent the goodbye. No task runs on this thread.
-        let has_workers =
-            Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
-        if has_workers && tokio::task::try_id().is_none() {
-            let end = tokio::time::Instant::now() + STOP_TIMEOUT;
-            while peers.iter().any(|peer| peer.link().is_some()) && tokio::time::Instant::now() < end {
-                #[expect(clippy::disallowed_methods, reason = "a destructor cannot await")]
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        }
+        // When `main` returns or panics, the runtime ends next, before its tasks have sent the goodbye.
+        self.endpoint.transmit_now();
     }
 }
 

@@ -180,6 +180,7 @@ pub(crate) struct Endpoint {
     accepts: bool,
     discovery: MtuDiscovery,
     release: Release,
+    drivers: Arc<Drivers>,
     /// The endpoint, and when its current certificate expires.
     current: Mutex<(quinn::Endpoint, SystemTime)>,
     /// The client configuration for forwarding connections, with the current certificate.
@@ -200,19 +201,26 @@ impl Endpoint {
         endpoint_config.max_udp_payload_size(discovery.accepted)?;
         let (release, socket) = Release::track(socket);
         let socket = discovery.limit(socket);
+        let drivers = Arc::new(Drivers::default());
         let quinn =
-            quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, Arc::new(Drivers))?;
+            quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, drivers.clone())?;
         let endpoint = Self {
             config,
             identity,
             accepts,
             discovery,
             release,
+            drivers,
             current: Mutex::new((quinn, UNIX_EPOCH)),
             for_forwarding: Mutex::default(),
         };
         endpoint.renew(now)?;
         Ok(endpoint)
+    }
+
+    /// Sends the pending packets on this thread, without waiting.
+    pub(crate) fn transmit_now(&self) {
+        self.drivers.run_once();
     }
 
     /// Installs a new certificate if one is due, and returns whether it did. New handshakes use it; open connections are not affected. On
