@@ -27,7 +27,7 @@ async function startProcess(t, { node }, code) {
 
 async function startAbsentPage(t, server) {
   server.io.on("connection", rejoinRooms);
-  const page = await Page.open(t, server, ["news"]);
+  const page = await Page.open(t, server, ["news"], { transports: ["polling", "websocket"] });
   await page.drop(server);
   return page;
 }

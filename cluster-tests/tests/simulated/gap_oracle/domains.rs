@@ -259,3 +259,20 @@ fn a_server_in_another_domain_lifts_the_fence_for_good() {
         assert_goes_on_alone(world).await;
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_container_that_restarts_in_a_fenced_domain_does_not_flush() {
+    directed(NODES, async |world| {
+        world.rate = 0;
+        let silence = world.isolate(0).await;
+        world.run(GIVEN_UP).await;
+        world.kill(0).await;
+        world.start(0, 0).await;
+        world.run(GIVEN_UP).await;
+        assert!(post(world, 0).await.is_some());
+        world.resume(silence).await;
+        world.cluster.converged().await;
+        world.run(GIVEN_UP).await;
+    });
+}

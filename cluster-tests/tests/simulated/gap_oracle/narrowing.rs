@@ -335,3 +335,51 @@ fn an_emitter_reports_a_loss_when_a_server_returns_that_it_took_for_crashed() {
         assert_eq!(world.emitter_errors.len(), 1);
     });
 }
+
+/// At one of these moments, the other servers have asked for its rooms, and have no response yet.
+#[test]
+#[ignore = "slow"]
+fn a_server_that_returns_may_crash_before_it_has_listed_its_rooms() {
+    for after_ms in (0..600).step_by(50) {
+        directed(NODES, async |world| {
+            prepare(world).await;
+            reconnect(world, 0).await;
+            let silence = start_alone(world).await;
+            post(world, 4).await;
+            world.run(GIVEN_UP).await;
+            world.resume(silence).await;
+            for other in 0..3 {
+                world
+                    .cluster
+                    .disturb(4, other, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() })
+                    .await;
+            }
+            while world.cluster.on(2, async |node| node.members().iter().filter(|it| it.linked).count()).await
+                < 4
+            {
+                world.run(SECOND / 100).await;
+            }
+            world.run(Duration::from_millis(after_ms)).await;
+            world.kill(4).await;
+            world.run(GIVEN_UP).await;
+            assert_verdicts(world, &["lost"]).await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn two_domains_that_meet_again_reload_only_the_rooms_of_the_other_side() {
+    directed(&["a", "b", "b", "a", "b", "b"], async |world| {
+        prepare(world).await;
+        reconnect(world, 0).await;
+        world.say(0, Some(LOBBY), Source::Adapter);
+        world.run(SECOND).await;
+        let silence = world.isolate(0).await;
+        world.say(0, Some("user 0"), Source::Adapter);
+        world.run(GIVEN_UP + 8 * SECOND).await;
+        meet(world, silence).await;
+        assert_verdicts(world, &["lost"]).await;
+        assert_eq!(reconnect(world, 1).await, [""; 0]);
+    });
+}

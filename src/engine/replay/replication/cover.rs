@@ -1,7 +1,7 @@
 //! A draining server *covers* the silent ones: a substitute copies their messages from its log.
 //!
 //! A [handover](super::handover) leaves out the messages of live servers, and a machine without power counts as alive for the resume window.
-//! With this copy, the drain is no earlier end for that machine's crash.
+//! With this copy, the drain and that machine's crash together lose no message.
 //!
 //! Invariant: a server is announced as covered only if nothing of it has arrived since the copy began, and nothing can any more.
 

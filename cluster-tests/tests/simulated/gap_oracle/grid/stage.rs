@@ -25,7 +25,7 @@ const RESUME_WINDOW: Duration = Duration::from_secs(15);
 const BULK: &str = "bulk";
 /// The room to which a server without DNS emits.
 pub(super) const STATS: &str = "r23";
-/// The numbers of the processes that are no servers of the stage.
+/// The process numbers of the emitter and of a short-lived server.
 pub(super) const EMITTER: usize = SERVERS + 1;
 const GUEST: usize = SERVERS + 2;
 
