@@ -49,7 +49,7 @@ pub enum DropReason {
     /// The message exceeds the frame size limit.
     #[error("the message is too large")]
     TooLarge,
-    /// A volatile message could not be sent immediately.
+    /// A volatile message found no link, or a congested one.
     #[error("the message is volatile, and the link is not writable now")]
     NotWritable,
     /// The server has left or died, and messages are no longer queued for it.

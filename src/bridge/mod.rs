@@ -27,7 +27,7 @@ mod system;
 mod workers;
 
 #[cfg(unix)]
-pub use self::accept_queue::close_listener;
+pub use self::accept_queue::{close_listener, ignore_handshakes};
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
 pub use self::forwarding::accept::{PipeListener, is_elsewhere, name_session};
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges, Headers};
@@ -44,7 +44,8 @@ pub use self::options::Options;
 pub use self::python::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::queue::{Queue, records};
 pub use self::reports::{
-    check_event, count_deliveries, count_unreadable, has_older, report_backlog, set_listening, upload_warning,
+    check_event, count_deliveries, count_unreadable, has_older, report_backlog, report_slow_path,
+    set_listening, upload_warning,
 };
 pub use self::system::runtime;
 #[cfg(unix)]

@@ -34,6 +34,15 @@ pub fn count_deliveries(node: &Node, batched: u64, single: u64) {
     count(&counters[1], single);
 }
 
+/// Reports why a busy room's broadcasts are not batched. Each reason is logged once, and stays in the status while the binding repeats it.
+pub fn report_slow_path(node: &Node, reason: &str, remedy: &str) {
+    let router = &node.engine().router;
+    let new = router.counters.slow_paths.lock().report(reason, remedy, router.clock.now_ms());
+    if let Some(text) = new {
+        tracing::warn!(node = %router.id, "{text}");
+    }
+}
+
 /// Records the memory of all client backlogs, and the backlog size of each client that the binding has evicted.
 pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
     let backlogs = &node.engine().backlogs;

@@ -33,6 +33,10 @@ const SMALL_BYTES: usize = 1024;
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// The writer of a tracked WebSocket takes its backlog over within this time.
 const TAKEOVER_TIME: Duration = Duration::from_secs(1);
+/// A client takes volatile messages while its backlog is below this size, and delays them for less than [`VOLATILE_TIME`].
+const VOLATILE_BYTES: usize = 1 << 20;
+/// Long enough for the pause between two polls.
+const VOLATILE_TIME: Duration = Duration::from_millis(250);
 /// The size of the WebSocket frame `3probe`, the only one that a server writes before the client has completed its upgrade.
 const PROBE_BYTES: usize = 8;
 
@@ -73,6 +77,8 @@ struct Queue {
     bytes: usize,
     /// Since when the transport waits for messages. `None` while it is behind.
     ready_since: Option<Instant>,
+    /// Measures the delay of the backlog: when a volatile message found it, and how many of those bytes are still unwritten.
+    lag: Option<(Instant, usize)>,
     /// Whether the transport credits what it writes. Otherwise nothing is charged.
     is_observed: bool,
     /// The charges from before an upgrade, until the WebSocket's writer takes them over. They hold no lease, because the writer of an
@@ -247,6 +253,20 @@ impl Backlog {
             || (queue.bytes < limit / 4 && self.all.bytes.load(Ordering::Relaxed) < limit / 2)
     }
 
+    /// Whether the client keeps up. A backlog by itself proves nothing, because the messages of one tick arrive together.
+    pub(crate) fn takes_volatile(&self) -> bool {
+        let mut queue = self.queue.lock();
+        queue.clear_if_idle();
+        if queue.messages.is_empty() {
+            queue.lag = None;
+            return true;
+        }
+        let has_memory = self.all.bytes.load(Ordering::Relaxed) < self.all.limit.load(Ordering::Relaxed) / 2;
+        let bytes = queue.bytes;
+        let (since, _) = queue.lag.get_or_insert_with(|| (Instant::now(), bytes));
+        has_memory && bytes < VOLATILE_BYTES && since.elapsed() < VOLATILE_TIME
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         let queue = self.queue.lock();
         queue.messages.is_empty() && queue.suspended.is_empty()
@@ -374,6 +394,7 @@ impl Queue {
         // A poll that ends just as the upgrade begins may have taken any of them.
         self.suspended.clear();
         self.bytes = self.bytes.saturating_sub(bytes);
+        self.lag = self.lag.filter(|(_, rest)| *rest > bytes).map(|(since, rest)| (since, rest - bytes));
         while let Some((rest, _)) = self.messages.front_mut() {
             if *rest > bytes {
                 *rest -= bytes;
@@ -388,6 +409,7 @@ impl Queue {
     fn clear(&mut self) {
         self.messages = VecDeque::new();
         self.suspended = Vec::new();
+        self.lag = None;
         self.bytes = 0;
     }
 

@@ -91,7 +91,7 @@ impl Wire {
     /// Passes the frames of one server to the other. Returns their number.
     pub(crate) fn carry(&self, from: usize) -> usize {
         let (mut frames, to) = (Vec::new(), &self.ends[1 - from]);
-        let taken = self.peers[from].take(usize::MAX, u64::MAX, || 0, &mut frames);
+        let taken = self.peers[from].take(crate::peers::peer::WriteLimits::NONE, || 0, &mut frames);
         assert!(taken.start.is_none(), "nothing is evicted");
         let (mut small, mut out) = (Vec::new(), Vec::new());
         frames.iter().for_each(|frame| frame.write_to(&mut small, &mut out));

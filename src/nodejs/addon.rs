@@ -196,6 +196,14 @@ impl NativeNode {
         }
     }
 
+    /// Reports why a busy room's broadcasts are not batched.
+    #[napi]
+    pub fn report_slow_path(&self, reason: String, remedy: String) {
+        if let Ok(node) = self.node() {
+            bridge::report_slow_path(&node, &reason, &remedy);
+        }
+    }
+
     /// The drain timeout, in milliseconds.
     #[napi]
     pub fn drain_timeout_ms(&self) -> Result<f64> {

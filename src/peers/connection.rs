@@ -1,4 +1,5 @@
-//! The QUIC connection of a link, and the messages that bypass its ordered stream: volatile messages, gossip and surveys.
+//! The QUIC connection of a link, and the messages that bypass its ordered stream: gossip, surveys, and volatile messages for servers
+//! before 0.7.0.
 //!
 //! These use datagrams or one-shot streams, and are dropped rather than queued. `link::unreliable` receives them.
 
@@ -90,6 +91,10 @@ impl Link {
         self.conn.rtt()
     }
 
+    pub(super) fn congestion_window(&self) -> usize {
+        usize::try_from(self.conn.stats().path.cwnd).unwrap_or(usize::MAX)
+    }
+
     /// How many packets were sent and received.
     pub(crate) fn packets(&self) -> (u64, u64) {
         let stats = self.conn.stats();
@@ -173,7 +178,7 @@ impl Drop for Streams {
 }
 
 impl Link {
-    /// Sends a volatile frame. Under backpressure it fails with [`DropReason::NotWritable`] instead of waiting. If the peer supports
+    /// Sends a volatile frame to an older server. Under backpressure it fails with [`DropReason::NotWritable`] instead of waiting. If the peer supports
     /// [`Extension::DatagramSeq`](crate::quic::wire::extensions::Extension::DatagramSeq), `after` is the sequence number of the last frame
     /// emitted before this one.
     pub(crate) fn send_volatile(&self, mut frame: Bytes, after: Option<Seq>) -> Result<(), DropReason> {

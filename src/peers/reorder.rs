@@ -36,7 +36,7 @@ pub(crate) struct ReorderBuffer {
     pub(super) first: Option<Seq>,
 }
 
-/// A numbered frame.
+/// A numbered frame, or a volatile message with the number of the frame before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Numbered {
     pub(crate) seq: Seq,

@@ -265,7 +265,10 @@ impl Report {
             fenced: router.is_fenced(),
             failure_domains: router.failure_domains() as u64,
             domains,
-            notes: note.into_iter().collect(),
+            notes: note
+                .into_iter()
+                .chain(counters.slow_paths.lock().current(router.clock.now_ms()))
+                .collect(),
             members: reports,
             links: link_reports(router),
             emitters: get(&counters.emitters),

@@ -262,7 +262,10 @@ fn extensions_match_the_released_bytes() {
     recording.check_bytes("numbers of 0.5.0", [Extension::Substitute as u8]);
     let numbers = [Extension::Witness, Extension::FailureDomain, Extension::SessionFlush];
     recording.check_bytes("numbers of 0.6.0", numbers.map(|extension| extension as u8));
-    recording.check_bytes("numbers of 0.7.0", [Extension::Trunk as u8, Extension::NarrowDoubts as u8]);
+    recording.check_bytes(
+        "numbers of 0.7.0",
+        [Extension::Trunk as u8, Extension::NarrowDoubts as u8, Extension::OrderedVolatile as u8],
+    );
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
         ("frame barrier", Header::Barrier { until_us: 1 << 33 }),

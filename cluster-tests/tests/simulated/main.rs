@@ -13,3 +13,4 @@ mod seeded;
 mod services;
 mod status;
 mod timeline;
+mod volatile;

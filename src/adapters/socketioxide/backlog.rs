@@ -95,12 +95,52 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Queues a packet for the selected local sockets, and enforces the limit on the total backlog. For a socket whose buffer is full, it
     /// waits in the [overflow](super::overflow).
     pub(super) fn enqueue(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
+        if opts.has_flag(BroadcastFlags::Volatile) {
+            self.enqueue_volatile(packet, opts);
+            return Ok(());
+        }
         let plan = self.plan(&packet, &opts, true);
         let queued = self.with_except(opts, &plan.excepted, |opts| self.local.broadcast(packet, opts));
         let mut errors = queued.err().unwrap_or_default();
         errors.extend(std::iter::repeat_n(SocketError::InternalChannelFull, plan.drops));
         self.settle(plan, !errors.is_empty());
         if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+
+    /// engineioxide keeps only the newest volatile packet, and writes it after newer ordinary ones. So a socket whose backlog shows that it
+    /// keeps up gets an ordinary packet. Without that backlog, volatile packets could fill a buffer, and so take engineioxide's path.
+    fn enqueue_volatile(&self, packet: Packet, opts: BroadcastOptions) {
+        let bytes = payload_bytes(&packet).unwrap_or_default();
+        let mut plan = Plan { lease: self.ctr.engine.backlogs.lease(bytes), ..Plan::default() };
+        let (selected, mut untracked, mut has_ready) = (self.local.sockets(opts.clone()), Vec::new(), false);
+        let table = self.backlogs.0.read();
+        for sid in selected {
+            let recipient = table.recipients.get(&sid);
+            let backlog = recipient.and_then(|it| it.backlog.as_ref()).filter(|it| it.may_be_observed());
+            match (recipient, backlog) {
+                _ if table.kicked.contains(&sid) => plan.excepted.push(sid),
+                (Some(it), _) if it.is_closed() || it.has_overflow() => plan.excepted.push(sid),
+                (Some(it), Some(backlog)) if !it.may_be_full() && backlog.takes_volatile() => {
+                    plan.charge(it, bytes);
+                    has_ready = true;
+                }
+                (_, Some(_)) => plan.excepted.push(sid),
+                (_, None) => untracked.push(sid),
+            }
+        }
+        drop(table);
+        let mut selection = opts;
+        if has_ready {
+            for sid in untracked {
+                let mut only = BroadcastOptions::new(sid);
+                only.add_flag(BroadcastFlags::Volatile);
+                let _ = self.local.broadcast(packet.clone(), only);
+                plan.excepted.push(sid);
+            }
+            selection = without_volatile(selection);
+        }
+        let queued = self.with_except(selection, &plan.excepted, |opts| self.local.broadcast(packet, opts));
+        self.settle(plan, queued.is_err());
     }
 
     /// Like [`enqueue`](Self::enqueue), for a packet that the sockets acknowledge. It cannot wait, because its timeout runs.
@@ -142,17 +182,15 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let is_needed = table.has_backlogs || !table.kicked.is_empty();
         drop(table);
         let Some(bytes) = payload_bytes(packet).filter(|_| is_needed) else { return Plan::default() };
-        // A client has at most one volatile message queued.
-        let is_volatile = opts.has_flag(BroadcastFlags::Volatile);
         let backlogs = &self.ctr.engine.backlogs;
-        let mut plan = Plan { lease: backlogs.lease(bytes).filter(|_| !is_volatile), ..Plan::default() };
+        let mut plan = Plan { lease: backlogs.lease(bytes), ..Plan::default() };
         let (selected, mut crowded) = (self.local.sockets(opts.clone()), Vec::new());
         let table = self.backlogs.0.read();
         for sid in selected {
             match table.recipients.get(&sid) {
                 _ if table.kicked.contains(&sid) => plan.excepted.push(sid),
-                Some(it) if it.is_closed() || (is_volatile && it.has_overflow()) => plan.excepted.push(sid),
-                Some(it) if is_volatile || it.backlog.is_none() => {}
+                Some(it) if it.is_closed() => plan.excepted.push(sid),
+                Some(it) if it.backlog.is_none() => {}
                 Some(it) if may_overflow && it.may_be_full() => crowded.push(Arc::clone(it)),
                 Some(it) => plan.charge(it, bytes),
                 None => {}
@@ -181,6 +219,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         drop(lease);
         self.ctr.engine.backlogs.enforce();
     }
+}
+
+/// The same local selection. socketioxide cannot remove a flag.
+fn without_volatile(opts: BroadcastOptions) -> BroadcastOptions {
+    let mut plain = BroadcastOptions::default();
+    if opts.has_flag(BroadcastFlags::Broadcast) {
+        plain.add_flag(BroadcastFlags::Broadcast);
+    }
+    (plain.rooms, plain.except, plain.sid) = (opts.rooms, opts.except, opts.sid);
+    plain
 }
 
 impl Plan {

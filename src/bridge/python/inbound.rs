@@ -59,7 +59,8 @@ impl Adapter for Clients {
         clients.retain(has_joined);
         let is_volatile = header.flags & VOLATILE != 0;
         if is_volatile {
-            clients.retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.is_empty()));
+            clients
+                .retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.takes_volatile()));
         }
         if !self.write_plain(&clients, payload, &header.attachments) && !is_volatile {
             let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;

@@ -12,6 +12,7 @@ use super::causes::RecentCauses;
 use super::peer_losses::PeerLosses;
 use super::rejections::Rejections;
 use super::samples::{Sample, Samples};
+use super::slow_paths::SlowPaths;
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::NodeId;
 use crate::peers::peer::count;
@@ -93,6 +94,10 @@ pub(crate) struct Counters {
     /// The number of rooms with clients on this server.
     pub(crate) rooms: AtomicI64,
     pub(crate) lost_log: LostLog,
+    /// The volatile messages that were dropped under backpressure.
+    pub(crate) volatile_log: LostLog,
+    #[cfg_attr(not(feature = "status"), expect(dead_code, reason = "only the status reads it"))]
+    pub(crate) slow_paths: Mutex<SlowPaths>,
     pub(crate) peer_losses: Mutex<PeerLosses>,
     pub(crate) rejections: Mutex<Rejections>,
     pub(crate) causes: Mutex<RecentCauses>,
@@ -162,7 +167,7 @@ impl LostLog {
     /// Adds lost messages.
     pub(crate) fn add(&self, peer: &NodeId, incoming: bool, frames: u64, now_ms: u64) {
         let mut unlogged = self.0.lock();
-        let new = || Unlogged { frames: 0, due_ms: now_ms + LOST_LOG_MS };
+        let new = || Unlogged { frames: 0, due_ms: now_ms.saturating_add(LOST_LOG_MS) };
         unlogged.entry((peer.clone(), incoming)).or_insert_with(new).frames += frames;
     }
 

@@ -87,8 +87,23 @@ impl Router {
         self.event(Event::Gap { peer: self.id.clone(), frames, numbers, outgoing: true });
     }
 
+    fn log_volatile(&self, now_ms: u64) {
+        let log = &self.counters.volatile_log;
+        for peer in self.peers.load().iter().flatten() {
+            let messages = peer.counters.unlogged_volatile.swap(0, Ordering::Relaxed);
+            if messages > 0 {
+                log.add(&peer.id, false, messages, now_ms);
+            }
+        }
+        for (peer, _, messages) in log.take(now_ms) {
+            tracing::warn!(node = %self.id, %peer, messages,
+                "dropped volatile messages, because the link or the other server cannot keep up: emit fewer or smaller ones");
+        }
+    }
+
     /// Logs lost frames: at most one line per server and direction. `no_link` returns why a server has no link, if that is known.
     pub(crate) fn log_lost(&self, now_ms: u64, no_link: impl Fn(&NodeId) -> Option<String>) {
+        self.log_volatile(now_ms);
         let node = &self.id;
         for (peer, incoming, messages) in self.counters.lost_log.take(now_ms) {
             if peer == *node

@@ -12,6 +12,7 @@ pub(crate) mod rejections;
 pub(crate) mod retention;
 pub(crate) mod room_events;
 pub(crate) mod samples;
+mod slow_paths;
 pub(crate) mod taps;
 mod tracing;
 mod unflushed;
@@ -64,7 +65,7 @@ const EMITTER_BACKLOG_BYTES: usize = 8 << 20;
 pub struct Receipt {
     /// The number of other servers that may have members of the rooms.
     pub targeted: usize,
-    /// The number of these servers for which the message was queued, or sent if it is volatile.
+    /// The number of these servers for which the message was queued. A volatile message can still be dropped from that queue.
     pub queued: usize,
     /// The remaining targeted servers, which do not receive the message, each with the reason.
     pub dropped: Vec<(NodeId, DropReason)>,
@@ -124,6 +125,8 @@ pub(crate) struct Router {
     /// The maximum size of a user message with its header, in bytes. Other frames can be larger.
     pub(crate) max_message_bytes: usize,
     pub(crate) budget: Arc<Budget>,
+    /// Volatile messages are apart, so that they never evict other frames. Each link limits its own.
+    volatile_blocks: Arc<Budget>,
     pub(crate) clock: Arc<Clock>,
     pub(crate) rooms: Rooms,
     /// The peers, each at the index of its slot.
@@ -168,6 +171,7 @@ impl Router {
             incarnation,
             max_message_bytes,
             budget: Budget::new(config.memory_bytes),
+            volatile_blocks: Budget::new(0),
             rooms: Rooms::new(routes, Arc::clone(&clock)),
             clock,
             peers: ArcSwap::default(),
@@ -239,7 +243,8 @@ impl Router {
         let scope = Scope { namespace: ns.everyone(), rooms };
         let span = self.begin_span(header.ns, "broadcast");
         header.trace = span.as_ref().map(|span| span.context());
-        let frame = Frame::new(&Header::Broadcast(header), payload, &self.config.limits, &self.budget);
+        let budget = if is_volatile { &self.volatile_blocks } else { &self.budget };
+        let frame = Frame::new(&Header::Broadcast(header), payload, &self.config.limits, budget);
         let pushes = Pushes { copies, ..Pushes::new(self) };
         let targets = match frame {
             Ok(frame) if !is_volatile => {
@@ -336,18 +341,10 @@ impl Router {
     }
 
     fn send_volatile(&self, frame: &Frame, targets: &PeerSet, pushes: &Pushes<'_>) {
-        let bytes = frame.to_bytes();
+        let now_ms = self.clock.now_ms();
         self.each(targets, |peer| {
-            if frame.is_long && peer.lacks(Extension::LongHeaders) {
-                return pushes.dropped(peer, DropReason::TooLarge);
-            }
-            // The link comes first, because the extensions are known when there is one.
-            let link = peer.link().ok_or(DropReason::NotWritable);
-            let after = || peer.knows(Extension::DatagramSeq).then(|| peer.last());
-            let sent = link.and_then(|link| link.send_volatile(bytes.clone(), after()));
-            match sent {
-                Ok(()) => count(&peer.counters.volatile_sent, 1),
-                Err(reason) => pushes.dropped(peer, reason),
+            if let Err(reason) = peer.push_volatile(frame, now_ms) {
+                pushes.dropped(peer, reason);
             }
         });
     }

@@ -394,7 +394,7 @@ mod tests {
         }
 
         fn acknowledge(&self, peer: &Arc<Peer>) {
-            while peer.take(usize::MAX, u64::MAX, || 0, &mut Vec::new()).start.is_some() {}
+            while peer.take(crate::peers::peer::WriteLimits::NONE, || 0, &mut Vec::new()).start.is_some() {}
             peer.ack(peer.last());
             self.retention().acknowledged(&self.0, peer, peer.acked());
         }
@@ -445,7 +445,8 @@ mod tests {
         assert!(emitter.0.budget.used() <= MEMORY_BYTES);
         assert_eq!(emitter.lost(), 20);
         let server = emitter.meet();
-        let (first, gap) = server.take(usize::MAX, u64::MAX, || 0, &mut Vec::new()).start.unwrap();
+        let (first, gap) =
+            server.take(crate::peers::peer::WriteLimits::NONE, || 0, &mut Vec::new()).start.unwrap();
         assert_eq!([first.0, gap.messages], [21, 20]);
         emitter.acknowledge(&server);
         assert!(emitter.is_flushed() && emitter.lost() == 20);
@@ -468,7 +469,7 @@ mod tests {
         let [slow, _dead] = [emitter.meet(), emitter.meet()];
         slow.pretend_link();
         (0..9).for_each(|_| emitter.emit(1));
-        slow.take(usize::MAX, u64::MAX, || 0, &mut Vec::new());
+        slow.take(crate::peers::peer::WriteLimits::NONE, || 0, &mut Vec::new());
         tokio::spawn(async move {
             for seq in 1..=3 {
                 tokio::time::sleep(4 * second).await;

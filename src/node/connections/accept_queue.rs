@@ -9,7 +9,7 @@ use std::time::Duration;
 use socket2::{SockAddr, Socket};
 
 /// How long a handshake with a proxy may take.
-const HANDSHAKE_TIME: Duration = Duration::from_millis(5);
+pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_millis(5);
 /// Connections that keep arriving must not keep the socket open. This is Linux's default limit of an accept queue.
 const MAX_CONNECTIONS: usize = 4096;
 
@@ -24,7 +24,10 @@ pub(crate) struct AcceptQueue {
 impl AcceptQueue {
     pub(crate) fn new(listener: Socket) -> Self {
         let is_tcp = listener.local_addr().is_ok_and(|address| address.as_socket().is_some());
-        Self { is_filtered: is_tcp && ignore_handshakes(&listener), listener }
+        Self {
+            is_filtered: is_tcp && !goes_on_listening(&listener) && ignore_handshakes(&listener),
+            listener,
+        }
     }
 
     /// How long to wait before [`close`](Self::close), for the handshakes that have begun.
@@ -68,7 +71,7 @@ impl Drop for AcceptQueue {
 
 /// Drops the first segment of each handshake. Returns whether it does.
 #[cfg(target_os = "linux")]
-fn ignore_handshakes(listener: &Socket) -> bool {
+pub(crate) fn ignore_handshakes(listener: &Socket) -> bool {
     use socket2::SockFilter;
     // Classic BPF, which sees a segment from its TCP header on.
     const LOAD_BYTE: u16 = 0x30;
@@ -85,7 +88,7 @@ fn ignore_handshakes(listener: &Socket) -> bool {
         SockFilter::new(KEEP_BYTES, 0, 0, 0),
         SockFilter::new(KEEP_BYTES, 0, 0, u32::MAX),
     ];
-    !goes_on_listening(listener) && listener.attach_filter(&program).is_ok()
+    listener.attach_filter(&program).is_ok()
 }
 
 /// Whether the port stays open: another user has created the socket, as systemd does, or another process shares it or its port. A filter
@@ -112,8 +115,13 @@ fn goes_on_listening(listener: &Socket) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn ignore_handshakes(_: &Socket) -> bool {
+pub(crate) fn ignore_handshakes(_: &Socket) -> bool {
     false
+}
+
+#[cfg(not(target_os = "linux"))]
+fn goes_on_listening(_: &Socket) -> bool {
+    true
 }
 
 #[cfg(test)]

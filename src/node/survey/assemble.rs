@@ -77,6 +77,17 @@ impl Responses {
         relays.into_iter().enumerate().map(choose).collect()
     }
 
+    /// One note for each reason, with the servers that have it.
+    fn slow_paths(&self) -> impl Iterator<Item = String> {
+        let mut servers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (id, response) in &self.by_server {
+            for text in &response.summary.slow_paths {
+                servers.entry(text).or_default().push(id);
+            }
+        }
+        servers.into_iter().map(|(text, ids)| format!("on {}, {text}", problems::list(&ids)))
+    }
+
     fn servers<'a>(&'a self, departures: &'a [Departure]) -> BTreeMap<&'a str, Server<'a>> {
         let mut all: BTreeMap<&str, Evidence<'_>> = BTreeMap::new();
         for (id, response) in &self.by_server {
@@ -175,7 +186,7 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
         ),
         outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
         domains,
-        notes: note.into_iter().collect(),
+        notes: note.into_iter().chain(responses.slow_paths()).collect(),
     }
 }
 

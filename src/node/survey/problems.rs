@@ -292,7 +292,7 @@ fn in_state<'a>(servers: &Servers<'a>, is_wanted: impl Fn(State) -> bool) -> Vec
 }
 
 /// Names for a sentence: "a", "a and b", "a, b, c, d and 7 more".
-fn list(names: &[&str]) -> String {
+pub(super) fn list(names: &[&str]) -> String {
     match names {
         [] => String::new(),
         [name] => (*name).to_owned(),

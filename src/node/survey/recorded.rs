@@ -145,6 +145,7 @@ fn summary() -> Summary {
         is_fenced: false,
         seed_error: None,
         incomplete_causes: Vec::new(),
+        slow_paths: Vec::new(),
     }
 }
 

@@ -69,9 +69,12 @@ pub(super) struct Summary {
     /// Why its seeds cannot lead to the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) seed_error: Option<String>,
-    // Servers of 0.6.0 do not send this field.
+    // Servers of 0.6.0 send none of the following fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) incomplete_causes: Vec<RecentCause>,
+    /// Why its busy rooms are not batched.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) slow_paths: Vec<String>,
 }
 
 /// Details of the losses in [`ServerMetrics`], and what clients were told.
@@ -235,6 +238,7 @@ impl Node {
             is_fenced: router.is_fenced(),
             seed_error,
             incomplete_causes,
+            slow_paths: router.counters.slow_paths.lock().current(now_ms),
         }
     }
 

@@ -89,6 +89,7 @@ export interface NativeNode {
   piecesLeft(): number;
   countUnreadable(): void;
   countDeliveries(batched: number, single: number): void;
+  reportSlowPath(reason: string, remedy: string): void;
   backlogLimit(): number;
   drainTimeoutMs(): number;
   memoryBytes(): number;

@@ -1,5 +1,5 @@
-//! A link: the QUIC connection to a peer. Frames use one ordered stream in each direction. Volatile messages and gossip bypass this stream,
-//! and are dropped if they cannot be sent immediately.
+//! A link: the QUIC connection to a peer. Frames use one ordered stream in each direction. Gossip bypasses this stream, and is dropped if
+//! it cannot be sent immediately.
 
 mod batching;
 mod chunks;
@@ -9,6 +9,7 @@ mod reader;
 #[cfg(test)]
 mod tests;
 mod unreliable;
+mod window;
 mod writer;
 
 use std::sync::Arc;

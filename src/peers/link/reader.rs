@@ -27,20 +27,21 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Tally, count};
 use crate::peers::reorder::{Numbered, ReorderBuffer};
 use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{
     BroadcastHeader, Header, Heartbeat, LENGTH_BYTES, Op, RequestHeader, Resume, RoomsHeader, decode_header,
     decode_keys, frame_len, read_header,
 };
 use crate::rooms::local::Update;
 
-/// After this many bytes of numbered frames, an acknowledgement is sent immediately. Otherwise the next heartbeat acknowledges them.
+/// After this many bytes of numbered and volatile frames, an acknowledgement is sent immediately. Otherwise the next heartbeat acknowledges them.
 const ACK_BYTES: usize = 256 * 1024;
 /// After this many messages for clients with small buffers, the reader yields to the tasks that write to the clients. By default,
 /// socketioxide buffers 128 messages per client, and rejects further ones.
 const SMALL_STEP_FRAMES: u32 = 32;
 /// The same for other clients. The steps of 16 links fit into the recommended buffer.
 const STEP_FRAMES: u32 = 256;
-/// After this many volatile messages, the reader returns to the ordered stream.
+/// After this many datagrams, the reader returns to the ordered stream.
 const MAX_VOLATILE: usize = 256;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
@@ -76,7 +77,7 @@ pub(super) struct Reader {
     late_us: Option<u64>,
     /// The shortest round-trip time so far, in microseconds.
     round_trip_us: u64,
-    /// The bytes of numbered frames since the last acknowledgement.
+    /// The bytes of numbered and volatile frames since the last acknowledgement.
     unacked: usize,
     pacing: Pacing,
     tally: Tally,
@@ -214,7 +215,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Handles `first` and the other volatile messages that have arrived. Called before the frames that arrived with them are read.
+    /// Handles `first` and the other datagrams that have arrived. Called before the frames that arrived with them are read.
     async fn volatile(&mut self, first: Option<Bytes>) -> Result<(), LinkError> {
         let Some(mut message) = first.or_else(|| self.datagrams.arrived()) else { return Ok(()) };
         let mut begun = Instant::now();
@@ -274,6 +275,18 @@ impl Reader {
         let mut header = Header::Broadcast(BroadcastHeader::default());
         let used = read_header(frame, &mut header)?;
         let payload = || block.slice(range.start + used..range.end);
+        if matches!(&header, Header::Broadcast(to) if to.flags & VOLATILE != 0)
+            && self.peer.knows(Extension::OrderedVolatile)
+        {
+            self.count_volatile(frame.len());
+            if self.held.is_waiting() {
+                // It keeps its place, but waits for no room itself.
+                self.hold(None, block.slice(range), self.late_us, 0);
+            } else {
+                self.is_limited |= self.host.deliver(&self.peer, &header, payload(), self.late_us);
+            }
+            return Ok(());
+        }
         self.tally.add(header.kind(), LENGTH_BYTES + frame.len(), &self.peer.counters.received);
         if header.is_numbered() {
             if !self.has_started {
@@ -292,7 +305,7 @@ impl Reader {
             } else {
                 let late_us = self.late_us(&header);
                 if self.must_wait(&header) {
-                    self.hold(backdated, block.slice(range), late_us);
+                    self.hold(backdated, block.slice(range), late_us, self.host.rooms().opened_us());
                 } else {
                     self.is_limited |= self.host.deliver(&self.peer, &header, payload(), late_us);
                 }
@@ -324,6 +337,15 @@ impl Reader {
             _ => return Err(LinkError::Violation("a hello in the middle of a link".into())),
         }
         Ok(())
+    }
+
+    /// Volatile messages need no acknowledgement. But a numbered frame may wait behind them, and the peer then expects heartbeats.
+    fn count_volatile(&mut self, bytes: usize) {
+        count(&self.peer.counters.volatile_received, 1);
+        self.unacked += bytes;
+        if !self.signals.has_unacked.swap(true, Ordering::AcqRel) {
+            self.peer.wake.notify_one();
+        }
     }
 
     /// The next messages were emitted before this time on the peer's clock.
@@ -382,9 +404,8 @@ impl Reader {
         is_due
     }
 
-    fn hold(&mut self, backdated: Option<(Seq, u64)>, frame: Bytes, late_us: Option<u64>) {
-        let (rooms, clock) = (self.host.rooms(), self.host.clock());
-        let (arrived_us, opened_us) = (clock.now_us(), rooms.opened_us());
+    fn hold(&mut self, backdated: Option<(Seq, u64)>, frame: Bytes, late_us: Option<u64>, opened_us: u64) {
+        let arrived_us = self.host.clock().now_us();
         let seq = self.inbox.received;
         self.held.add(Numbered { seq, backdated, frame, arrived_us, opened_us, late_us });
         if self.held.is_full() {

@@ -1,5 +1,5 @@
-//! Receives volatile messages, gossip and surveys. They bypass the link's ordered stream: small volatile messages are datagrams, and all
-//! others use one stream per message. The sender drops volatile messages and gossip that cannot be sent immediately.
+//! Receives gossip, surveys, and the volatile messages of servers before 0.7.0. They bypass the link's ordered stream: small volatile
+//! messages are datagrams, and all others use one stream per message.
 
 use std::collections::VecDeque;
 

@@ -19,13 +19,14 @@ use tokio::time::{Instant, sleep_until};
 use super::batching::BatchTimer;
 use super::chunks::{CHUNK_BYTES, Chunks};
 use super::heartbeat::HeartbeatSchedule;
+use super::window::VolatileWindow;
 use super::{LinkHost, Shared, Signals};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::LinkError;
 use crate::peers::close::connection_error;
 use crate::peers::outbox::Gap;
-use crate::peers::peer::{Peer, Taken};
+use crate::peers::peer::{Peer, Taken, WriteLimits};
 use crate::quic::stream::OutStream;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{Frame, Header, Heartbeat, Kind, Resume, encode_header};
@@ -56,6 +57,7 @@ pub(super) struct Writer {
     small: Vec<u8>,
     chunks: Chunks,
     batch_timer: BatchTimer,
+    window: Arc<VolatileWindow>,
     /// As of the last heartbeat.
     replication_mode: ReplicationMode,
 }
@@ -72,6 +74,7 @@ impl Writer {
             small: Vec::new(),
             chunks: Chunks::default(),
             batch_timer: BatchTimer::new(),
+            window: Arc::default(),
             replication_mode: ReplicationMode::default(),
         }
     }
@@ -82,7 +85,7 @@ impl Writer {
         theirs: oneshot::Receiver<Resume>,
     ) -> Result<(), LinkError> {
         self.add(&Header::Resume(own))?;
-        self.write().await?;
+        self.write(0).await?;
         let Ok(theirs) = theirs.await else { return Err(LinkError::Lost("no resume".into())) };
         let first = self.peer.resume(&theirs);
         self.add(&Header::Start { first: first.0 })?;
@@ -111,10 +114,15 @@ impl Writer {
                 || is_response
                 || now >= next_heartbeat
                 || self.replication_mode != self.host.replication_mode();
-            let is_paused = self.peer.link().is_some_and(|link| link.is_paused());
-            let max_bytes = if is_paused { 0 } else { WRITE_BYTES };
-            let Taken { start, last_ms } =
-                self.peer.take(max_bytes, WRITE_MS, || self.host.clock().now_ms(), &mut frames);
+            let (is_paused, room) =
+                self.peer.link().map_or((false, 0), |link| (link.is_paused(), self.window.room(&link)));
+            let limits = WriteLimits {
+                bytes: if is_paused { 0 } else { WRITE_BYTES },
+                volatile_bytes: room,
+                ms: WRITE_MS,
+            };
+            let Taken { start, last_ms, volatile_bytes, is_blocked } =
+                self.peer.take(limits, || self.host.clock().now_ms(), &mut frames);
             let barrier_us = self.signals.barrier_us.swap(0, Ordering::AcqRel);
             if !frames.is_empty() || barrier_us > 0 {
                 // The peer must know of joins before it receives these frames, because it may respond with a message to a new room.
@@ -163,8 +171,14 @@ impl Writer {
             }
             if !self.out.is_empty() || !self.small.is_empty() {
                 self.peer.begin_batch(self.host.clock().now_ms());
-                self.write().await?;
+                self.write(volatile_bytes).await?;
                 self.fill_batch().await;
+            } else if is_blocked {
+                tokio::select! {
+                    () = self.peer.wake.notified() => {}
+                    () = self.window.opened.notified() => {}
+                    () = sleep_until(next_heartbeat) => {}
+                }
             } else if self.host.is_leaving() && !is_paused {
                 if self.peer.end_queue() {
                     return self.finish_stream().await;
@@ -225,7 +239,7 @@ impl Writer {
     /// Ends the stream, because this server is leaving and everything is sent. The last heartbeat acknowledges the peer's frames.
     async fn finish_stream(&mut self) -> Result<(), LinkError> {
         self.heartbeat(0)?;
-        self.write().await?;
+        self.write(0).await?;
         if self.send.finish().is_ok() {
             // Waits until the peer has received everything.
             let _ = self.send.stopped().await;
@@ -245,8 +259,11 @@ impl Writer {
         Ok(())
     }
 
-    async fn write(&mut self) -> Result<(), LinkError> {
+    async fn write(&mut self, volatile_bytes: usize) -> Result<(), LinkError> {
         self.out.extend(self.chunks.lend(std::mem::take(&mut self.small)));
+        if let Some(last) = self.out.last_mut().filter(|_| volatile_bytes > 0) {
+            self.window.charge(volatile_bytes, last);
+        }
         let written = {
             let mut writing = pin!(self.send.write_all_chunks(&mut self.out));
             let poll = poll_fn(|cx| {

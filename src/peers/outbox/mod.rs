@@ -10,12 +10,14 @@ mod loss;
 mod ranges;
 #[cfg(test)]
 mod tests;
+pub(super) mod volatile;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use self::loss::{is_for_all, is_message, is_recovered};
 use self::ranges::Ranges;
+use self::volatile::VolatileQueue;
 use crate::base::ids::Seq;
 use crate::quic::wire::{Frame, Kind, Resume};
 
@@ -35,6 +37,8 @@ const MAX_RANGES: usize = 1024;
 pub(crate) struct Outbox {
     pub(super) epoch: u64,
     frames: VecDeque<Queued>,
+    /// These have no numbers, and end with the link.
+    pub(super) volatile: VolatileQueue,
     /// The sequence number of the last queued frame.
     pub(super) last: Seq,
     /// The last frame that is a [message](loss).

@@ -14,6 +14,8 @@ pub(crate) struct PeerCounters {
     pub(crate) received: [Traffic; Kind::NAMES.len()],
     pub(crate) volatile_sent: AtomicU64,
     pub(crate) volatile_received: AtomicU64,
+    /// The volatile messages that were dropped under backpressure since the last look of the log.
+    pub(crate) unlogged_volatile: AtomicU64,
     pub(crate) duplicates: AtomicU64,
     /// How often messages from the peer were delivered out of order, because older ones did not arrive in time.
     pub(crate) unordered: AtomicU64,

@@ -3,6 +3,7 @@
 //! Queueing a frame never waits, with or without a link. Senders that accept backpressure wait in [`Peer::has_capacity`] first.
 
 pub(crate) mod counters;
+mod sending;
 mod state;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(crate) use self::counters::{PeerCounters, Tally, count};
+pub(crate) use self::sending::{Taken, WriteLimits};
 pub(crate) use self::state::LinkState;
 use crate::base::clock::offset::ClockOffset;
 use crate::base::domain::{AtomicReplicationMode, Domain, Place};
@@ -21,7 +23,7 @@ use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::connection::{DropCounter, Link};
 use crate::peers::inbox::Inbox;
 use crate::peers::liveness::{Evidence, Liveness};
-use crate::peers::outbox::{Gap, Next, Outbox};
+use crate::peers::outbox::{Gap, Outbox};
 use crate::peers::reorder::ReorderBuffer;
 use crate::quic::endpoint::MAX_FORWARDED;
 use crate::quic::trunk::Trunk;
@@ -121,14 +123,6 @@ impl RetiredState {
         }
         self.outbox.miss(messages, 0)
     }
-}
-
-/// The result of [`Peer::take`], apart from the frames.
-pub(crate) struct Taken {
-    /// Set if a gap follows the taken frames: the first sequence number after the gap, and the gap.
-    pub(crate) start: Option<(Seq, Gap)>,
-    /// The latest time at which one of the frames was queued. None if no frame was taken.
-    pub(crate) last_ms: Option<u64>,
 }
 
 /// A connection that this server has dialled to forward client requests.
@@ -270,7 +264,7 @@ impl Peer {
     /// Stops accepting frames, because this server is leaving. Returns false, and keeps accepting them, if a frame is still unsent.
     pub(crate) fn end_queue(&self) -> bool {
         let mut outbox = self.outbox.lock();
-        outbox.is_over = !outbox.has_unsent();
+        outbox.is_over = !outbox.has_unsent() && outbox.volatile.len() == 0;
         outbox.is_over
     }
 
@@ -284,45 +278,6 @@ impl Peer {
         let mut outbox = self.outbox.lock();
         outbox.begin_batch(now_ms);
         outbox.last
-    }
-
-    /// Takes about `max_bytes` of the next frames to send. They were queued within `max_ms` of the first one, and there is no gap between
-    /// them.
-    pub(crate) fn take(
-        &self,
-        max_bytes: usize,
-        max_ms: u64,
-        now_ms: impl FnOnce() -> u64,
-        frames: &mut Vec<Frame>,
-    ) -> Taken {
-        let (mut outbox, mut bytes, mut tally) = (self.outbox.lock(), 0, Tally::default());
-        outbox.end_batch(now_ms);
-        let (mut start, mut first_ms, mut last_ms, mut known) = (None, None, None, Seq(0));
-        while bytes < max_bytes && start.is_none() {
-            if outbox.sent >= known
-                && let Some((since_ms, last)) = outbox.unsent_since()
-            {
-                // Frames are not always in time order, because a broadcast for a late join keeps its original time.
-                if since_ms.abs_diff(*first_ms.get_or_insert(since_ms)) > max_ms {
-                    break;
-                }
-                last_ms = last_ms.max(Some(since_ms));
-                known = last;
-            }
-            match outbox.take() {
-                None => break,
-                Some(Next::Start(first, gap)) => start = Some((first, gap)),
-                Some(Next::Frame(frame)) => {
-                    bytes += frame.len();
-                    tally.add(frame.kind(), frame.len(), &self.counters.sent);
-                    if !frames.last_mut().is_some_and(|last| last.append(frame)) {
-                        frames.push(frame.clone());
-                    }
-                }
-            }
-        }
-        tally.flush(&self.counters.sent);
-        Taken { start, last_ms }
     }
 
     /// Ends the write batch, because the link may not take the next frames soon: see [`Outbox::end_batch`].
@@ -582,6 +537,8 @@ impl Peer {
         {
             let mut outbox = self.outbox.lock();
             outbox.link_ended(now_ms);
+            let unsent = std::mem::take(&mut outbox.volatile).len();
+            count(&self.counters.dropped[DropReason::NotWritable as usize], unsent as u64);
             if self.state() != LinkState::Gone {
                 self.state.store(LinkState::Down as u8, Ordering::Release);
             }

@@ -49,8 +49,8 @@ fn a_retired_peer_resumes_with_its_sequence_numbers_and_counters() {
     // The peer has forgotten this server, so the gap that it receives covers all six lost frames.
     assert_eq!(after.resume(&Resume { epoch: 9, received: None }), Seq(1));
     let mut frames = Vec::new();
-    let first = after.take(usize::MAX, u64::MAX, || 0, &mut frames);
+    let first = after.take(WriteLimits::NONE, || 0, &mut frames);
     assert_eq!(first.start, Some((Seq(7), Gap { numbers: 1..7, frames: 0, messages: 6 })));
-    let next = after.take(usize::MAX, u64::MAX, || 0, &mut frames);
+    let next = after.take(WriteLimits::NONE, || 0, &mut frames);
     assert_eq!((next.start, frames.len()), (None, 1));
 }

@@ -88,10 +88,13 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("CLIENT_SCRIPT", client::SCRIPT)?;
     module.add("CLIENT_CONTENT_TYPE", client::CONTENT_TYPE)?;
     module.add("REQUEST_SECONDS", bridge::REQUEST_TIME.as_secs_f64())?;
+    module.add("CLIENTS_SECONDS", roomcast::config::DrainConfig::default().clients_timeout.as_secs_f64())?;
     module.add("Error", module.py().get_type::<Error>())?;
     module.add_function(wrap_pyfunction!(listeners::listeners, module)?)?;
     #[cfg(unix)]
     module.add_function(wrap_pyfunction!(listeners::close_listener, module)?)?;
+    #[cfg(unix)]
+    module.add_function(wrap_pyfunction!(listeners::ignore_handshakes, module)?)?;
     module.add_function(wrap_pyfunction!(check_event, module)?)?;
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;

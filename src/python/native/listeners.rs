@@ -22,6 +22,15 @@ pub(crate) fn close_listener(py: Python<'_>, listener: i32) -> Vec<i32> {
     py.detach(|| roomcast::bridge::close_listener(listener))
 }
 
+/// Makes a TCP listener ignore new handshakes.
+#[cfg(unix)]
+#[pyfunction]
+pub(crate) fn ignore_handshakes(py: Python<'_>, listener: i32) {
+    #[expect(unsafe_code, reason = "the caller holds the open socket during the call")]
+    let listener = unsafe { std::os::fd::BorrowedFd::borrow_raw(listener) };
+    py.detach(|| roomcast::bridge::ignore_handshakes(listener));
+}
+
 fn descriptors() -> Vec<i32> {
     let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

@@ -217,6 +217,12 @@ impl Node {
         }
     }
 
+    fn report_slow_path(&self, reason: &str, remedy: &str) {
+        if let Ok(node) = self.node() {
+            bridge::report_slow_path(&node, reason, remedy);
+        }
+    }
+
     fn upload_warning(&self, bytes: usize) -> PyResult<Option<String>> {
         Ok(bridge::upload_warning(
             &self.node()?,

@@ -53,6 +53,8 @@ pub(crate) enum Extension {
     Trunk = 19,
     /// The server reads the goodbye of an idle server and the servers that a handover covers, and lists the rooms to which it has emitted.
     NarrowDoubts = 20,
+    /// Volatile broadcasts travel on the ordered stream, without sequence numbers.
+    OrderedVolatile = 21,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -108,6 +110,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::SessionFlush, b""),
         (Extension::Trunk, b""),
         (Extension::NarrowDoubts, b""),
+        (Extension::OrderedVolatile, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

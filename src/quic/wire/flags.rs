@@ -2,7 +2,7 @@
 
 /// Socket.IO's broadcast flag: the socket in the header is excluded. Without it, that socket is the only one selected.
 pub(crate) const BROADCAST: u8 = 0x02;
-/// The message is neither queued nor retransmitted.
+/// The message is dropped under backpressure, and is not retransmitted on a new link.
 pub(crate) const VOLATILE: u8 = 0x04;
 /// Room names that look like numbers mean only numeric rooms. Without this flag and [`TEXTS`], they mean both kinds.
 #[cfg(feature = "bridge")]

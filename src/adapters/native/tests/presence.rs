@@ -109,7 +109,7 @@ async fn lost_deltas_are_repaired_by_a_new_snapshot() {
     // The other server sends both changes, and the frames do not arrive.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let frames = &mut Vec::new();
-    wire.peers[1].take(usize::MAX, u64::MAX, || 0, frames);
+    wire.peers[1].take(crate::peers::peer::WriteLimits::NONE, || 0, frames);
     assert!(!frames.is_empty());
     a.rpc.fail_responses(&wire.peers[0], MissingReason::Lost);
     becomes(&mut list, &wire, &["eve"]).await;
@@ -339,7 +339,7 @@ async fn play(random: &mut Unstructured<'_>) -> arbtest::arbitrary::Result<()> {
             (10, _) => {
                 let sent = &wire.peers[side];
                 let first = sent.reached().next().0;
-                sent.take(usize::MAX, u64::MAX, || 0, &mut Vec::new());
+                sent.take(crate::peers::peer::WriteLimits::NONE, || 0, &mut Vec::new());
                 let numbers = first..sent.reached().next().0;
                 let frames = numbers.end - numbers.start;
                 let gap = Gap { numbers, frames, messages: frames };

@@ -178,7 +178,7 @@ mod tests {
     }
 
     fn acknowledge(replicas: &mut Replicas, peer: &Peer, seq: u64) {
-        peer.take(usize::MAX, u64::MAX, || 0, &mut Vec::new());
+        peer.take(crate::peers::peer::WriteLimits::NONE, || 0, &mut Vec::new());
         peer.ack(Seq(seq));
         replicas.settle(|_| true, Stamp::ZERO);
     }

@@ -11,7 +11,7 @@ import { clearTimeout, setTimeout } from "../timers";
 export const NO_PACKET = "the server is closing";
 /** How long a client may take to read its last messages and close its side, in milliseconds. `ws` has the same limit. */
 const CLOSE_MS = 30_000;
-/** How long a client may take to confirm its last messages, in milliseconds. `hang_up.rs` has the same limit, and the reason for it. */
+/** How long a client may take to confirm its last messages, in milliseconds. `hang_up.rs` has the reason. Unlike there, a shorter drain timeout does not lower it. */
 export const CONFIRM_MS = 5000;
 /** The close packet at the end of a payload, and the packet that only ends a poll. */
 const CLOSE = "\x1e1";

@@ -11,7 +11,7 @@ from .._errors import warn_once
 
 STEP_SECONDS = 0.02
 # The longest time over which the engine spreads the batches of clients in a shutdown.
-CLIENTS_SECONDS = 15
+CLIENTS_SECONDS = _native.CLIENTS_SECONDS
 
 
 def drain_seconds() -> float:

@@ -8,19 +8,18 @@ Each worker holds a shared lock on the socket while it accepts. The system relea
 the worker closes any descriptor of the socket, or dies.
 """
 
-import array
 import asyncio
 import contextlib
 import os
 import select
 import socket
-import struct
 import sys
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+from .. import _native
 from .accept_queue import close_port
 
 if sys.platform != "win32":
@@ -32,17 +31,6 @@ Verdict = Callable[[], bool | None]
 # If all processes get the signal at once, uvicorn's supervisor needs 0.5 s to react.
 VERDICT_SECONDS = 2
 POLL_SECONDS = 0.02
-# The engine's accept queue has the same pause and filter, but spares a socket that is shared.
-HANDSHAKE_SECONDS = 0.005
-# Classic BPF: drops a segment whose TCP flags have SYN without ACK.
-IGNORE_HANDSHAKES = [
-    (0x30, 0, 0, 13),
-    (0x54, 0, 0, 0x12),
-    (0x15, 0, 1, 0x02),
-    (0x06, 0, 0, 0),
-    (0x06, 0, 0, 0xFFFFFFFF),
-]
-SO_ATTACH_FILTER = 26
 SO_DETACH_FILTER = 27
 
 
@@ -97,13 +85,8 @@ def resign(listener: Any) -> bool:
 
 def ignore_handshakes(listener: socket.socket) -> None:
     """From its return on, the accept queue of a TCP socket does not grow."""
-    if listener.family == socket.AF_UNIX:
-        return
-    program = array.array("B", b"".join(struct.pack("HBBI", *it) for it in IGNORE_HANDSHAKES))
-    header = struct.pack("HP", len(IGNORE_HANDSHAKES), program.buffer_info()[0])
-    with contextlib.suppress(OSError):
-        listener.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, header)
-        time.sleep(HANDSHAKE_SECONDS)
+    if listener.family != socket.AF_UNIX and listener.fileno() >= 0:
+        _native.ignore_handshakes(listener.fileno())
 
 
 def has_queue(listener: socket.socket) -> bool:
