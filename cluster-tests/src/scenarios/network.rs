@@ -149,8 +149,11 @@ pub(super) async fn slow_way(cluster: &mut Cluster) {
     cluster.sleep(Duration::from_secs(1)).await;
     cluster.note(format!("from s{from} to s{to} passes 1 MB in a second"));
     cluster.simulation().limit(from, to, 1_000_000);
-    // Three cases: a volatile message that takes longer than any timeout; a burst of them; and one that waits behind a reliable message.
-    for (ordinary, volatile, bytes) in [(0, 1, 9 * MIB), (0, 12, MIB / 2), (1, 1, 8 * MIB)] {
+    // Three cases: a volatile message that takes longer than any timeout; a burst, whose rest is dropped once it delays the ordinary
+    // traffic; and one that stalls behind a reliable message, and is dropped.
+    for (ordinary, volatile, bytes, arrivals) in
+        [(0, 1, 9 * MIB, 1..=1), (0, 12, MIB / 2, 2..=8), (1, 1, 8 * MIB, 1..=1)]
+    {
         cluster.note(format!("{ordinary} ordinary and {volatile} volatile messages of {bytes} bytes"));
         let before = got.load(Ordering::Relaxed);
         let emit = cluster.on(from, async move |node| {
@@ -162,7 +165,7 @@ pub(super) async fn slow_way(cluster: &mut Cluster) {
             }
         });
         emit.await;
-        let arrives = bytes * (ordinary + volatile);
+        let settled = cluster.now() + Duration::from_secs(8);
         let arrived = |cluster: &mut Cluster| {
             for server in cluster.running() {
                 let members = cluster.members(server);
@@ -170,9 +173,13 @@ pub(super) async fn slow_way(cluster: &mut Cluster) {
                 assert!(other.is_none(), "s{server} lists {other:?}");
             }
             let got = got.load(Ordering::Relaxed) - before;
-            if got == arrives { Ok(()) } else { Err(format!("{got} bytes arrived")) }
+            if cluster.now() >= settled && arrivals.contains(&(got / bytes)) {
+                Ok(())
+            } else {
+                Err(format!("{got} bytes arrived"))
+            }
         };
-        cluster.eventually(Duration::from_secs(20 + 10 * ordinary as u64), arrived).await;
+        cluster.eventually(Duration::from_secs(20), arrived).await;
         assert_no_link_down(cluster);
     }
     pause(cluster, 1_000..3_000).await;

@@ -89,7 +89,6 @@ fn simulate(games: &[Game], check: impl Fn(Game, &[usize], Duration) + Sync) {
             cluster.converged().await;
             for game in games {
                 let (counts, delay) = play(cluster, *game).await;
-                eprintln!("{game:?} {delay:?} {counts:?}");
                 check(*game, &counts, delay);
             }
         });
