@@ -25,10 +25,10 @@ use tokio::time::Instant;
 
 use super::acks::AckStream;
 use super::backlog::SocketBacklogs;
-use super::departures::MARK;
 use super::members::RoomMembers;
 use super::replay::room_names;
 use super::selection::is_listed;
+use super::workarounds::departures::MARK;
 use super::{InitRes, RoomcastAdapter, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
 use crate::base::ids::NamespaceId;

@@ -11,7 +11,7 @@ use socketioxide_core::packet::Packet;
 
 use super::RoomcastAdapter;
 use super::connection::Connection;
-use super::overflow::{Recipient, payload_bytes};
+use super::workarounds::overflow::{Recipient, payload_bytes};
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::backlog::{Backlog, Lease};
 
@@ -32,7 +32,7 @@ struct Table {
 
 /// The recipients of a message, by how they get it.
 #[derive(Default)]
-struct Plan {
+pub(super) struct Plan {
     /// These do not get it from socketioxide's broadcast.
     excepted: Vec<Sid>,
     /// These were charged with the lease.
@@ -59,6 +59,11 @@ impl SocketBacklogs {
 
     pub(super) fn get(&self, sid: Sid) -> Option<Arc<Recipient>> {
         self.0.read().recipients.get(&sid).cloned()
+    }
+
+    /// `read` runs under the table's lock, so it must not probe a socket.
+    pub(super) fn with_recipients(&self, read: impl FnOnce(&HashMap<Sid, Arc<Recipient>>)) {
+        read(&self.0.read().recipients);
     }
 
     /// Whether the sockets have the recommended buffer size, and an overflow behind it.
@@ -93,7 +98,7 @@ impl SocketBacklogs {
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Queues a packet for the selected local sockets, and enforces the limit on the total backlog. For a socket whose buffer is full, it
-    /// waits in the [overflow](super::overflow).
+    /// waits in the [overflow](super::workarounds::overflow).
     pub(super) fn enqueue(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         if opts.has_flag(BroadcastFlags::Volatile) {
             self.enqueue_volatile(packet, opts);
@@ -177,6 +182,14 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         queued.or_else(|mut errors| errors.pop().map_or(Ok(()), Err))
     }
 
+    /// Charges sockets for a message that the caller queues, and then [settles](Self::settle).
+    pub(super) fn charge(&self, sids: impl Iterator<Item = Sid>, bytes: usize) -> Plan {
+        let mut plan = Plan { lease: self.ctr.engine.backlogs.lease(bytes), ..Plan::default() };
+        let table = self.backlogs.0.read();
+        sids.filter_map(|sid| table.recipients.get(&sid)).for_each(|recipient| plan.charge(recipient, bytes));
+        plan
+    }
+
     fn plan(&self, packet: &Packet, opts: &BroadcastOptions, may_overflow: bool) -> Plan {
         let table = self.backlogs.0.read();
         let is_needed = table.has_backlogs || !table.kicked.is_empty();
@@ -211,7 +224,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// socketioxide does not report which socket's buffer was full, so after a failure this probes each recipient.
-    fn settle(&self, Plan { charged, lease, .. }: Plan, may_have_failed: bool) {
+    pub(super) fn settle(&self, Plan { charged, lease, .. }: Plan, may_have_failed: bool) {
         let Some(lease) = lease else { return };
         for recipient in charged.iter().filter(|it| may_have_failed && !it.has_slots(1)) {
             recipient.backlog.iter().for_each(|backlog| backlog.refund(&lease));

@@ -38,7 +38,7 @@ pub(super) struct RoomMembers {
     /// The newest socket with each id, and whether it has ever been connected. The flag distinguishes a disconnecting socket from one
     /// that is still in a middleware. A client that reconnects to a namespace gets its old id.
     pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
-    /// The sockets that have got a [mark](super::departures).
+    /// The sockets that have got a [mark](super::workarounds::departures).
     pub(super) marked: HashSet<Sid>,
     /// The sockets whose disconnect handlers are running, by address.
     pub(super) removals: HashMap<usize, Removal>,

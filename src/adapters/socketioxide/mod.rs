@@ -13,7 +13,7 @@
 //! wait for other servers. A request completes when every server has responded, has left or does not have the namespace. Servers whose
 //! responses are missing are logged.
 //!
-//! Use the `any_server` layer and accept connections with `roomcast::connections`, also with sticky sessions. Then an upgrade to a
+//! Serve the app with `roomcast::serve`, also with sticky sessions. Then an upgrade to a
 //! WebSocket loses nothing, the connection of a client that has stopped reading is closed, and broadcasts for a slow client wait, up to
 //! [`Config::client_memory_bytes`](crate::Config::client_memory_bytes) for all clients. This needs a connect handler or middleware that takes
 //! this module's `SocketRef`.
@@ -38,22 +38,19 @@ mod adapter;
 mod aliases;
 mod backlog;
 mod connection;
-mod departures;
-mod disconnect;
-mod drops;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod in_order;
 mod members;
-mod overflow;
 mod replay;
 mod selection;
 mod send;
 mod serve;
+mod shared;
 mod socket;
 #[cfg(test)]
 mod tests;
-mod unguarded;
+mod workarounds;
 
 use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;

@@ -11,8 +11,9 @@ use socketioxide_core::parser::Parse;
 use socketioxide_core::{Sid, Value};
 
 use super::RoomcastAdapter;
-use super::overflow::{Recipient, payload_bytes};
-use super::unguarded::{Decision, Unguarded};
+use super::shared::Selected;
+use super::workarounds::overflow::{Recipient, payload_bytes};
+use super::workarounds::unguarded::{Decision, Unguarded};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::tasks;
 use crate::engine::replay::offset::{Encoded, Offset};
@@ -26,7 +27,7 @@ use crate::rooms::late_join::JOIN_GRACE_US;
 /// The maximum number of offsets per socket in [`Sessions::early`].
 const MAX_EARLY: usize = 64;
 /// Excepting a socket from a broadcast costs about as much as this many individual deliveries.
-const EXCEPT_COST: usize = 3;
+pub(super) const EXCEPT_COST: usize = 3;
 
 /// The replay sessions of a namespace.
 #[derive(Default)]
@@ -36,7 +37,7 @@ pub(super) struct Sessions {
     /// The number of [`Version::Legacy`] sessions, including any that have ended since the last cleanup.
     legacy: usize,
     /// Whether a middleware shows this adapter each handshake before the socket can get a broadcast.
-    has_middleware: bool,
+    pub(super) has_middleware: bool,
     /// Without such a middleware: the offsets of the broadcasts that a socket received before its connect handler ran. Its replay skips
     /// them.
     early: HashMap<Sid, Vec<Offset>>,
@@ -222,8 +223,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Delivers a logged message. Sockets with replay get it individually, because socketioxide's broadcast does not report whose buffer
-    /// was full, and evaluates the selection again. The other members of a room share one broadcast.
+    /// Delivers a logged message. A large majority of the sockets shares one broadcast, [with replay](super::shared) or without. The
+    /// others get the message individually.
     fn deliver_through(
         &self,
         gate: &mut Gate<'_>,
@@ -234,7 +235,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let newer = late_us.map(|late_us| self.newer(&opts.rooms, late_us, late_us + JOIN_GRACE_US));
         let newer: HashSet<Sid> = newer.into_iter().flatten().collect();
         let selected = self.local.sockets(opts.clone());
-        let sessions: Vec<Option<SessionId>> = {
+        let selected: Vec<Selected> = {
             let members = &mut *self.members.lock();
             let is_watched = opts.rooms.is_empty() && !members.sessions.has_middleware;
             let session = |sid: &Sid| {
@@ -243,14 +244,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                     let early = members.sessions.early.entry(*sid).or_default();
                     early.extend((early.len() < MAX_EARLY).then(|| gate.offset()));
                 }
-                id
+                (*sid, id)
             };
             selected.iter().map(session).collect()
         };
-        let individuals = sessions.iter().flatten().count() + newer.len();
-        let is_shared = !opts.rooms.is_empty() && individuals * (1 + EXCEPT_COST) <= selected.len();
+        let others = newer.is_empty().then(|| self.deliver_shared(gate, &opts, &selected)).flatten();
+        let individuals = selected.iter().filter(|(_, session)| session.is_some()).count() + newer.len();
+        let is_shared =
+            others.is_none() && !opts.rooms.is_empty() && individuals * (1 + EXCEPT_COST) <= selected.len();
         let (mut errors, mut excepted) = (Vec::new(), Vec::new());
-        for (sid, session) in selected.into_iter().zip(sessions) {
+        for (sid, session) in others.unwrap_or(selected) {
             let has_joined = !newer.contains(&sid);
             if is_shared {
                 if session.is_none() && has_joined {

@@ -27,10 +27,10 @@ use tokio::time::{Instant, sleep};
 
 use super::adapter::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
-use super::departures::Tombstone;
 use super::replay::room_names;
 use super::selection::is_listed;
-use super::unguarded::Unguarded;
+use super::workarounds::departures::Tombstone;
+use super::workarounds::unguarded::Unguarded;
 use crate::adapters::native::EmitError;
 use crate::base::tasks;
 use crate::engine::DataError;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::adapter::everyone;
 use super::super::connection::Connection;
-use super::super::departures::HANDLER_TIME;
+use super::super::workarounds::departures::HANDLER_TIME;
 use super::super::{Adapter, SocketRef};
 use super::server::{Client, Server};
 use crate::adapters::native::Namespace;

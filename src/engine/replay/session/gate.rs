@@ -5,6 +5,7 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::catch_up::form;
+use super::protocol::Version;
 use crate::engine::replay::log::Entry;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::{Admission, Incomplete, SessionId, State};
@@ -16,7 +17,7 @@ pub(crate) struct Gate<'a> {
     /// Whether a backfill has already fetched the message. Then clients with replay have received it.
     pub(super) is_repeat: bool,
     pub(super) is_late: bool,
-    /// The message for each [`Version`](super::protocol::Version).
+    /// The message for each [`Version`].
     forms: [Option<Value>; 2],
 }
 
@@ -43,9 +44,37 @@ impl Gate<'_> {
         if let Some(event) = event
             && !session.send_live(event.clone())
         {
-            self.state.with_session(id, |session, cx| session.hold(message.offset, cx));
+            self.hold(id);
         }
         admission
+    }
+
+    /// The event for the clients that [may share](Self::may_share) it. `None` if each client needs its own decision.
+    pub(crate) fn shared_form(&mut self) -> Option<Value> {
+        if self.is_repeat {
+            return None;
+        }
+        self.forms[0] = form(&self.entry.message, Version::Current);
+        self.forms[0].clone()
+    }
+
+    /// Whether [`deliver`](Self::deliver) would only send that event to a client that has joined. The adapter may then send it itself.
+    pub(crate) fn may_share(&mut self, id: SessionId) -> bool {
+        self.state.sessions.get_mut(id).is_some_and(|session| {
+            session.version == Version::Current
+                && session.connected_ms.is_some()
+                && session.control.is_empty()
+                && matches!(
+                    session.admit(&self.entry.message, self.is_late),
+                    Admission::Always | Admission::IfJoined
+                )
+        })
+    }
+
+    /// A client's buffer may have been full. It gets this message and the next ones from the log.
+    pub(crate) fn hold(&mut self, id: SessionId) {
+        let offset = self.offset();
+        self.state.with_session(id, |session, cx| session.hold(offset, cx));
     }
 
     /// The ids of the clients with replay that are in the message's rooms, or are joining them.

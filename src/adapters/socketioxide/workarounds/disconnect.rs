@@ -12,8 +12,8 @@ use socketioxide_core::parser::Parse;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::RoomcastAdapter;
-use super::adapter::everyone;
+use crate::adapters::socketioxide::RoomcastAdapter;
+use crate::adapters::socketioxide::adapter::everyone;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::engine::{Adapter, AdapterHandle};
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Disconnects the selected local sockets. From now on, they get no broadcast and are in no list.
-    pub(super) fn disconnect_selected(&self, opts: BroadcastOptions) {
+    pub(in crate::adapters::socketioxide) fn disconnect_selected(&self, opts: BroadcastOptions) {
         // socketioxide runs disconnect handlers as tasks.
         let runtime = self.runtime();
         let _entered = runtime.as_ref().map(Handle::enter);
@@ -35,7 +35,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// The DISCONNECT packet follows the messages that wait for the socket.
-    pub(super) fn kick(&self, sid: Sid) {
+    pub(in crate::adapters::socketioxide) fn kick(&self, sid: Sid) {
         self.backlogs.get(sid).inspect(|recipient| recipient.close());
         if (self.has_overflow(sid) || !self.try_disconnect(sid)) && self.backlogs.set_kicked(sid, true) {
             self.members.lock().retain_rooms(sid, |_| false);
@@ -43,7 +43,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    pub(super) fn has_overflow(&self, sid: Sid) -> bool {
+    pub(in crate::adapters::socketioxide) fn has_overflow(&self, sid: Sid) -> bool {
         self.backlogs.get(sid).is_some_and(|recipient| recipient.has_overflow())
     }
 
@@ -85,7 +85,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// The adapters that this one replaces in its Socket.IO server.
-    pub(super) fn predecessors(&self) -> Vec<Arc<Self>> {
+    pub(in crate::adapters::socketioxide) fn predecessors(&self) -> Vec<Arc<Self>> {
         let others = self.members.lock().handle.as_ref().map(AdapterHandle::others).unwrap_or_default();
         let same_server = |other: &Arc<dyn Adapter>| {
             let other: &Self = (&**other as &dyn Any).downcast_ref()?;
@@ -99,7 +99,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ///
     /// socketioxide 0.18.9 creates a dynamic namespace once for each client that enters it at the same moment, and passes events only to the
     /// last one. It has no way to move a client or to close its session. But clients take an invalid packet for a broken connection.
-    pub(super) fn retire(&self) {
+    pub(in crate::adapters::socketioxide) fn retire(&self) {
         self.close_now();
         let (Some(runtime), Ok(invalid)) = (self.runtime(), self.local.parser().encode_default(&false))
         else {

@@ -15,8 +15,8 @@ use socketioxide_core::{Sid, Value};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::RoomcastAdapter;
-use super::connection::Connection;
+use crate::adapters::socketioxide::RoomcastAdapter;
+use crate::adapters::socketioxide::connection::Connection;
 use crate::base::tasks;
 use crate::engine::backlog::{Backlog, Lease};
 
@@ -31,11 +31,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// A socket as the recipient of messages.
-pub(super) struct Recipient {
-    pub(super) sid: Sid,
-    pub(super) socket: Weak<dyn Connection>,
+pub(in crate::adapters::socketioxide) struct Recipient {
+    pub(in crate::adapters::socketioxide) sid: Sid,
+    pub(in crate::adapters::socketioxide) socket: Weak<dyn Connection>,
     /// `None` without the `any_server` layer.
-    pub(super) backlog: Option<Arc<Backlog>>,
+    pub(in crate::adapters::socketioxide) backlog: Option<Arc<Backlog>>,
     /// socketioxide's `max_buffer_size`.
     buffer: usize,
     /// A task moves these into the buffer.
@@ -43,12 +43,14 @@ pub(super) struct Recipient {
     has_overflow: AtomicBool,
     /// Set when the server has disconnected the socket.
     is_closed: AtomicBool,
+    /// Set when packets that bypass the adapter have filled the buffer.
+    is_underestimated: AtomicBool,
     /// When its disconnect handler was called.
-    pub(super) left_at: OnceLock<Instant>,
+    pub(in crate::adapters::socketioxide) left_at: OnceLock<Instant>,
 }
 
 impl Recipient {
-    pub(super) fn new(
+    pub(in crate::adapters::socketioxide) fn new(
         sid: Sid,
         backlog: Option<Arc<Backlog>>,
         socket: Weak<dyn Connection>,
@@ -57,51 +59,62 @@ impl Recipient {
         if let Some(backlog) = &backlog {
             backlog.fill.set_capacity(buffer);
         }
-        let (overflow, has_overflow, is_closed, left_at) = Default::default();
-        Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed, left_at }
+        let (overflow, has_overflow, is_closed, is_underestimated, left_at) = Default::default();
+        Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed, is_underestimated, left_at }
     }
 
-    pub(super) fn has_overflow(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn has_overflow(&self) -> bool {
         self.has_overflow.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
     /// Drops the messages in the overflow, and returns their number.
-    pub(super) fn discard_overflow(&self) -> usize {
+    pub(in crate::adapters::socketioxide) fn discard_overflow(&self) -> usize {
         std::mem::take(&mut *self.overflow.lock()).len()
     }
 
     /// The socket gets no messages beyond those that wait for it.
-    pub(super) fn close(&self) {
+    pub(in crate::adapters::socketioxide) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
 
     /// Takes no lock, so broadcasts ask this before they probe.
-    pub(super) fn may_be_full(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn may_be_full(&self) -> bool {
         self.has_overflow() || self.backlog.as_ref().is_none_or(|backlog| backlog.fill.may_be_full())
     }
 
     /// Whether a message can be queued in order, and without the reserve.
-    pub(super) fn has_room(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn has_room(&self) -> bool {
         !self.may_be_full() || (!self.has_overflow() && self.has_slots(1 + self.reserve()))
     }
 
+    /// Whether the socket almost certainly has room for a kept message of this size. It does not probe the socket.
+    pub(in crate::adapters::socketioxide) fn may_share(&self, bytes: usize) -> bool {
+        !(self.is_closed() || self.may_be_full() || self.is_underestimated.load(Ordering::Relaxed))
+            && self.backlog.as_ref().is_some_and(|backlog| !backlog.counts(bytes) || backlog.has_capacity())
+    }
+
+    /// After a shared message has found a full buffer: if it was this one, the socket shares no further messages.
+    pub(in crate::adapters::socketioxide) fn check_estimate(&self) {
+        self.is_underestimated.fetch_or(!self.has_slots(1 + self.reserve()), Ordering::Relaxed);
+    }
+
     /// Whether a live message goes to the buffer. Nothing would limit the overflow of an unobserved session.
-    pub(super) fn takes_broadcast(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn takes_broadcast(&self) -> bool {
         (!self.has_overflow() && !self.is_observed()) || self.has_room()
     }
 
     /// Whether a message that can wait in the log or the overflow may be queued now, as far as bytes are concerned.
-    pub(super) fn is_within_window(&self) -> bool {
+    pub(in crate::adapters::socketioxide) fn is_within_window(&self) -> bool {
         self.backlog
             .as_ref()
             .is_none_or(|backlog| backlog.fill.is_within_window() || !backlog.may_be_observed())
     }
 
-    pub(super) fn has_slots(&self, slots: usize) -> bool {
+    pub(in crate::adapters::socketioxide) fn has_slots(&self, slots: usize) -> bool {
         self.socket.upgrade().is_none_or(|socket| socket.has_slots(slots))
     }
 
@@ -126,7 +139,12 @@ enum Refill {
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Appends a packet to the overflow of a socket. Returns false if it is dropped.
-    pub(super) fn overflow(&self, recipient: &Arc<Recipient>, packet: &Packet, lease: &Arc<Lease>) -> bool {
+    pub(in crate::adapters::socketioxide) fn overflow(
+        &self,
+        recipient: &Arc<Recipient>,
+        packet: &Packet,
+        lease: &Arc<Lease>,
+    ) -> bool {
         let (Some(backlog), Some(runtime)) = (&recipient.backlog, self.runtime()) else { return false };
         let mut overflow = recipient.overflow.lock();
         if backlog.is_evicted() {
@@ -194,7 +212,7 @@ async fn keep_refilling<E: SocketEmitter>(adapter: Weak<RoomcastAdapter<E>>, rec
     }
 }
 
-pub(super) fn payload_bytes(packet: &Packet) -> Option<usize> {
+pub(in crate::adapters::socketioxide) fn payload_bytes(packet: &Packet) -> Option<usize> {
     let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
         return None;
     };

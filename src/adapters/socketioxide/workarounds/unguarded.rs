@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connection::Connection;
+use crate::adapters::socketioxide::connection::Connection;
 
 /// Clients with a round trip of 300 ms upgrade within this time.
 const UPGRADE_TIME: Duration = Duration::from_secs(3);
 /// The pauses between two looks at the transport grow with the age of the session.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) struct Unguarded {
+pub(in crate::adapters::socketioxide) struct Unguarded {
     socket: Weak<dyn Connection>,
     /// Half of `max_payload`, which leaves room for Base64 and for other packets.
     safe_bytes: usize,
@@ -26,7 +26,7 @@ pub(super) struct Unguarded {
 }
 
 /// What to do with a message.
-pub(super) enum Decision {
+pub(in crate::adapters::socketioxide) enum Decision {
     Send,
     Wait,
     /// Send it, and tell the client if [`Unguarded::upgraded`] returns true.
@@ -34,12 +34,12 @@ pub(super) enum Decision {
 }
 
 impl Unguarded {
-    pub(super) fn new(socket: Weak<dyn Connection>, max_payload: usize) -> Self {
+    pub(in crate::adapters::socketioxide) fn new(socket: Weak<dyn Connection>, max_payload: usize) -> Self {
         let (sent_bytes, is_watched) = Default::default();
         Self { socket, safe_bytes: max_payload / 2, began: Instant::now(), sent_bytes, is_watched }
     }
 
-    pub(super) fn decide(&self, bytes: usize) -> Decision {
+    pub(in crate::adapters::socketioxide) fn decide(&self, bytes: usize) -> Decision {
         if self.is_watched.load(Ordering::Relaxed) || !self.socket.upgrade().is_some_and(|it| it.is_polling())
         {
             return Decision::Send;
@@ -56,7 +56,7 @@ impl Unguarded {
     }
 
     /// Resolves to true at the upgrade, and to false when the socket is dropped.
-    pub(super) fn upgraded(&self) -> impl Future<Output = bool> + use<> {
+    pub(in crate::adapters::socketioxide) fn upgraded(&self) -> impl Future<Output = bool> + use<> {
         let (socket, began) = (Weak::clone(&self.socket), Instant::now());
         async move {
             loop {

@@ -11,8 +11,8 @@ use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
 use tokio::time::sleep;
 
-use super::RoomcastAdapter;
-use super::connection::Connection;
+use crate::adapters::socketioxide::RoomcastAdapter;
+use crate::adapters::socketioxide::connection::Connection;
 use crate::base::tasks;
 
 /// How often the sockets with full buffers are checked.
@@ -21,7 +21,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(100);
 impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Records that some of the selected sockets did not receive a message. socketioxide does not report which ones, so the drops are
     /// attributed to sockets with full buffers. A disconnected socket misses nothing, so other errors do not count.
-    pub(super) fn dropped(&self, opts: BroadcastOptions, errors: &[SocketError]) {
+    pub(in crate::adapters::socketioxide) fn dropped(&self, opts: BroadcastOptions, errors: &[SocketError]) {
         let drops = errors.iter().filter(|error| matches!(error, SocketError::InternalChannelFull)).count();
         if drops == 0 {
             return;

@@ -1,0 +1,77 @@
+//! Encodes a kept message once for all replay clients that are up to date.
+//!
+//! Only socketioxide's broadcast can share a packet. It evaluates the selection again, so joins wait meanwhile, and it does not report whose
+//! buffer was full, so only clients with short queues take part.
+
+use socketioxide_core::Sid;
+use socketioxide_core::adapter::errors::SocketError;
+use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
+use socketioxide_core::packet::Packet;
+
+use super::RoomcastAdapter;
+use super::replay::EXCEPT_COST;
+use super::workarounds::overflow::payload_bytes;
+use crate::engine::replay::{Gate, SessionId};
+
+/// For fewer clients, the checks cost more than the encoding.
+const MIN_CLIENTS: usize = 4;
+
+/// A selected socket, and its replay session.
+pub(super) type Selected = (Sid, Option<SessionId>);
+
+impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// Sends a live message to most of the selected sockets, and returns the others. Returns `None` if it has sent nothing.
+    pub(super) fn deliver_shared(
+        &self,
+        gate: &mut Gate<'_>,
+        opts: &BroadcastOptions,
+        selected: &[Selected],
+    ) -> Option<Vec<Selected>> {
+        let pays =
+            |others: usize| selected.len() >= MIN_CLIENTS && others * (1 + EXCEPT_COST) <= selected.len();
+        if !pays(selected.iter().filter(|(_, session)| session.is_none()).count()) {
+            return None;
+        }
+        let packet = Packet::event(self.local.path().clone(), gate.shared_form()?);
+        let bytes = payload_bytes(&packet)?;
+        let (mut ready, mut others) = (Vec::with_capacity(selected.len()), Vec::new());
+        self.backlogs.with_recipients(|recipients| {
+            for &(sid, session) in selected {
+                match session.zip(recipients.get(&sid)) {
+                    Some((id, it)) if it.may_share(bytes) && gate.may_share(id) => ready.push((sid, id)),
+                    _ => others.push((sid, session)),
+                }
+            }
+        });
+        if !pays(others.len()) {
+            return None;
+        }
+        let sids = || ready.iter().map(|(sid, _)| *sid);
+        let excepted: Vec<_> = others.iter().map(|(sid, _)| *sid).collect();
+        let (plan, queued) = self.with_except(opts.clone(), &excepted, |opts| {
+            let members = self.members.lock();
+            // A socket enters its namespace without this lock, but not without a mark from its middleware.
+            if opts.rooms.is_empty() && !(members.sessions.has_middleware && members.marked.is_empty()) {
+                if !members.marked.is_empty() {
+                    self.reconcile_soon();
+                }
+                return None;
+            }
+            let is_unchanged = self.local.sockets(opts.clone()).into_iter().eq(sids());
+            is_unchanged.then(|| (self.charge(sids(), bytes), self.local.broadcast(packet, opts)))
+        })?;
+        self.settle(plan, queued.is_err());
+        if queued
+            .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
+        {
+            // All get the message from the log, and clients drop a duplicate.
+            for (sid, id) in ready {
+                gate.hold(id);
+                if let Some(recipient) = self.backlogs.get(sid) {
+                    recipient.check_estimate();
+                }
+            }
+        }
+        Some(others)
+    }
+}
