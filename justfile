@@ -36,9 +36,10 @@ alias client := install
 frameworks:
     cluster-tests/scripts/prepare.sh packages cluster-tests/frameworks
 
-# Checks that the libraries compile with the newest crates that `Cargo.toml` allows, as new projects would resolve them.
+# Checks that the libraries compile with the newest crates that `Cargo.toml` allows, as new projects would resolve them. Then runs
+# the tests that depend on the internals of socketioxide.
 newest-crates:
-    mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features
+    mkdir -p target/newest-crates && cp Cargo.toml Cargo.lock target/newest-crates && ln -sfn "$PWD"/src "$PWD"/examples "$PWD"/cluster-tests target/newest-crates && cd target/newest-crates && cargo update && cargo check --workspace --lib --all-features && cargo test -p roomcast-testing --test real_time -- last_hop:: upstream:: serve::
 
 # Runs Prettier and ESLint on new JavaScript and TypeScript, and type-checks the npm package and new dashboard scripts; needs the recipe `install`.
 lint:

@@ -9,17 +9,14 @@
 use std::convert::Infallible;
 use std::error::Error;
 
-use axum::serve::ListenerExt;
-use roomcast::connections::Connections;
+use roomcast::Node;
 use roomcast::socketioxide::{RoomcastAdapterCtr, SocketRef, in_order};
-use roomcast::{Node, any_server};
 use socketioxide::extract::Data;
 use socketioxide::handler::ConnectHandler;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().log_internal_errors(false).init(); // keep running if the log's disk is full
-    roomcast::raise_file_limit(); // each client needs a file descriptor
     let node = Node::from_env()?.start().await?;
     let (layer, io) = RoomcastAdapterCtr::new(&node).keep_missed().into_builder().build_layer();
     // Middleware runs before the connection is confirmed, so the handlers see the client's first event.
@@ -40,27 +37,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&addr).await;
     let listener = listener.map_err(|error| format!("cannot listen on {addr}: {error}"))?;
     println!("{} serves clients on http://{}", node.id(), listener.local_addr()?);
-    let listener = listener.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default()); // no delay for small messages
-    let connections = Connections::of(&node);
-    let listener = connections.listener(listener); // disconnects clients that stop reading
-    let app = axum::Router::new().layer(layer).layer(any_server(&node)); // needs no sticky sessions
-    tokio::spawn(async { axum::serve(listener, app).await });
-    signalled().await?;
-    node.leave(); // stop reporting ready
-    connections.stop_accepting();
-    connections.close_in_slices(&node).await; // clients reconnect to other servers
-    node.drain().await; // flush the messages queued for other servers
-    Ok(())
-}
-
-/// Waits for Ctrl-C, or for SIGTERM from a supervisor.
-async fn signalled() -> std::io::Result<()> {
-    #[cfg(unix)]
-    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    #[cfg(not(unix))]
-    let mut terminate = tokio::signal::windows::ctrl_break()?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        result = tokio::signal::ctrl_c() => result,
-    }
+    // Needs no sticky sessions, and shuts down gracefully at SIGTERM or Ctrl-C.
+    Ok(roomcast::serve(&node, listener, axum::Router::new().layer(layer)).await?)
 }

@@ -30,12 +30,14 @@
 //!     Ok::<_, std::convert::Infallible>(())
 //! };
 //! io.ns("/", (async || {}).with(prepare)).await?;
-//! # let _ = layer;
+//! let listener = tokio::net::TcpListener::bind("0.0.0.0:3000").await?;
+//! // Needs no sticky sessions, and shuts down gracefully at SIGTERM or Ctrl-C.
+//! roomcast::serve(&node, listener, axum::Router::new().layer(layer)).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! [`connections`] closes the connections of stalled clients, [`status`] serves a dashboard and metrics, and [`client`] has the browser
+//! [`serve`] runs the HTTP server, [`status`] serves a dashboard and metrics, and [`client`] has the browser
 //! client for replay and presence.
 //!
 //! # With another server
@@ -152,6 +154,8 @@ pub use node::config::Config;
 pub use node::connections;
 pub use node::error::{DropReason, IdError, LinkError, StartError};
 pub use node::files::raise_file_limit;
+#[cfg(feature = "status")]
+pub use node::serve::{Serve, serve};
 pub use node::{ClientSlices, Node, NodeBuilder};
 pub use quic::tls::{ClusterSecret, PemFiles, SecretError};
 #[cfg(feature = "events")]

@@ -27,9 +27,7 @@ cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" spl
 # All languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
 url=file://$PWD
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
-server=$(block docs/test-a-split.md 'pub async fn serve')
-change=$(block docs/test-a-split.md 'RoomcastAdapter')
-server=${server/"$(sed '/^+/d; s/^.//' <<<"$change")"/"$(sed '/^-/d; s/^.//' <<<"$change")"}
+server=$(block docs/test-a-split.md 'pub async fn run')
 test=$(block docs/test-a-split.md '#[tokio::test]')
 install=$(block README.md allow-git | sed "s#<URL of this repository>#$url#")
 pip_install=$(block README.md subdirectory= | sed "s#<URL of this repository>#$url#")

@@ -1,15 +1,15 @@
 //! Test clusters with fault injection: partitions, delays, packet loss, stalls and crashes.
 //!
-//! [`Cluster::start`] runs several instances of your server in the test process, and needs neither root nor containers. When a test fails,
+//! [`Cluster::serve`] runs several instances of your server in the test process, and needs neither root nor containers. When a test fails,
 //! it prints a trace of the injected faults and of each server's events.
 //!
 //! ```no_run
-//! # async fn my_server(_: roomcast::Node) -> std::net::SocketAddr { unimplemented!() }
+//! # async fn my_server(_: roomcast::Node, _: tokio::net::TcpListener) -> std::io::Result<()> { unimplemented!() }
 //! use roomcast_testing::Cluster;
 //!
 //! # #[tokio::main]
 //! # async fn main() {
-//! let mut cluster = Cluster::start(3, my_server).await;
+//! let mut cluster = Cluster::serve(3, my_server).await;
 //! let (ann, bob) = (cluster.client(0).await, cluster.client(2).await);
 //! cluster.partition([0], [1, 2]).await;
 //! ann.emit("say", "are you there?").await;
@@ -19,6 +19,7 @@
 //! ```
 //!
 //! [`Cluster`] controls the servers, a [`Rule`] describes the network faults between two of them, and a [`Client`] is a Socket.IO client.
+//! A [`Browser`] also starts with long-polling, reconnects and gets replays.
 //! Everything else exists for roomcast's own tests and may change: scenarios that run in a simulation or against any program, and a checker
 //! that verifies the delivery guarantees against their history.
 
@@ -56,4 +57,4 @@ pub use cluster::Setup;
 #[doc(inline)]
 pub use network::Rule;
 #[doc(inline)]
-pub use socketio::{Ack, Args, Client};
+pub use socketio::{Ack, Args, Binary, Browser, Client};

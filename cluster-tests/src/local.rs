@@ -2,6 +2,7 @@
 //! server is killed and blocked while it is frozen.
 
 use std::collections::HashMap;
+use std::fmt::Debug;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,10 +10,13 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use roomcast::connections::Connections;
 use roomcast::{ClusterSecret, Config, Node};
+use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 use crate::agent::{Agent, Answer, Ask, Recorder, id};
 use crate::backend::{Backend, Configure};
@@ -21,15 +25,57 @@ use crate::history::{Entry, What};
 use crate::network::Rule;
 use crate::relay::Relay;
 use crate::runtime::Background;
+use crate::socketio::reconnecting::Addresses;
 
 /// How long a server may take to start or to leave.
 const SERVER_TIME: Duration = Duration::from_secs(40);
 
-/// Starts a user's server on a node, and returns the address on which it accepts clients.
-type Serve = dyn Fn(Node) -> Pin<Box<dyn Future<Output = SocketAddr> + Send>> + Send + Sync;
+/// How often a wait looks at a server.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// The address on which a server accepts clients, and the task of its function if that runs until the shutdown.
+type Started = (SocketAddr, Option<JoinHandle<()>>);
+type Start = dyn Fn(Node) -> Pin<Box<dyn Future<Output = Started> + Send>> + Send + Sync;
+
+/// Starts a user's server on a node.
+#[derive(Clone)]
+pub(crate) struct Program(Arc<Start>);
+
+impl Program {
+    /// A function that spawns the server, and returns its address.
+    pub(crate) fn spawning<R: Future<Output = SocketAddr> + Send + 'static>(
+        serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(move |node| Box::pin(serve.clone()(node).map(|addr| (addr, None)))))
+    }
+
+    /// A function that awaits `roomcast::serve`.
+    pub(crate) fn whole<R: Future<Output = Result<(), impl Debug>> + Send + 'static>(
+        run: impl FnOnce(Node, TcpListener) -> R + Clone + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(move |node| {
+            let run = run.clone();
+            Box::pin(async move {
+                let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+                let addr = listener.local_addr().expect("it is bound");
+                let running = run(node.clone(), listener);
+                let task = tokio::spawn(async { running.await.expect("the server's function has failed") });
+                while !node.is_served() {
+                    assert!(
+                        !task.is_finished(),
+                        "the server's function has ended, but has to await `roomcast::serve`"
+                    );
+                    sleep(PAUSE).await;
+                }
+                (addr, Some(task))
+            })
+        }))
+    }
+}
 
 pub(crate) struct Local {
-    serve: Arc<Serve>,
+    program: Program,
+    pub(crate) addresses: Addresses,
     configure: Configure,
     secret: ClusterSecret,
     relay: Relay,
@@ -44,18 +90,16 @@ struct Running {
     agent: Agent,
     /// Where its clients connect.
     addr: SocketAddr,
+    task: Option<JoinHandle<()>>,
     /// Set while the server is frozen. Dropping it unblocks the runtime.
     hold: Option<Sender<()>>,
 }
 
 impl Local {
-    pub(crate) fn new<R: Future<Output = SocketAddr> + Send + 'static>(
-        servers: usize,
-        configure: Configure,
-        serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(servers: usize, configure: Configure, program: Program) -> Self {
         Self {
-            serve: Arc::new(move |node| Box::pin(serve.clone()(node))),
+            program,
+            addresses: Addresses::default(),
             configure,
             secret: ClusterSecret::generate().expect("the system has random numbers"),
             relay: Relay::new(servers, 1),
@@ -71,6 +115,7 @@ impl Local {
 
     fn end(&mut self, server: usize) {
         self.relay.silence(server);
+        self.addresses.lock().remove(&server);
         if let Some(Running { runtime, agent, hold, .. }) = self.running[server].take() {
             drop(hold);
             let _on = runtime.enter();
@@ -97,13 +142,14 @@ impl Backend for Local {
             builder = builder.failure_domain(host);
         }
         let runtime = Background::new();
-        let (event_log, added, serve) =
-            (self.event_log.clone(), self.event_log.clone(), Arc::clone(&self.serve));
+        let (event_log, added, Program(serve)) =
+            (self.event_log.clone(), self.event_log.clone(), self.program.clone());
         let attach = self.relay.attach_later(server);
         let (started, start) = oneshot::channel();
         runtime.spawn(async move {
             let node = builder.start().await.expect("a node starts on loopback");
             attach(node.local_addr());
+            node.ignore_signals();
             let recorder = Recorder {
                 run: (server, node.incarnation().0),
                 now: Arc::new(move || event_log.now()),
@@ -112,14 +158,15 @@ impl Backend for Local {
             let agent = Agent::new(node.clone(), recorder);
             let _ = started.send((agent, serve(node).await));
         });
-        let (agent, addr) = match timeout(SERVER_TIME, start).await {
+        let (agent, (addr, task)) = match timeout(SERVER_TIME, start).await {
             Ok(Ok(started)) => started,
             Ok(Err(_)) => panic!("server {server} did not start: its function panicked, see above"),
             Err(_) => panic!(
-                "server {server} did not start within {SERVER_TIME:?}: its function has to return the address, and to serve in a task"
+                "server {server} did not start within {SERVER_TIME:?}: its function has to return the address, and to serve in a task. With `Cluster::serve`, it has to await `roomcast::serve` instead"
             ),
         };
-        self.running[server] = Some(Running { runtime, agent, addr, hold: None });
+        self.addresses.lock().insert(server, addr);
+        self.running[server] = Some(Running { runtime, agent, addr, task, hold: None });
     }
 
     fn kill(&mut self, server: usize) {
@@ -129,24 +176,13 @@ impl Backend for Local {
 
     async fn leave(&mut self, server: usize) {
         self.event_log.record((server, 0), What::Leaving);
-        let (left, leaves) = oneshot::channel();
         let running = self.server(server);
-        let node = running.agent.node().clone();
-        running.runtime.spawn(async move {
-            node.leave();
-            let trackers = Connections::all_of(&node);
-            trackers.iter().for_each(Connections::stop_accepting);
-            for connections in trackers {
-                connections.close_in_slices(&node).await;
-            }
-            node.drain().await;
-            node.stop().await;
-            let _ = left.send(());
-        });
-        assert!(
-            matches!(timeout(SERVER_TIME, leaves).await, Ok(Ok(()))),
-            "server {server} did not leave within {SERVER_TIME:?}"
-        );
+        let leaving = running.runtime.spawn(shut_down(running.agent.node().clone(), running.task.take()));
+        match timeout(SERVER_TIME, leaving).await {
+            Ok(Ok(true)) => {}
+            Ok(_) => panic!("the function of server {server} has failed, see above"),
+            Err(_) => panic!("server {server} did not leave within {SERVER_TIME:?}"),
+        }
         self.end(server);
         self.event_log.record((server, 0), What::Left);
     }
@@ -210,6 +246,30 @@ impl Backend for Local {
         });
         let _ = timeout(SERVER_TIME, settles).await;
     }
+}
+
+/// Returns whether the server's function has succeeded.
+async fn shut_down(node: Node, task: Option<JoinHandle<()>>) -> bool {
+    if node.is_served() {
+        node.begin_shutdown();
+        while node.is_served() {
+            sleep(PAUSE).await;
+        }
+    } else {
+        node.leave();
+        let trackers = Connections::all_of(&node);
+        trackers.iter().for_each(Connections::stop_accepting);
+        for connections in trackers {
+            connections.close_in_slices(&node).await;
+        }
+    }
+    let is_success = match task {
+        Some(task) => task.await.is_ok(),
+        None => true,
+    };
+    node.drain().await;
+    node.stop().await;
+    is_success
 }
 
 impl Drop for Local {

@@ -37,7 +37,6 @@ async fn main() -> ExitCode {
         .with_writer(std::io::stderr);
     let filter = filter.unwrap_or_else(|| Targets::new().with_default(Level::WARN));
     tracing_subscriber::registry().with(log).with(filter).init();
-    roomcast::raise_file_limit();
     let result = match std::env::args().nth(1).as_deref() {
         None => three().await,
         Some("--node") => one().await,

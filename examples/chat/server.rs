@@ -10,14 +10,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::Html;
 use axum::routing::get;
-use axum::serve::ListenerExt;
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::FutureExt;
-use roomcast::connections::Connections;
 use roomcast::socketioxide::{Adapter, RoomcastAdapterCtr, SocketRef, in_order};
 use roomcast::status::StatusServer;
-use roomcast::{Node, NodeBuilder, Present, any_server};
+use roomcast::{Node, NodeBuilder, Present};
 use serde::{Deserialize, Serialize};
 use socketioxide::ack::AckStream;
 use socketioxide::extract::{AckSender, TryData};
@@ -25,7 +23,8 @@ use socketioxide::handler::ConnectHandler;
 use socketioxide::socket::Sid;
 use socketioxide::{ParserError, SocketIo};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::BoxError;
@@ -56,12 +55,9 @@ pub(crate) struct Server {
     /// The address of the status endpoint.
     pub(crate) admin: SocketAddr,
     status: StatusServer,
-    io: SocketIo<Adapter>,
-    connections: Connections,
-    /// Tasks that push member and room lists to clients. They are stopped before Socket.IO.
-    telling: JoinSet<()>,
-    /// Tasks that run until the server stops.
-    tasks: JoinSet<()>,
+    /// Dropping it begins the graceful shutdown.
+    running: oneshot::Sender<()>,
+    serving: JoinHandle<std::io::Result<()>>,
 }
 
 /// A message from a client.
@@ -140,7 +136,8 @@ impl Server {
             set_handlers(&socket, &id);
             Ok::<(), Infallible>(())
         };
-        let (mut telling, mut tasks) = (JoinSet::new(), JoinSet::new());
+        // Tasks that push member and room lists to clients.
+        let mut telling = JoinSet::new();
         let people = node.namespace("/")?.inform("people", |_| true);
         telling.spawn(async move {
             if let Err(error) = people.run(Person::of).await {
@@ -157,31 +154,25 @@ impl Server {
         let app = Router::new()
             .route("/", get(async move || Html(page)))
             .nest("/roomcast", roomcast::client::router())
-            .layer(layer)
-            .layer(any_server(&node));
-        let connections = Connections::of(&node);
-        // Send small messages without delay.
-        let clients = clients.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default());
-        let clients = connections.listener(clients);
-        tasks.spawn(async move {
-            if let Err(error) = axum::serve(clients, app).await {
-                tracing::error!(%error, "no longer serving clients");
-            }
-        });
-        Ok(Self { node, http, admin, status, io, connections, telling, tasks })
+            .layer(layer);
+        let (running, stopped) = oneshot::channel();
+        let close = async move {
+            telling.shutdown().await;
+            let _ = timeout(CLOSE_TIMEOUT, io.close()).await;
+        };
+        let serve = roomcast::serve(&node, clients, app)
+            .with_graceful_shutdown(stopped.map(drop))
+            .before_drain(close);
+        Ok(Self { node, http, admin, status, running, serving: tokio::spawn(serve.into_future()) })
     }
 
     /// Disconnects clients, flushes the messages queued for other servers, and stops.
-    pub(crate) async fn stop(mut self) {
-        // Stop accepting clients, then disconnect the current ones in batches. They reconnect to other servers.
-        self.node.leave();
-        self.connections.stop_accepting();
-        self.connections.close_in_slices(&self.node).await;
-        self.telling.shutdown().await;
-        let _ = timeout(CLOSE_TIMEOUT, self.io.close()).await;
-        self.node.drain().await;
+    pub(crate) async fn stop(self) {
+        drop(self.running);
+        if let Ok(Err(error)) = self.serving.await {
+            tracing::error!(%error, "the server has failed");
+        }
         self.node.stop().await;
-        self.tasks.shutdown().await;
         // The endpoint's task frees the port shortly after the drop, and a restart needs that port.
         drop(self.status);
         let freed = async {

@@ -4,7 +4,7 @@ use super::Node;
 use crate::engine::forwarding::layer::AnyServer;
 
 /// Returns a layer that wraps the socketioxide layer and adds session forwarding, so that a load balancer can send any request to any
-/// server. Sticky sessions are then unnecessary.
+/// server. Sticky sessions are then unnecessary. [`serve`](crate::serve) adds it, and a second one has no effect.
 ///
 /// ```no_run
 /// # fn doc(node: roomcast::Node, socketio: socketioxide::layer::SocketIoLayer) {

@@ -15,6 +15,8 @@ mod drain;
 pub(crate) mod error;
 pub(crate) mod files;
 mod flush;
+#[cfg(feature = "status")]
+pub(crate) mod serve;
 mod start;
 #[cfg(feature = "status")]
 pub(crate) mod survey;

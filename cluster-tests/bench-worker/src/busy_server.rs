@@ -6,11 +6,9 @@ use std::net::SocketAddr;
 use std::task::Poll;
 
 use axum::Router;
-use axum::serve::ListenerExt;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use roomcast::any_server;
 use roomcast::connections::Connections;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
 use socketioxide::SocketIo;
@@ -89,25 +87,24 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
                         socket.join(room);
                     }
                 });
-            serve(app.layer(any_server(&node)), Connections::of(&node)).await
+            Ok(roomcast::serve(&node, listen().await?, app).await?)
         }
         "redis" => {
             type Adapter = RedisAdapter<Emitter>;
             let adapter = redis_adapter(address).await?;
             let builder = SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<Adapter>(adapter);
             let app = app!(builder, Adapter, SocketRef<Adapter>, |socket, room| socket.join(room));
-            serve(app, Connections::new()).await
+            Ok(axum::serve(Connections::new().listener(listen().await?), app).await?)
         }
         _ => Err("no adapter has this name".into()),
     }
 }
 
-async fn serve(app: Router, connections: Connections) -> Outcome<()> {
+async fn listen() -> Outcome<TcpListener> {
     let http = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", http.local_addr()?);
     exit_with_bench();
-    let http = http.tap_io(|tcp| tcp.set_nodelay(true).unwrap_or_default());
-    Ok(axum::serve(connections.listener(http), app).await?)
+    Ok(http)
 }
 
 /// Keeps the emits of one client in order, on a runtime with one worker thread.

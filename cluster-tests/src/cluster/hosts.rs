@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use roomcast::Node;
 
 use super::{Cluster, Setup};
+use crate::local::Program;
 
 impl Cluster {
     /// Like [`start`](Self::start), with one server for each entry of `hosts`. The entry names the server's host, which is its
@@ -17,10 +18,7 @@ impl Cluster {
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
         let hosts: Vec<String> = hosts.into_iter().map(Into::into).collect();
-        let mut cluster = Self::local(Setup { servers: hosts.len(), ..Setup::default() }, serve);
-        cluster.place(hosts);
-        cluster.begin().await;
-        cluster
+        Self::local(Setup { servers: hosts.len(), ..Setup::default() }, hosts, Program::spawning(serve)).await
     }
 
     /// The indices of a host's servers, including stopped ones.

@@ -1,6 +1,7 @@
 //! A test cluster with fault injection: it disturbs the network, and freezes, kills and restarts servers. Every action is recorded in the
 //! history, which is printed as a trace when a test fails.
 
+mod application;
 mod finish;
 mod hosts;
 mod postmortem;
@@ -23,9 +24,10 @@ use crate::agent::Ask;
 use crate::backend::{Backend, Configure};
 use crate::checker::{self, Violation};
 use crate::history::{Entry, InstanceId, What, format_trace};
-use crate::local::Local;
+use crate::local::{Local, Program};
 use crate::network::Rule;
 use crate::socketio::Client;
+use crate::socketio::reconnecting::Addresses;
 
 /// The polling interval of conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +66,7 @@ impl Default for Setup {
 /// * Servers: [`freeze`](Self::freeze), [`thaw`](Self::thaw), [`kill`](Self::kill), [`restart`](Self::restart),
 ///   [`shut_down`](Self::shut_down), [`readdress`](Self::readdress).
 /// * Hosts: [`start_on_hosts`](Self::start_on_hosts), [`servers_on`](Self::servers_on), [`power_off`](Self::power_off).
-/// * Clients: [`client`](Self::client), [`client_with`](Self::client_with).
+/// * Clients: [`browser`](Self::browser), [`browser_with`](Self::browser_with), [`client`](Self::client), [`client_with`](Self::client_with).
 pub struct Cluster {
     backend: Box<dyn Backend>,
     setup: Setup,
@@ -72,6 +74,7 @@ pub struct Cluster {
     servers: Vec<Server>,
     /// The host of each server. Empty if the test names none.
     hosts: Vec<String>,
+    addresses: Addresses,
     /// The disturbed paths, each as sender and receiver.
     disturbed: BTreeSet<(usize, usize)>,
     history: Vec<Entry>,
@@ -118,21 +121,21 @@ impl Cluster {
         setup: Setup,
         serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
     ) -> Self {
-        let mut cluster = Self::local(setup, serve);
-        cluster.begin().await;
-        cluster
+        Self::local(setup, Vec::new(), Program::spawning(serve)).await
     }
 
-    fn local<R: Future<Output = SocketAddr> + Send + 'static>(
-        setup: Setup,
-        serve: impl FnOnce(Node) -> R + Clone + Send + Sync + 'static,
-    ) -> Self {
+    async fn local(setup: Setup, hosts: Vec<String>, program: Program) -> Self {
         // Servers and clients need file descriptors, and the default limit on macOS is 256 for the whole test binary.
         roomcast::raise_file_limit();
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         let setup = Setup { repeat: format!("cargo test {test}"), ..setup };
-        let local = Local::new(setup.servers, setup.configure, serve);
-        Self::new(setup, Box::new(local))
+        let local = Local::new(setup.servers, setup.configure, program);
+        let addresses = local.addresses.clone();
+        let mut cluster = Self::new(setup, Box::new(local));
+        cluster.addresses = addresses;
+        cluster.place(hosts);
+        cluster.begin().await;
+        cluster
     }
 
     fn new(setup: Setup, backend: Box<dyn Backend>) -> Self {
@@ -141,6 +144,7 @@ impl Cluster {
             random: StdRng::seed_from_u64(setup.seed),
             servers: vec![Server::default(); setup.servers],
             hosts: Vec::new(),
+            addresses: Addresses::default(),
             disturbed: BTreeSet::new(),
             history: Vec::new(),
             newest: HashMap::new(),
@@ -339,8 +343,8 @@ impl Cluster {
         }
     }
 
-    /// Shuts a server down gracefully, as the manual does: it closes the clients of its `Connections::of`, whose disconnect handlers run. Then
-    /// it drains, leaves the cluster, and stops.
+    /// Shuts a server down gracefully. A server with [`roomcast::serve`] runs its own shutdown, as after SIGTERM. For another server, this
+    /// closes the clients of its `Connections::of`, whose disconnect handlers run, and drains it.
     #[doc(alias = "drain")]
     pub async fn shut_down(&mut self, server: usize) {
         self.backend.leave(server).await;

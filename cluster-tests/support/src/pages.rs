@@ -28,22 +28,31 @@ pub fn side(diff: &str, without: char) -> String {
 
 /// The complete package that `docs/test-a-split.md` shows.
 pub struct Split {
-    /// The server that the reader starts with.
+    /// The server that fails the tests.
     pub server: String,
-    /// The server after the change that the page shows.
+    /// The server that passes them.
     pub changed: String,
-    /// The tests, which fail before the change.
+    /// The tests.
     pub test: String,
 }
 
 impl Split {
     /// Reads it from the page.
     pub fn of(page: &str) -> Self {
-        let [server, tests @ ..] = &blocks(page, "rust")[..] else { panic!("{page} has a server and tests") };
+        let server = block(page, "rust", "pub async fn");
+        let test = blocks(page, "rust").into_iter().filter(|block| *block != server).collect();
+        if server.contains("roomcast::serve") {
+            return Self {
+                server: server.replace(r#"rejoin("lobby").await"#, r#"join("lobby")"#),
+                changed: server,
+                test,
+            };
+        }
+        // The pages of releases up to 0.6.0 add the adapter in a diff.
         let change = block(page, "diff", "RoomcastAdapter");
         let before = side(&change, '+');
         assert!(server.contains(&before), "{page} changes this, which is not in the server:\n{before}");
         let changed = server.replace(&before, &side(&change, '-'));
-        Self { server: server.clone(), changed, test: tests.concat() }
+        Self { server, changed, test }
     }
 }

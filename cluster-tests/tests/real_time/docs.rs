@@ -41,15 +41,16 @@ async fn a_split_is_tested_as_the_page_says() {
         rustc(&project.join("tests/split.rs"), &program, &["--test", &chat]);
         let (is_success, printed) = sh(&program.display().to_string()).await;
         assert_eq!(is_success, passes, "{printed}");
-        assert_eq!(printed.contains("no event \"said\" came"), !passes, "{printed}");
+        assert_eq!(printed.contains(block(page, "text", "no verdict").trim()), !passes, "{printed}");
     }
 
     // The same server, with the official client.
     if let Some(mut clients) = Clients::start() {
         let (main, program) = (project.join("src/main.rs"), project.join("server"));
         let serve = "let node = roomcast::Node::from_env().unwrap().start().await.unwrap();
-            println!(\"on {}\", chat::serve(node.clone()).await);
-            std::future::pending::<()>().await";
+            let listener = tokio::net::TcpListener::bind(\"127.0.0.1:0\").await.unwrap();
+            println!(\"on {}\", listener.local_addr().unwrap());
+            chat::run(node, listener).await.unwrap()";
         fs::write(&main, format!("#[tokio::main] async fn main() {{ {serve} }}")).unwrap();
         rustc(&main, &program, &[&format!("--extern=chat={}", library.display())]);
         let server = Process::spawn(page, tokio::process::Command::new(program));

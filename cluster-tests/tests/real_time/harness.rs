@@ -37,7 +37,7 @@ async fn chat(node: Node) -> SocketAddr {
     listen(axum::Router::new().layer(layer)).await
 }
 
-async fn listen(app: axum::Router) -> SocketAddr {
+pub(crate) async fn listen(app: axum::Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, app).await });

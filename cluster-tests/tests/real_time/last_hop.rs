@@ -19,8 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{WebSocketStream, client_async};
 
 use crate::processes::{DEADLINE, until};
 
@@ -250,24 +250,29 @@ impl Server {
 }
 
 /// A client that sends each request by hand.
-struct Polling {
+pub(crate) struct Polling {
     addr: SocketAddr,
     query: String,
 }
 
 impl Polling {
-    async fn connect(addr: SocketAddr, auth: &str) -> Self {
+    pub(crate) async fn open(addr: SocketAddr) -> Self {
         let mut client = Self { addr, query: "EIO=4".to_owned() };
         let open = client.request("GET", "").await;
         client.query += &format!("&sid={}", open.split('"').nth(3).unwrap());
         // Otherwise the first ping could come at any point of a test.
         assert_eq!(client.poll().await, ["2"]);
+        client
+    }
+
+    pub(crate) async fn connect(addr: SocketAddr, auth: &str) -> Self {
+        let client = Self::open(addr).await;
         client.request("POST", &format!("40{auth}")).await;
         while !client.poll().await.iter().any(|packet| packet.starts_with("40")) {}
         client
     }
 
-    async fn request(&self, method: &str, body: &str) -> String {
+    pub(crate) async fn request(&self, method: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(self.addr).await.unwrap();
         let (query, length) = (&self.query, body.len());
         let head = format!(
@@ -284,19 +289,24 @@ impl Polling {
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
-    async fn poll(&self) -> Vec<String> {
+    pub(crate) async fn poll(&self) -> Vec<String> {
         self.request("GET", "").await.split('\x1e').map(str::to_owned).collect()
+    }
+
+    pub(crate) async fn probe(&self) -> WebSocketStream<TcpStream> {
+        let url = format!("ws://{}/socket.io/?{}&transport=websocket", self.addr, self.query);
+        let (mut websocket, _) =
+            client_async(url, TcpStream::connect(self.addr).await.unwrap()).await.unwrap();
+        websocket.send(Message::text("2probe")).await.unwrap();
+        assert_eq!(websocket.next().await.unwrap().unwrap(), Message::text("3probe"));
+        websocket
     }
 
     /// Upgrades as the official client does, but begins to poll again only after a round trip. Then reads until it `has_all`.
     async fn upgrade(&self, packets: &mut Vec<String>, has_all: impl Fn(&[String]) -> bool) {
         let (probed, mut is_probed) = tokio::sync::oneshot::channel();
         let probe = async {
-            let url = format!("ws://{}/socket.io/?{}&transport=websocket", self.addr, self.query);
-            let (mut websocket, _) =
-                client_async(url, TcpStream::connect(self.addr).await.unwrap()).await.unwrap();
-            websocket.send(Message::text("2probe")).await.unwrap();
-            assert_eq!(websocket.next().await.unwrap().unwrap(), Message::text("3probe"));
+            let websocket = self.probe().await;
             probed.send(()).unwrap();
             websocket
         };
@@ -322,7 +332,7 @@ impl Polling {
 }
 
 /// The last arguments of the events `said`.
-fn numbers(packets: &[String]) -> Vec<usize> {
+pub(crate) fn numbers(packets: &[String]) -> Vec<usize> {
     let said = packets.iter().filter(|packet| packet.contains(r#""said""#));
     said.map(|packet| packet.trim_end_matches(']').rsplit(',').next().unwrap().parse().unwrap()).collect()
 }

@@ -30,6 +30,8 @@ mod request_forwarding_faults;
 mod rust_defaults;
 #[cfg(unix)]
 mod scripts;
+mod serve;
 mod shutdown;
 mod socketio_clients;
 mod status;
+mod upstream;

@@ -228,7 +228,8 @@ async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
     let addr = hello.line("hello serves clients on http://").await.parse().unwrap();
     assert_all_received_in_order(&mut clients, "hello", addr).await;
 
-    let server = block("docs/tutorial.md", "rust", "Node::from_env");
+    let server = block("README.md", "rust", "Node::from_env");
+    assert_eq!(server, block("src/README.md", "rust", "Node::from_env"));
     let server = server.replace(
         "\"0.0.0.0:3000\").await?;",
         "\"127.0.0.1:0\").await?; println!(\"on {}\", listener.local_addr()?);",
@@ -237,17 +238,14 @@ async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
     let join = "socket.rejoin(\"lobby\").await;";
     assert!(server.contains(join), "{server}");
     let slow = "tokio::time::sleep(std::time::Duration::from_millis(100)).await;";
-    let server = server.replace(join, &format!("{slow} {join}"));
-    let main = format!(
-        "#[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {{ {server} Ok(()) }}"
-    );
+    let main = server.replace(join, &format!("{slow} {join}"));
     let folder = folder("first-code");
     let (file, program) = (folder.join("main.rs"), folder.join("main"));
     std::fs::write(&file, main).unwrap();
     rustc(&file, &program, &[]);
-    let tutorial = Process::spawn("the server of the tutorial", Command::new(program));
-    let addr = tutorial.line("on ").await.parse().unwrap();
-    assert_all_received_in_order(&mut clients, "tutorial", addr).await;
+    let readme = Process::spawn("the server of the README", Command::new(program));
+    let addr = readme.line("on ").await.parse().unwrap();
+    assert_all_received_in_order(&mut clients, "README", addr).await;
     std::fs::remove_dir_all(folder).unwrap();
 }
 

@@ -43,6 +43,10 @@ pub struct AnyServer {
     is_displaced: watch::Receiver<bool>,
 }
 
+/// Marks a request that has passed the layer of a server. An app can have its own layer inside that of `serve`.
+#[derive(Clone, Copy, PartialEq)]
+struct Passed(InstanceId);
+
 type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Handler = fn(State<AnyServer>, Request, Next) -> ResponseFuture;
 
@@ -76,6 +80,10 @@ impl AnyServer {
     }
 
     async fn handle(self, mut request: Request, next: Next) -> Response {
+        let passed = Passed(self.forwarder.owner());
+        if request.extensions_mut().insert(passed) == Some(passed) {
+            return next.run(request).await;
+        }
         let query = request.uri().query().unwrap_or_default();
         if parameter(query, "EIO").is_none() {
             return self.serve_application(request, next).await;

@@ -39,6 +39,11 @@ pub(crate) struct Application {
     /// Its `Connections`, whose module depends on this one.
     #[cfg(feature = "status")]
     pub(super) trackers: Mutex<Vec<Box<dyn std::any::Any + Send>>>,
+    /// Whether the shutdown of `serve` has begun. Each of its calls has a receiver.
+    #[cfg(feature = "status")]
+    pub(super) is_ending: tokio::sync::watch::Sender<bool>,
+    #[cfg(feature = "status")]
+    pub(super) ignores_signals: std::sync::atomic::AtomicBool,
 }
 
 #[derive(Default, PartialEq, Eq)]

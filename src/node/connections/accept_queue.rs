@@ -4,6 +4,7 @@
 //! run, so it fails a POST with status 502. After a refused connection it tries another server.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockAddr, Socket};
@@ -28,6 +29,30 @@ impl AcceptQueue {
             is_filtered: is_tcp && !goes_on_listening(&listener) && ignore_handshakes(&listener),
             listener,
         }
+    }
+
+    /// The queue of this process's TCP listener on an address, for a listener type that hides its socket.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn find(addr: SocketAddr) -> Option<Self> {
+        let is_wanted = |socket: &Socket| {
+            socket.is_listener().unwrap_or(false)
+                && socket.local_addr().is_ok_and(|it| it.as_socket() == Some(addr))
+        };
+        let copy = |file: std::fs::DirEntry| {
+            let number = file.file_name().to_str()?.parse().ok()?;
+            #[expect(
+                unsafe_code,
+                reason = "another file is only queried, which fails if it was closed, and the caller holds the wanted one"
+            )]
+            let descriptor = unsafe { std::os::fd::BorrowedFd::borrow_raw(number) };
+            Some(socket2::SockRef::from(&descriptor)).filter(|socket| is_wanted(socket))?.try_clone().ok()
+        };
+        std::fs::read_dir("/proc/self/fd").ok()?.flatten().filter_map(copy).find(is_wanted).map(Self::new)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn find(_: SocketAddr) -> Option<Self> {
+        None
     }
 
     /// How long to wait before [`close`](Self::close), for the handshakes that have begun.

@@ -10,14 +10,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::either::Either;
 
 use super::Connections;
 use super::hang_up::{Closable, HangUp};
 use super::pacing::Paced;
 use super::turns::Turn;
 use crate::engine::backlog::Backlog;
-use crate::engine::forwarding::Stream;
 
 /// The write timeout is measured in this many periods. A period in which this process stalled does not count.
 const PARTS: u32 = 4;
@@ -41,7 +39,7 @@ impl<I> std::fmt::Debug for Shared<I> {
 
 /// See [`Closable`] for `closing`.
 pub(super) fn split<I: Io>(
-    io: Either<I, Stream>,
+    io: impl Io,
     closing: oneshot::Receiver<HangUp>,
     number: u64,
     connections: &Connections,

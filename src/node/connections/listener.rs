@@ -4,16 +4,18 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
+use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
-use tokio_util::either::Either;
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::accept_queue::AcceptQueue;
+use super::accept_queue::{AcceptQueue, HANDSHAKE_TIME};
+use super::tls::Tls;
 use super::{Connection, Connections};
 use crate::engine::forwarding::Stream;
 use crate::node::application::listeners::ListenerGuard;
@@ -22,6 +24,8 @@ use crate::node::application::listeners::ListenerGuard;
 /// connection after a few minutes without a response.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+/// How long a [`Wrapped`] listener goes on accepting, if connections keep arriving.
+const WRAPPED_TIME: Duration = Duration::from_millis(750);
 
 /// A listener whose connections are tracked by [`Connections`].
 #[derive(Debug)]
@@ -35,10 +39,21 @@ pub struct Tracked<L> {
     /// `None` when the listener has closed, and has passed on its last connection.
     closed: Option<watch::Receiver<bool>>,
     /// The socket of a closed listener, until the time at which its connections move to `late`.
-    queue: Option<(AcceptQueue, Instant)>,
+    queue: Option<(Instant, AcceptQueue)>,
     late: VecDeque<(TcpStream, SocketAddr)>,
+    wrapped: Option<Wrapped<L>>,
+    tls: Option<Arc<ServerConfig>>,
     is_displaced: Option<watch::Receiver<bool>>,
     connections: Connections,
+}
+
+/// A closed listener of another type than `TcpListener`. It empties its accept queue itself, because it may prepare or refuse connections.
+#[derive(Debug)]
+struct Wrapped<L> {
+    listener: L,
+    /// Keeps new connections out of the queue.
+    _filter: Option<AcceptQueue>,
+    until: Instant,
 }
 
 impl<L> Tracked<L> {
@@ -50,35 +65,69 @@ impl<L> Tracked<L> {
             closed: Some(connections.closed.subscribe()),
             queue: None,
             late: VecDeque::new(),
+            wrapped: None,
+            tls: None,
             is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
             connections: connections.clone(),
         }
+    }
+
+    /// Forwarded connections stay plain: the other server has terminated their TLS.
+    pub(crate) fn with_tls(self, tls: Option<Arc<ServerConfig>>) -> Self {
+        Self { tls, ..self }
     }
 }
 
 impl<L: Listener> Tracked<L> {
     fn close(&mut self) {
         self.guard = None;
-        let listener = self.listener.take().and_then(cast::<TcpListener>);
-        let queue = listener.and_then(|it| it.into_std().ok()).map(|it| AcceptQueue::new(it.into()));
-        self.queue = queue.map(|queue| {
-            let time = Instant::now() + queue.pause();
-            (queue, time)
-        });
+        let Some(listener) = self.listener.take() else { return };
+        if (&listener as &dyn Any).is::<TcpListener>() {
+            let socket = cast::<TcpListener>(listener).and_then(|it| it.into_std().ok());
+            self.queue = socket
+                .map(|it| AcceptQueue::new(it.into()))
+                .map(|queue| (Instant::now() + queue.pause(), queue));
+        } else {
+            let _filter = listener.local_addr().ok().and_then(cast).and_then(AcceptQueue::find);
+            self.wrapped = Some(Wrapped { listener, _filter, until: Instant::now() + WRAPPED_TIME });
+        }
     }
 
     /// The next connection from the accept queue of a closed listener.
     async fn next_late(&mut self) -> Option<(L::Io, L::Addr)> {
-        if let Some((_, time)) = self.queue {
+        if let Some(Wrapped { listener, until, .. }) = &mut self.wrapped
+            && Instant::now() < *until
+            && let Ok(accepted) = timeout(HANDSHAKE_TIME, listener.accept()).await
+        {
+            return Some(accepted);
+        }
+        self.wrapped = None;
+        if let Some((time, _)) = self.queue {
             sleep_until(time).await;
         }
-        if let Some((queue, _)) = self.queue.take() {
+        if let Some((_, queue)) = self.queue.take() {
             let accepted = queue.close().into_iter();
             self.late = accepted
                 .filter_map(|(io, addr)| Some((TcpStream::from_std(io.into()).ok()?, addr.as_socket()?)))
                 .collect();
         }
         self.late.pop_front().and_then(cast)
+    }
+
+    fn track_accepted(&self, io: L::Io) -> Connection<L::Io> {
+        // These calls fail if the connection is already closed.
+        if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
+            let _ = tcp.set_nodelay(true);
+            let socket = SockRef::from(tcp);
+            // Keep the user's own keepalive settings.
+            if matches!(socket.keepalive(), Ok(false)) {
+                let _ = socket.set_tcp_keepalive(&KEEPALIVE);
+            }
+        }
+        match &self.tls {
+            Some(config) => self.connections.track(Tls::accept(config, io)),
+            None => self.connections.track(io),
+        }
     }
 }
 
@@ -90,7 +139,7 @@ impl<L: Listener> Listener for Tracked<L> {
         loop {
             if self.listener.is_none() {
                 if let Some((io, addr)) = self.next_late().await {
-                    return (self.connections.track(Either::Left(io)), addr);
+                    return (self.track_accepted(io), addr);
                 }
                 self.closed = None;
             }
@@ -106,20 +155,13 @@ impl<L: Listener> Listener for Tracked<L> {
                 }
                 Some(()) = async { closed.as_mut()?.wait_for(|closed| *closed).await.ok().map(drop) } => self.close(),
                 Some((io, addr)) = async { Some(listener.as_mut()?.accept().await) } => {
-                    if let Some(tcp) = (&io as &dyn Any).downcast_ref::<TcpStream>() {
-                        let socket = SockRef::from(tcp);
-                        // Keep the user's own keepalive settings. The call fails if the connection is already closed.
-                        if matches!(socket.keepalive(), Ok(false)) {
-                            let _ = socket.set_tcp_keepalive(&KEEPALIVE);
-                        }
-                    }
-                    return (self.connections.track(Either::Left(io)), addr);
+                    return (self.track_accepted(io), addr);
                 }
                 Some((mut stream, client)) = async { forwarded.as_mut()?.recv().await } => {
                     stream.is_served = true;
                     // If the listener has a different address type, its local address is used.
                     if let Some(addr) = cast(client).or_else(|| self.local_addr().ok()) {
-                        return (self.connections.track(Either::Right(stream)), addr);
+                        return (self.connections.track(stream), addr);
                     }
                 }
                 else => std::future::pending().await,

@@ -1,5 +1,5 @@
 //! Tracks client connections for axum servers, with or without Socket.IO. A connection is closed when its client stalls, and all
-//! connections can be drained in batches when the server leaves.
+//! connections can be drained in batches when the server leaves. [`serve`](crate::serve) does all of this; the parts are for other setups:
 //!
 //! ```no_run
 //! # async fn doc(node: roomcast::Node, app: axum::Router) -> std::io::Result<()> {
@@ -30,6 +30,7 @@ mod halves;
 pub(crate) mod hang_up;
 mod listener;
 mod pacing;
+mod tls;
 mod turns;
 
 use std::collections::BTreeMap;
@@ -41,7 +42,6 @@ use axum::serve::Listener;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::either::Either;
 
 use self::halves::Io;
 pub use self::halves::{Connection, Reader, Writer};
@@ -49,7 +49,7 @@ use self::hang_up::{HangUp, hang_up_timeout};
 pub use self::listener::Tracked;
 use self::turns::Line;
 use crate::engine::Engine;
-use crate::engine::forwarding::{Forwarder, Stream};
+use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
@@ -162,7 +162,7 @@ impl Connections {
         Self { write_timeout: write_timeout.max(MIN_TIMEOUT), ..self }
     }
 
-    /// Wraps a listener so that its connections are tracked. Cost: about 300 bytes per connection.
+    /// Wraps a listener so that its connections are tracked, and have `TCP_NODELAY` if they are plain TCP. Cost: about 300 bytes per connection.
     ///
     /// If the app uses `ConnectInfo`, add `.tap_io(|_| {})` from `axum::serve::ListenerExt`: axum only knows the addresses of its own
     /// listener types.
@@ -179,7 +179,7 @@ impl Connections {
         self.open.lock().closers.len()
     }
 
-    /// Closes the listeners. Open connections stay, and the operating system refuses new ones. A [`TcpListener`](tokio::net::TcpListener)
+    /// Closes the listeners. Open connections stay, and the operating system refuses new ones. A listener
     /// first passes on those in its accept queue. Forwarded requests for this server's sessions are accepted until [`Node::drain`].
     pub fn stop_accepting(&self) {
         self.closed.send_replace(true);
@@ -280,7 +280,8 @@ impl Connections {
         std::iter::from_fn(|| Some(open.closers.pop_first()?.1)).take(count).collect()
     }
 
-    fn track<I: Io>(&self, io: Either<I, Stream>) -> Connection<I> {
+    /// `I` is the type that the listener accepts. `io` may also be TLS on that, or a forwarded stream.
+    fn track<I: Io>(&self, io: impl Io) -> Connection<I> {
         let (closer, closing) = oneshot::channel();
         let mut open = self.open.lock();
         let number = open.next;
@@ -368,8 +369,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_listener_passes_on_its_accept_queue() {
+        let listener = passes_on_its_queue(TcpListener::bind("127.0.0.1:0").await.unwrap()).await;
+        assert!(listener.local_addr().is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrapped_listener_passes_on_its_accept_queue_without_delays_for_small_writes() {
+        let (copy, copies) = std::sync::mpsc::channel();
+        let tap =
+            move |tcp: &mut TcpStream| copy.send(socket2::SockRef::from(&*tcp).try_clone().unwrap()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        assert_eq!(
+            accept_queue::AcceptQueue::find(listener.local_addr().unwrap()).is_some(),
+            cfg!(target_os = "linux")
+        );
+        passes_on_its_queue(axum::serve::ListenerExt::tap_io(listener, tap)).await;
+        assert_eq!(copies.try_iter().filter(|socket| socket.tcp_nodelay().unwrap()).count(), 20);
+    }
+
+    async fn passes_on_its_queue<L: Listener<Addr = std::net::SocketAddr>>(listener: L) -> Tracked<L> {
         let connections = Connections::new();
-        let mut listener = connections.listener(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let mut listener = connections.listener(listener);
         let mut clients = Vec::new();
         for _ in 0..20 {
             clients.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
@@ -379,7 +399,7 @@ mod tests {
             let (_, addr) = timeout(Duration::from_secs(60), listener.accept()).await.unwrap();
             assert_eq!(addr, client.local_addr().unwrap());
         }
-        assert!(listener.local_addr().is_err());
+        listener
     }
 
     #[tokio::test]
@@ -395,7 +415,7 @@ mod tests {
         };
         assert!(warns(Connections::of(&node)).await);
         let used = Connections::of(&node);
-        let _connection = used.track(Either::Left(duplex(4).0));
+        let _connection = used.track::<tokio::io::DuplexStream>(duplex(4).0);
         assert!(!warns(used).await);
     }
 
@@ -404,7 +424,7 @@ mod tests {
         let engine = crate::engine::tests::server("a", 100, 100);
         let connections = Connections { router: Arc::downgrade(&engine.router), ..Connections::new() };
         let (mut near, far) = duplex(4);
-        let mut far = connections.track(Either::Left(far));
+        let mut far = connections.track::<tokio::io::DuplexStream>(far);
         far.write_all(b"full").await.unwrap();
 
         // The client reads slowly, but it reads.

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::page::Room;
+use roomcast_testing::socketio::replay::Room;
+
 use super::server::Source;
 use super::tally::{self, Excuse, Tally};
 

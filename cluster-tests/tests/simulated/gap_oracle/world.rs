@@ -8,6 +8,7 @@ use std::time::Duration;
 use roomcast::FlushError;
 use roomcast_testing::history::What;
 use roomcast_testing::simulation::{UnusedSeeds, trace};
+use roomcast_testing::socketio::replay::{Page, Room};
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,7 +16,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::emitter::Job;
 use super::guests::Guests;
 use super::oracle::{BUSY, History, Membership, PlainClient, Said, Witness};
-use super::page::{Page, Room};
 use super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
 use super::tally::Tally;
 

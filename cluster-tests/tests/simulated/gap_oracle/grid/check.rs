@@ -8,9 +8,8 @@ use std::fmt;
 use std::ops::{AddAssign, Range};
 use std::time::Duration;
 
+use roomcast_testing::socketio::replay::Room;
 use serde::{Deserialize, Serialize};
-
-use super::super::page::Room;
 
 /// A message. Its id is its index.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roomcast_testing::backend::Backend;
 use roomcast_testing::simulation::trace;
+use roomcast_testing::socketio::replay::Page;
 use roomcast_testing::{Cluster, Rule};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::super::SECOND;
 use super::super::guests::{self, Exit, Guests, Posts, delay_dns};
-use super::super::page::Page;
 use super::super::server::{Command, Connection, FlushResults, Memberships, Source, serve};
 use super::check::{Findings, History, Inbox, Said};
 use super::{Cell, Event, Fault, Hosts, Load, UNNAMED};

@@ -1,7 +1,13 @@
-//! A minimal Socket.IO client for tests: one namespace, over a WebSocket. Every wait has a deadline, so that a test fails instead of
-//! hanging.
+//! Socket.IO clients for tests, each with one namespace. Every wait has a deadline, so that a test fails instead of hanging.
 
-use std::collections::{HashMap, VecDeque};
+mod binary;
+mod browser;
+mod engineio;
+mod packets;
+pub(crate) mod reconnecting;
+pub mod replay;
+
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::panic::Location;
 use std::time::Duration;
@@ -9,23 +15,31 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, MutexGuard, mpsc, oneshot};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, MutexGuard, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{WebSocketStream, client_async};
+
+pub use self::binary::Binary;
+pub use self::browser::Browser;
+use self::packets::{Codec, In, Out, unwrap_single};
+use self::reconnecting::Status;
 
 /// The time limit for a response or an event: far more than it needs on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A connected Socket.IO client. It answers pings while the test's runtime runs, and disconnects when dropped.
+/// A Socket.IO client with one WebSocket. It answers pings while the test's runtime runs, and disconnects when dropped.
 ///
 /// Payloads are JSON. The client sends one argument, or several with [`Args`]. A received event or acknowledgement yields its argument if
-/// it has exactly one, and otherwise an array of its arguments. Events with binary data are ignored.
+/// it has exactly one, and otherwise an array of its arguments. Only a [`Browser`] receives events with binary data.
 pub struct Client {
     out: mpsc::UnboundedSender<Out>,
     events: Mutex<Events>,
     task: JoinHandle<()>,
+    /// Set in a [`Browser`].
+    status: Option<watch::Receiver<Status>>,
 }
 
 /// Several arguments for an event or an acknowledgement, as the official client sends them with `socket.emit("reserve", "A1", "ann")`.
@@ -61,20 +75,25 @@ fn values(data: impl Serialize) -> Vec<Value> {
     }
 }
 
-/// Encodes an event as a JSON array of its name and arguments.
-fn encode_event(event: &str, data: impl Serialize) -> String {
-    let mut parts = values(data);
-    parts.insert(0, event.into());
-    json!(parts).to_string()
+/// The name and the arguments of an event.
+fn encode_event(event: &str, data: impl Serialize) -> Vec<Value> {
+    std::iter::once(event.into()).chain(values(data)).collect()
 }
 
-/// An outgoing packet, with its payload as JSON.
-enum Out {
-    Event(String),
-    /// An event that expects an acknowledgement.
-    EventWithAck(String, oneshot::Sender<Value>),
-    /// The acknowledgement of the event with this number.
-    Ack(u64, String),
+/// The ends of a client's channels that its task holds.
+struct Mailbox {
+    outgoing: mpsc::UnboundedReceiver<Out>,
+    out: mpsc::UnboundedSender<Out>,
+    events: mpsc::UnboundedSender<Event>,
+}
+
+impl Mailbox {
+    /// `parts` begins with the event's name, and `number` is its ack id.
+    fn deliver(&self, mut parts: Vec<Value>, number: Option<u64>) {
+        let name = parts.remove(0).as_str().unwrap_or_default().to_owned();
+        let ack = Ack { number, out: self.out.clone() };
+        let _ = self.events.send(Event { name, data: unwrap_single(parts), ack });
+    }
 }
 
 struct Event {
@@ -103,7 +122,7 @@ impl Ack {
     /// If the server expects no acknowledgement, or the client is disconnected.
     pub fn send(self, data: impl Serialize) {
         let number = self.number.expect("the server waits for an acknowledgement");
-        let sent = self.out.send(Out::Ack(number, json!(values(data)).to_string()));
+        let sent = self.out.send(Out::Ack(number, values(data)));
         assert!(sent.is_ok(), "the client has lost its connection, and cannot acknowledge an event");
     }
 }
@@ -152,52 +171,24 @@ impl Client {
         namespace: &str,
         auth: impl Serialize,
     ) -> Result<Result<Self, Value>, String> {
-        let stream = tokio::net::TcpStream::connect(addr).await;
+        let stream = TcpStream::connect(addr).await;
         let stream = stream.map_err(|error| format!("does not accept connections: {error}"))?;
         let url = format!("ws://{addr}/socket.io/?EIO=4&transport=websocket");
         let opened = client_async(url, stream).await;
-        let (mut socket, _) =
-            opened.map_err(|error| format!("opens no WebSocket at /socket.io/: {error}"))?;
-        let (out, mut outgoing) = mpsc::unbounded_channel();
-        let (event, incoming) = mpsc::unbounded_channel();
+        let (socket, _) = opened.map_err(|error| format!("opens no WebSocket at /socket.io/: {error}"))?;
         let (connected, answer) = oneshot::channel();
-        let mut connection = Connection {
-            namespace: if namespace == "/" { String::new() } else { format!("{namespace},") },
-            auth: Some(json!(auth))
-                .filter(|auth| !auth.is_null())
-                .map_or_else(String::new, |it| it.to_string()),
-            connected: Some(connected),
-            event,
-            out: out.clone(),
-            pending_acks: HashMap::new(),
-            last_ack_id: 0,
-        };
-        let task = tokio::spawn(async move {
-            loop {
-                let packet = tokio::select! {
-                    Some(out) = outgoing.recv() => Some(connection.write(out)),
-                    message = socket.next() => match message {
-                        Some(Ok(Message::Text(packet))) => match connection.read(&packet) {
-                            Ok(answer) => answer,
-                            Err(Disconnected) => return,
-                        },
-                        Some(Ok(_)) => None,
-                        // The connection is lost.
-                        Some(Err(_)) | None => return,
-                    },
-                };
-                if let Some(packet) = packet
-                    && socket.send(Message::text(packet)).await.is_err()
-                {
-                    return;
-                }
-            }
-        });
-        let client = Self { out, events: Mutex::new(Events { incoming, skipped: VecDeque::new() }), task };
+        let client =
+            Self::spawn(|mailbox| run(socket, Codec::new(namespace), json!(auth), mailbox, connected));
         match answer.await {
             Ok(answer) => Ok(answer.map(|()| client)),
             Err(_) => Err(format!("closes the connection of a client that connects to {namespace:?}")),
         }
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(run: impl FnOnce(Mailbox) -> F) -> Self {
+        let ((out, outgoing), (events, incoming)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let task = tokio::spawn(run(Mailbox { outgoing, out: out.clone(), events }));
+        Self { out, events: Mutex::new(Events { incoming, skipped: VecDeque::new() }), task, status: None }
     }
 
     /// Emits an event.
@@ -294,7 +285,11 @@ impl Client {
         match taken.await {
             Ok(Some(taken)) => taken,
             Ok(None) => panic!("{caller}: the client has lost its connection, and waits for {name:?}"),
-            Err(_) => panic!("{caller}: no event {name:?} came within {DEADLINE:?}"),
+            Err(_) => {
+                let hint = self.status.as_ref().and_then(|status| status.borrow().hint());
+                let hint = hint.map(|hint| format!(": {hint}")).unwrap_or_default();
+                panic!("{caller}: no event {name:?} came within {DEADLINE:?}{hint}")
+            }
         }
     }
 }
@@ -321,81 +316,43 @@ impl Events {
     }
 }
 
-/// The server has disconnected the client.
-struct Disconnected;
-
-/// Encodes and decodes a client's packets. It is dropped with the connection, which fails all pending waits.
-struct Connection {
-    /// The namespace prefix of packets; empty for `/`.
-    namespace: String,
-    auth: String,
-    /// Receives the outcome of the Socket.IO handshake.
-    connected: Option<oneshot::Sender<Result<(), Value>>>,
-    event: mpsc::UnboundedSender<Event>,
-    out: mpsc::UnboundedSender<Out>,
-    /// The pending acknowledgements, by ack id.
-    pending_acks: HashMap<u64, oneshot::Sender<Value>>,
-    last_ack_id: u64,
-}
-
-impl Connection {
-    fn write(&mut self, out: Out) -> String {
-        let namespace = &self.namespace;
-        match out {
-            Out::Event(event) => format!("42{namespace}{event}"),
-            Out::EventWithAck(event, ack) => {
-                self.last_ack_id += 1;
-                self.pending_acks.insert(self.last_ack_id, ack);
-                format!("42{namespace}{}{event}", self.last_ack_id)
-            }
-            Out::Ack(number, data) => format!("43{namespace}{number}{data}"),
-        }
-    }
-
-    /// Handles a packet, and returns the reply to send, if any.
-    fn read(&mut self, packet: &str) -> Result<Option<String>, Disconnected> {
-        // Engine.IO packet types: 0 is open, 2 is ping, and 4 is a Socket.IO packet, whose own type follows.
-        let Some((kind, rest)) = packet.split_at_checked(if packet.starts_with('4') { 2 } else { 1 }) else {
-            return Ok(None);
-        };
-        let rest = rest.strip_prefix(&*self.namespace).unwrap_or(rest);
-        let digits = rest.find(|character: char| !character.is_ascii_digit()).unwrap_or(rest.len());
-        let (number, json) = rest.split_at(digits);
-        let (number, data) = (number.parse().ok(), serde_json::from_str(json).unwrap_or(Value::Null));
-        match (kind, data) {
-            ("0", _) => return Ok(Some(format!("40{}{}", self.namespace, self.auth))),
-            ("2", _) => return Ok(Some("3".to_owned())),
-            ("40", _) => self.answer(Ok(())),
-            ("41", _) => return Err(Disconnected),
-            ("42", Value::Array(mut parts)) if parts.first().is_some_and(Value::is_string) => {
-                let name = parts.remove(0).as_str().unwrap_or_default().to_owned();
-                // With replay, 0.2.0 servers append the message's offset for every client.
-                parts.pop_if(|last| last["~"].is_string());
-                let ack = Ack { number, out: self.out.clone() };
-                let _ = self.event.send(Event { name, data: unwrap_single(parts), ack });
-            }
-            ("43", Value::Array(parts)) => {
-                if let Some(ack) = number.and_then(|number| self.pending_acks.remove(&number)) {
-                    // The receiver is gone if the future was dropped.
-                    let _ = ack.send(unwrap_single(parts));
+/// Runs the only connection of a plain client. `connected` gets the outcome of the Socket.IO handshake.
+async fn run(
+    mut socket: WebSocketStream<TcpStream>,
+    mut codec: Codec,
+    auth: Value,
+    mut mailbox: Mailbox,
+    connected: oneshot::Sender<Result<(), Value>>,
+) {
+    let mut connected = Some(connected);
+    let mut answer = |result| _ = connected.take().map(|connected| connected.send(result));
+    loop {
+        let mut replies = Vec::new();
+        tokio::select! {
+            Some(out) = mailbox.outgoing.recv() => replies = codec.write(out),
+            message = socket.next() => {
+                let Some(Ok(message)) = message else { return };
+                match message.is_text().then(|| codec.read(message)).flatten() {
+                    Some(In::Open(_)) => replies.push(codec.connect(&auth)),
+                    Some(In::Ping) => replies.push(Message::text("3")),
+                    Some(In::Connected { .. }) => answer(Ok(())),
+                    Some(In::Refused(reason)) => answer(Err(reason)),
+                    Some(In::Disconnected) => return,
+                    Some(In::Event { mut parts, ack }) => {
+                        // With replay, 0.2.0 servers append the message's offset for every client.
+                        parts.pop_if(|last| last["~"].is_string());
+                        mailbox.deliver(parts, ack);
+                    }
+                    Some(In::Close) | None => {}
                 }
             }
-            ("44", reason) => self.answer(Err(reason)),
-            _ => {}
         }
-        Ok(None)
-    }
-
-    fn answer(&mut self, answer: Result<(), Value>) {
-        if let Some(connected) = self.connected.take() {
-            let _ = connected.send(answer);
+        for reply in replies {
+            if socket.send(reply).await.is_err() {
+                return;
+            }
         }
     }
-}
-
-/// Unwraps a single argument; any other count stays an array.
-fn unwrap_single(mut parts: Vec<Value>) -> Value {
-    if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) }
 }
 
 #[cfg(test)]
@@ -406,17 +363,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_events_do_not_prolong_a_wait() {
-        let (out, _outgoing) = mpsc::unbounded_channel();
-        let (event, incoming) = mpsc::unbounded_channel();
-        let ack = out.clone();
-        let task = tokio::spawn(async move {
+        let client = Client::spawn(async |mailbox| {
             loop {
-                let ack = Ack { number: None, out: ack.clone() };
-                let _ = event.send(Event { name: "other".to_owned(), data: Value::Null, ack });
+                mailbox.deliver(vec!["other".into()], None);
                 sleep(Duration::from_secs(1)).await;
             }
         });
-        let client = Client { out, events: Mutex::new(Events { incoming, skipped: VecDeque::new() }), task };
         let (begin, line) = (Instant::now(), line!() + 1);
         let waits = tokio::spawn(async move { client.next("wanted").await });
         let message = waits.await.unwrap_err().into_panic().downcast::<String>().unwrap();

@@ -1,4 +1,4 @@
-//! The page side of the client protocol, as `docs/client-protocol.md` describes it. It passes the same vectors as `keepUp`.
+//! A client's replay state, as `docs/client-protocol.md` describes it (pure). It passes the same vectors as `keepUp`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 /// Lower numbers come from emitters.
 const FIRST_STAMP: u64 = 1 << 48;
+const VALID: &str = "the server follows the client protocol";
 
 /// `None` is the whole namespace.
-pub(super) type Room = Option<String>;
+pub type Room = Option<String>;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Point {
@@ -24,19 +25,19 @@ impl Point {
 }
 
 #[derive(Default)]
-pub(super) struct Page {
+pub struct Page {
     live: Point,
     /// The ticket of each room, and its state unless it is live.
     rooms: BTreeMap<Room, (String, Option<Point>)>,
     was: Vec<String>,
     offsets: BTreeSet<String>,
     /// How many messages it has dropped as duplicates.
-    pub(super) duplicates: usize,
+    pub duplicates: usize,
 }
 
 impl Page {
     /// The field `roomcast` of the next CONNECT packet. Each room is a group of its own.
-    pub(super) fn handshake(&mut self) -> Value {
+    pub fn handshake(&mut self) -> Value {
         let live = std::mem::take(&mut self.live);
         let (mut tickets, mut groups) = (Vec::new(), Vec::new());
         for (room, (ticket, frozen)) in &mut self.rooms {
@@ -47,7 +48,7 @@ impl Page {
         json!({ "v": 2, "was": self.was, "tickets": tickets, "groups": groups })
     }
 
-    pub(super) fn connected(&mut self, id: &str) {
+    pub fn connected(&mut self, id: &str) {
         if !self.was.iter().any(|known| known == id) {
             self.was.push(id.to_owned());
         }
@@ -55,28 +56,32 @@ impl Page {
     }
 
     /// The number of emitters in the live cursor.
-    pub(super) fn emitter_origins(&self) -> usize {
+    pub fn emitter_origins(&self) -> usize {
         self.live.seen.values().filter(|number| **number < FIRST_STAMP).count()
     }
 
-    pub(super) fn has_ticket(&self, room: &Room) -> bool {
+    pub(super) fn rooms(&self) -> impl Iterator<Item = &Room> {
+        self.rooms.keys()
+    }
+
+    pub fn has_ticket(&self, room: &Room) -> bool {
         self.rooms.contains_key(room)
     }
 
-    pub(super) fn is_live(&self, room: &Room) -> bool {
+    pub fn is_live(&self, room: &Room) -> bool {
         self.rooms.get(room).is_some_and(|(_, frozen)| frozen.is_none())
     }
 
     /// Returns the events that the application sees.
-    pub(super) fn receive(&mut self, event: &[Value]) -> Vec<Value> {
+    pub fn receive(&mut self, event: &[Value]) -> Vec<Value> {
         match event {
             [name, Value::String(offset), event @ ..] if name == "~rc" => {
                 if !self.offsets.insert(offset.clone()) {
                     self.duplicates += 1;
                     return Vec::new();
                 }
-                let (origin, number) = offset.split_once('.').unwrap();
-                self.live.raise(origin, number.parse().unwrap());
+                let (origin, number) = offset.split_once('.').expect(VALID);
+                self.live.raise(origin, number.parse().expect(VALID));
                 vec![json!(event)]
             }
             [name, control, ..] if name == "~rc" => self.apply(control),
@@ -98,15 +103,15 @@ impl Page {
         }
         for pair in list("renewed") {
             if let Some((ticket, _)) = self.rooms.get_mut(&room(&pair[0])) {
-                *ticket = pair[1].as_str().unwrap().to_owned();
+                *ticket = pair[1].as_str().expect(VALID).to_owned();
             }
         }
         for progress in list("progress") {
-            for name in progress["rooms"].as_array().unwrap() {
+            for name in progress["rooms"].as_array().expect(VALID) {
                 let Some((_, frozen)) = self.rooms.get_mut(&room(name)) else { continue };
                 let point = frozen.get_or_insert_with(|| self.live.clone());
-                for (origin, number) in progress["seen"].as_object().unwrap() {
-                    point.raise(origin, number.as_u64().unwrap());
+                for (origin, number) in progress["seen"].as_object().expect(VALID) {
+                    point.raise(origin, number.as_u64().expect(VALID));
                 }
             }
         }
@@ -120,7 +125,7 @@ impl Page {
             self.live.position = Some(position.to_owned());
         }
         if let Some(until) = control["emitters"]["until"].as_u64() {
-            let keep = control["emitters"]["keep"].as_array().unwrap();
+            let keep = control["emitters"]["keep"].as_array().expect(VALID);
             self.live
                 .seen
                 .retain(|origin, number| *number >= FIRST_STAMP || keep.iter().any(|it| it == origin));
@@ -137,37 +142,46 @@ impl Page {
     }
 }
 
-/// The ticket, position and cursor of each room in a handshake. Their order and grouping are free.
-fn by_room(field: &Value) -> BTreeMap<String, Value> {
-    let mut tickets = field["tickets"].as_array().unwrap().iter();
-    let mut rooms = BTreeMap::new();
-    for group in field["groups"].as_array().unwrap() {
-        for pair in tickets.by_ref().take(group["rooms"].as_u64().unwrap() as usize) {
-            rooms.insert(pair[0].to_string(), json!([pair[1], group["position"], group["seen"]]));
-        }
-    }
-    rooms
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-#[test]
-fn the_simulated_page_passes_the_test_vectors() {
-    let cases: Vec<Value> = serde_json::from_str(include_str!("../../../vectors/replay.json")).unwrap();
-    assert!(cases.len() > 20);
-    for case in cases {
-        // The simulated page has no decoder that could refuse a packet.
-        if case.get("refusals").is_some() {
-            continue;
+    /// The ticket, position and cursor of each room in a handshake. Their order and grouping are free.
+    fn by_room(field: &Value) -> BTreeMap<String, Value> {
+        let mut tickets = field["tickets"].as_array().unwrap().iter();
+        let mut rooms = BTreeMap::new();
+        for group in field["groups"].as_array().unwrap() {
+            for pair in tickets.by_ref().take(group["rooms"].as_u64().unwrap() as usize) {
+                rooms.insert(pair[0].to_string(), json!([pair[1], group["position"], group["seen"]]));
+            }
         }
-        let (mut page, name) = (Page::default(), &case["name"]);
-        for step in case["steps"].as_array().unwrap() {
-            if let Some(expected) = step.get("connect") {
-                let field = page.handshake();
-                assert_eq!((&field["v"], &field["was"]), (&expected["v"], &expected["was"]), "{name}");
-                assert_eq!(by_room(&field), by_room(expected), "{name}");
-            } else if let Some(id) = step["id"].as_str() {
-                page.connected(id);
-            } else {
-                assert_eq!(json!(page.receive(step["receive"].as_array().unwrap())), step["raise"], "{name}");
+        rooms
+    }
+
+    #[test]
+    fn the_replay_state_passes_the_test_vectors() {
+        let cases: Vec<Value> = serde_json::from_str(include_str!("../../vectors/replay.json")).unwrap();
+        assert!(cases.len() > 20);
+        for case in cases {
+            // This client has no decoder that could refuse a packet.
+            if case.get("refusals").is_some() {
+                continue;
+            }
+            let (mut page, name) = (Page::default(), &case["name"]);
+            for step in case["steps"].as_array().unwrap() {
+                if let Some(expected) = step.get("connect") {
+                    let field = page.handshake();
+                    assert_eq!((&field["v"], &field["was"]), (&expected["v"], &expected["was"]), "{name}");
+                    assert_eq!(by_room(&field), by_room(expected), "{name}");
+                } else if let Some(id) = step["id"].as_str() {
+                    page.connected(id);
+                } else {
+                    assert_eq!(
+                        json!(page.receive(step["receive"].as_array().unwrap())),
+                        step["raise"],
+                        "{name}"
+                    );
+                }
             }
         }
     }
