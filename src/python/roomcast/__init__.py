@@ -20,31 +20,40 @@ Example:
 
 from typing import TYPE_CHECKING
 
-from . import client
+from . import _last_warnings, client  # noqa: F401 (it adds a log filter)
 from ._errors import Error, IncompleteError, LostError, StartError
-from ._events import ClusterEvent, Member
 from ._messages import MemberState
 from ._native import VERSION
-from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
-from ._replay import Verdict, VerdictReason
+from ._patches import sanic_manager as _sanic_manager
 from ._rooms import Rooms
-from ._web import sanic_manager as _sanic_manager
 from .client import IncompleteReason, keep_up, list_presence
 
 _sanic_manager.hook_on_import()
 
 if TYPE_CHECKING:
+    from ._events import ClusterEvent, Member
     from ._managers import AsyncManager, Manager
+    from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
+    from ._replay import Verdict, VerdictReason
 else:
 
     def __getattr__(name: str) -> object:
         # pytest imports this package for its plugin, before gevent can patch the HTTP libraries
-        # that python-socketio loads.
-        if name not in ("AsyncManager", "Manager"):
+        # that python-socketio loads. Freezers such as PyInstaller follow only import statements.
+        if name in ("AsyncManager", "Manager"):
+            from . import _managers as module
+        elif name in ("ClusterEvent", "Member"):
+            from . import _events as module
+        elif name in ("ClientInfo", "PresenceChange", "PresenceCount", "PresenceList"):
+            from . import _presence as module
+        elif name in ("Verdict", "VerdictReason"):
+            from . import _replay as module
+        else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from . import _managers
+        return globals().setdefault(name, getattr(module, name))
 
-        return getattr(_managers, name)
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
 
 
 __all__ = [

@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from . import _applications, _listeners, _process, _web
+from . import _applications, _listeners, _process, _shutdown_times, _web
 from ._codec import Codec
 from ._emitters import NO_SERVERS, Job
 from ._errors import Error, LostError, StartError, logger, warn_once
@@ -455,10 +455,10 @@ class Core:
 
     async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
-        drain_seconds = _web.drain_seconds()
-        _process.allow_signal_delay(self, _web.CLIENTS_SECONDS + 2 * drain_seconds)
+        drain_seconds = _shutdown_times.drain_seconds()
+        _process.allow_signal_delay(self, _shutdown_times.CLIENTS_SECONDS + 2 * drain_seconds)
         # The drain needs the rest of that time.
-        requests_deadline = time.monotonic() + _web.CLIENTS_SECONDS + drain_seconds
+        requests_deadline = time.monotonic() + _shutdown_times.CLIENTS_SECONDS + drain_seconds
         try:
             await self.release_clients()
             if _process.is_signal_fatal(self):

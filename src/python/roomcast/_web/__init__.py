@@ -16,8 +16,6 @@ from .granian import Granian
 from .greenlets import Greenlets
 from .gunicorn import gunicorn
 from .hypercorn import Hypercorn
-from .last_requests import CLIENTS_SECONDS as CLIENTS_SECONDS
-from .last_requests import drain_seconds as drain_seconds
 from .outlet import Outlet
 from .sanic import Sanic
 from .tornado import Tornado

@@ -5,7 +5,8 @@ import contextlib
 import weakref
 from typing import Any
 
-from .._private import Environ
+from .._patches import patch
+from .._private import Environ, Function
 from . import supervisor
 from .accept_queue import adopt
 from .base import Abort, Found, Scene, WebServer, loaded, workers
@@ -22,30 +23,28 @@ _notified: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 class Aiohttp(WebServer):
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded("aiohttp.web_runner", "BaseRunner")
-        if async_mode != "aiohttp" or kind is None or hasattr(kind, "_has_roomcast"):
+        if async_mode != "aiohttp":
             return
-        site_kind = loaded("aiohttp.web_runner", "BaseSite")
-        setup, cleanup, stop = kind.setup, kind.cleanup, site_kind.stop
         app_kind = loaded("aiohttp.web_runner", "AppRunner")
-        shutdown = app_kind.shutdown
+        notify: Any = getattr(app_kind, "shutdown", None)
 
-        async def on_shutdown(runner: Any) -> None:
+        async def on_shutdown(shutdown: Function, runner: Any) -> None:
             if runner.server not in _notified:
                 await shutdown(runner)
 
-        async def on_setup(runner: Any) -> None:
+        async def on_setup(setup: Function, runner: Any) -> None:
             await setup(runner)
             _runners[runner] = asyncio.get_running_loop()
 
-        async def on_cleanup(runner: Any) -> None:
+        async def on_cleanup(cleanup: Function, runner: Any) -> None:
             _runners.pop(runner, None)
             await _stop_sites(runner)
             # Before aiohttp 3.9, each site has called `shutdown`.
-            is_due = isinstance(runner, app_kind) and hasattr(runner.server, "pre_shutdown")
+            has_app = notify and isinstance(runner, app_kind)
+            is_due = has_app and hasattr(runner.server, "pre_shutdown")
             if is_due and any(it.has_clients() for it in workers.served(is_async=True)):
                 # The application may have a last message for them.
-                await shutdown(runner)
+                await notify(runner)
                 _notified.add(runner.server)
             await workers.release_clients_of_closed_ports()
             if _connections_of(runner):
@@ -54,17 +53,17 @@ class Aiohttp(WebServer):
                 await finish_requests(lambda: any(map(_is_uploading, _connections_of(runner))))
             await cleanup(runner)
 
-        async def on_stop(site: Any) -> None:
+        async def on_stop(stop: Function, site: Any) -> None:
             # Another version may have other names.
             with contextlib.suppress(AttributeError):
                 create_protocol, tls = site._runner.server, site._ssl_context
                 await adopt(await supervisor.close_server(site._server, None), create_protocol, tls)
             await stop(site)
 
-        kind._has_roomcast = True
-        kind.setup, kind.cleanup, site_kind.stop = on_setup, on_cleanup, on_stop
-        app_kind.shutdown = on_shutdown
-        _close_after_responses()
+        if patch("aiohttp.web_runner.BaseRunner", setup=on_setup, cleanup=on_cleanup):
+            patch("aiohttp.web_runner.BaseSite", stop=on_stop)
+            patch("aiohttp.web_runner.AppRunner", shutdown=on_shutdown)
+            patch("aiohttp.web_response.StreamResponse", prepare=_close_after_response)
 
     async def close_ports(self, deadline: float) -> None:
         own = [it for it, loop in list(_runners.items()) if loop is asyncio.get_running_loop()]
@@ -118,14 +117,8 @@ def _is_uploading(connection: Any) -> bool:
     return request is not None and not request.content.is_eof()
 
 
-def _close_after_responses() -> None:
+async def _close_after_response(prepare: Function, response: Any, request: Any) -> Any:
     """A proxy sends no further request over a connection that has had `Connection: close`."""
-    kind = loaded("aiohttp.web_response", "StreamResponse")
-    prepare = kind.prepare
-
-    async def on_prepare(response: Any, request: Any) -> Any:
-        if _closing and getattr(request.protocol, "_manager", None) in _closing:
-            response.force_close()
-        return await prepare(response, request)
-
-    kind.prepare = on_prepare
+    if _closing and getattr(request.protocol, "_manager", None) in _closing:
+        response.force_close()
+    return await prepare(response, request)

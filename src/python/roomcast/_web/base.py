@@ -21,6 +21,7 @@ from .. import _listeners
 from .._lifecycle import Addresses
 from .._listeners import Listener
 from .._options import Options
+from .._patches import loaded as loaded
 from .._private import Environ, Internals
 from .outlet import Outlet
 
@@ -263,11 +264,6 @@ def _held_by(value: object) -> list[object]:
         named = [value.__globals__.get(name) for name in value.__code__.co_names]
         return [*named, value.__closure__, value.__defaults__]
     return referents(value)
-
-
-def loaded(module: str, name: str) -> Any:
-    """An attribute of a module that the application has imported, or `None`."""
-    return getattr(sys.modules.get(module), name, None)
 
 
 def sigterm_owner(module: str, name: str) -> Any:

@@ -6,6 +6,8 @@ import contextvars
 import functools
 from typing import Any
 
+from .._patches import patch
+from .._private import Function
 from .accept_queue import close_port
 from .base import Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
@@ -13,19 +15,14 @@ from .last_requests import finish_requests
 
 class Daphne(WebServer):
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded("daphne.server", "Server")
-        names = ("listen_success", "kill_all_applications")
-        if hasattr(kind, "_has_roomcast") or not all(hasattr(kind, name) for name in names):
-            return
-        listen_success, kill_all = kind.listen_success, kind.kill_all_applications
         ports: list[Any] = []
 
-        def on_listening(server: Any, port: Any) -> Any:
+        def on_listening(listen_success: Function, server: Any, port: Any) -> Any:
             ports.append(port)
             return listen_success(server, port)
 
         # The reactor runs on until the result fires.
-        def on_shutdown(server: Any) -> Any:
+        def on_shutdown(kill_all: Function, server: Any) -> Any:
             # A signal passes on the context that it has interrupted. In that of a request, the
             # shutdown would count as a handler's, and not wait for the clients.
             ending = contextvars.Context().run(
@@ -34,8 +31,9 @@ class Daphne(WebServer):
             deferred = loaded("twisted.internet.defer", "Deferred").fromFuture(ending)
             return deferred.addBoth(lambda _: kill_all(server))
 
-        kind._has_roomcast = True
-        kind.listen_success, kind.kill_all_applications = on_listening, on_shutdown
+        patch(
+            "daphne.server.Server", listen_success=on_listening, kill_all_applications=on_shutdown
+        )
 
     def find(self, scene: Scene) -> Found | None:
         return Found() if scene.frame("daphne.server", "run") else None
@@ -78,8 +76,8 @@ def _close_now(port: Any) -> None:
 def _close_after_responses() -> None:
     """A proxy sends no further request over a connection that has had this header."""
 
-    def is_persistent(_: Any, request: Any, __: bytes) -> bool:
+    def is_persistent(_check: Function, _channel: Any, request: Any, _version: bytes) -> bool:
         request.responseHeaders.setRawHeaders(b"Connection", [b"close"])
         return False
 
-    loaded("twisted.web.http", "HTTPChannel").checkPersistence = is_persistent
+    patch("twisted.web.http.HTTPChannel", checkPersistence=is_persistent)

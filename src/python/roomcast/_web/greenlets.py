@@ -5,7 +5,8 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from .._private import Environ
+from .._patches import patch_object
+from .._private import Environ, Function
 from .accept_queue import close_port, serve_each
 from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded
 from .last_requests import finish_requests
@@ -55,9 +56,13 @@ class Greenlets(WebServer):
 
 
 def _close_gevent(server: Any) -> None:
-    application = server.application
+    # The main greenlet may run a server for another protocol.
+    if not hasattr(server, "application"):
+        return
 
-    def close_after_response(environ: Environ, start_response: Callable[..., object]) -> object:
+    def close_after_response(
+        application: Function, environ: Environ, start_response: Callable[..., object]
+    ) -> object:
         def start(status: str, headers: list[Any], *args: Any, **kwargs: Any) -> object:
             # A proxy sends no further request over a connection that has had this header.
             return start_response(status, [*headers, ("Connection", "close")], *args, **kwargs)
@@ -67,9 +72,13 @@ def _close_gevent(server: Any) -> None:
     def serve(connection: socket.socket, peer: Any) -> None:
         server.do_handle(loaded("gevent.socket", "socket")(fileno=connection.detach()), peer)
 
-    server.application = close_after_response
-    # A pool calls this whenever it has room.
-    server.start_accepting = lambda: None
+    patch_object(
+        "gevent.pywsgi.WSGIServer",
+        server,
+        application=close_after_response,
+        # A pool calls this whenever it has room.
+        start_accepting=lambda _: None,
+    )
     server.stop_accepting()
     serve_each(close_port([server.socket], server.socket.close), serve)
 

@@ -7,7 +7,8 @@ import socket
 import sys
 from typing import Any
 
-from .._private import Environ
+from .._patches import patch, patch_object
+from .._private import Environ, Function
 from .._runtime import run
 from .accept_queue import close_port
 from .base import (
@@ -17,7 +18,6 @@ from .base import (
     Scene,
     WebServer,
     descriptors_of,
-    loaded,
     sigterm_owner,
     workers,
 )
@@ -33,13 +33,8 @@ class Gunicorn(WebServer):
         self._max_requests = sys.maxsize
 
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded(BASE, "Worker")
-        if kind is None or not hasattr(kind, "notify") or hasattr(kind, "_has_roomcast"):
-            return
-        notify = kind.notify
-
         # Each kind of worker has its own main loop, and all begin each round with this method.
-        def on_round(own: Any) -> None:
+        def on_round(notify: Function, own: Any) -> None:
             notify(own)
             if self._own is None and own.pid == os.getpid():
                 self._own = own
@@ -47,8 +42,7 @@ class Gunicorn(WebServer):
             elif own is self._own:
                 self._check_limit(own)
 
-        kind._has_roomcast = True
-        kind.notify = on_round
+        patch("gunicorn.workers.base.Worker", notify=on_round)
 
     def find(self, scene: Scene) -> Found | None:
         # Its control socket is not among these. All applications of a user may share that one.
@@ -130,9 +124,8 @@ def _close_port_early(own: Any) -> None:
     """A worker with threads stops accepting, but keeps its port open until its clients have gone.
     New requests would wait for that, and then be reset.
     """
-    set_accept_enabled: Any = getattr(own, "set_accept_enabled", None)
 
-    def set_accepting(is_enabled: bool) -> None:
+    def set_accepting(set_accept_enabled: Function, is_enabled: bool) -> None:
         set_accept_enabled(is_enabled)
         if is_enabled or own.alive:
             return
@@ -142,18 +135,15 @@ def _close_port_early(own: Any) -> None:
                 with contextlib.suppress(OSError):
                     own.accept(_Accepted(connection))
 
-    if set_accept_enabled:
-        own.set_accept_enabled = set_accepting
+    patch_object("gunicorn.workers.gthread.ThreadWorker", own, set_accept_enabled=set_accepting)
 
 
 def _serve_queue_in_greenlets(own: Any) -> None:
     """A gevent worker closes its port in time, but resets the connections in the accept queue."""
-    kind = loaded("gevent.baseserver", "BaseServer")
-    if kind is None or not hasattr(own, "server_class"):
+    if not hasattr(own, "server_class"):
         return
-    close = kind.close
 
-    def close_server(server: Any) -> None:
+    def close_server(close: Function, server: Any) -> None:
         if not server.closed and server.socket.fileno() in [it.fileno() for it in own.sockets]:
             listener = server.socket
             server.stop_accepting()
@@ -167,7 +157,7 @@ def _serve_queue_in_greenlets(own: Any) -> None:
                     server.do_handle(connection, connection.getpeername())
         close(server)
 
-    kind.close = close_server
+    patch("gevent.baseserver.BaseServer", close=close_server)
 
 
 class _Accepted:

@@ -16,6 +16,8 @@ from types import FrameType
 from typing import Any
 
 from .. import _native
+from .._patches import patch, patch_object
+from .._private import Function
 from . import supervisor
 from .base import (
     Found,
@@ -24,7 +26,6 @@ from .base import (
     awaited_calls,
     descriptors_of,
     is_call,
-    loaded,
     sigterm_owner,
     workers,
 )
@@ -39,21 +40,17 @@ _closing: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 class Hypercorn(WebServer):
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded(RUN, "WorkerContext")
-        if kind is None or hasattr(kind, "_has_roomcast"):
-            return
-        init = kind.__init__
-
         # A server creates its context after the application's startup, and before it accepts.
-        def on_init(context: Any, *args: Any, **kwargs: Any) -> None:
+        def on_init(init: Function, context: Any, *args: Any, **kwargs: Any) -> None:
             init(context, *args, **kwargs)
-            if is_call(caller := sys._getframe(1), RUN, "worker_serve"):
+            # The frame in between belongs to `patch`.
+            if is_call(caller := sys._getframe(2), RUN, "worker_serve"):
                 # Another version may have other names.
                 with contextlib.suppress(AttributeError, KeyError):
                     _wrap_shutdown(context, caller)
 
-        kind._has_roomcast = True
-        kind.__init__ = on_init
+        if not patch("hypercorn.asyncio.run.WorkerContext", __init__=on_init):
+            return
         _close_after_responses()
         # It may have been imported after the manager was created, and be serving by now.
         for frame in awaited_calls(RUN, "worker_serve"):
@@ -114,9 +111,8 @@ def _wrap_shutdown(context: Any, frame: FrameType) -> None:
         verdict = functools.partial(_is_parent_ending, event, listeners)
     if event and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         signal.signal(signal.SIGTERM, _Sigterm(event).handle)
-    terminate = context.terminated.set
 
-    async def shut_down() -> None:
+    async def shut_down(terminate: Function) -> None:
         try:
             with contextlib.suppress(KeyError):
                 await _close_ports(context, dict(frame.f_locals), verdict)
@@ -124,7 +120,7 @@ def _wrap_shutdown(context: Any, frame: FrameType) -> None:
         finally:
             await terminate()
 
-    context.terminated.set = shut_down
+    patch_object("hypercorn.asyncio.worker_context.EventWrapper", context.terminated, set=shut_down)
 
 
 def _is_parent_ending(event: Any, listeners: list[Any]) -> bool | None:
@@ -165,17 +161,13 @@ async def _close_ports(
 
 def _close_after_responses() -> None:
     """A proxy sends no further request over a connection that has had this header."""
-    kind = loaded("hypercorn.protocol.h11", "H11Protocol")
-    if not hasattr(kind, "stream_send"):
-        return
-    send = kind.stream_send
 
-    def stream_send(protocol: Any, event: Any) -> Any:
+    def stream_send(send: Function, protocol: Any, event: Any) -> Any:
         if getattr(event, "status_code", 0) >= 200 and protocol.context in _closing:
             event = dataclasses.replace(event, headers=[*event.headers, (b"connection", b"close")])
         return send(protocol, event)
 
-    kind.stream_send = stream_send
+    patch("hypercorn.protocol.h11.H11Protocol", stream_send=stream_send)
 
 
 def _task_frames() -> Iterator[FrameType]:

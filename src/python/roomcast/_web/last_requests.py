@@ -2,21 +2,12 @@
 
 import asyncio
 import math
-import os
 import time
 from collections.abc import Awaitable, Callable
 
 from .. import _native
 from .._errors import warn_once
-
-STEP_SECONDS = 0.02
-# The longest time over which the engine spreads the batches of clients in a shutdown.
-CLIENTS_SECONDS = _native.CLIENTS_SECONDS
-
-
-def drain_seconds() -> float:
-    """A worker that has never joined the cluster has no engine to ask."""
-    return _native.read_drain_seconds(os.environ.get("ROOMCAST_DRAIN_TIMEOUT", ""))
+from .._shutdown_times import STEP_SECONDS, drain_seconds
 
 
 async def finish_requests(

@@ -6,15 +6,16 @@ import functools
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Any
 
 from .. import _native
 from .._errors import logger
-from .._private import Environ
-from . import sanic_manager, supervisor
+from .._patches import patch, patch_object, sanic_manager
+from .._private import Environ, Function
+from . import supervisor
 from .accept_queue import adopt
-from .base import Abort, Found, Scene, WebServer, awaited_calls, descriptors_of, loaded, workers
+from .base import Abort, Found, Scene, WebServer, awaited_calls, descriptors_of, workers
 from .last_requests import finish_requests
 from .outlet import Outlet
 
@@ -28,12 +29,7 @@ LISTENER_SECONDS = 2
 
 class Sanic(WebServer):
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded("sanic.app", "Sanic")
-        if kind is None or not hasattr(kind, "_server_event") or hasattr(kind, "_has_roomcast"):
-            return
-        server_event = kind._server_event
-
-        async def on_event(app: Any, *args: Any, **kwargs: Any) -> None:
+        async def on_event(server_event: Function, app: Any, *args: Any, **kwargs: Any) -> None:
             frame = Scene(None).frame("sanic.server.runners", "_serve_http_1")
             # The events of further servers name their loop.
             main = dict(frame.f_locals) if frame and not kwargs else {}
@@ -54,10 +50,7 @@ class Sanic(WebServer):
                 with contextlib.suppress(AttributeError, KeyError):
                     await _end_connections(main, verdict)
 
-        kind._has_roomcast = True
-        kind._server_event = on_event
-        if hasattr(kind, "set_serving"):
-            kind.set_serving = functools.partialmethod(_set_serving, kind.set_serving)
+        patch("sanic.app.Sanic", _server_event=on_event, set_serving=_set_serving)
         sanic_manager.hook()
 
     async def close_ports(self, deadline: float) -> None:
@@ -120,7 +113,7 @@ async def _delay_signals(app: Any, listeners: Awaitable[None]) -> None:
         logger.warning("cancelled an after_server_start listener, because this worker ends")
 
 
-def _set_serving(app: Any, set_serving: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+def _set_serving(set_serving: Function, app: Any, *args: Any, **kwargs: Any) -> None:
     # A signal to all processes also ends the one that keeps the states.
     with contextlib.suppress(EOFError, ConnectionError):
         set_serving(app, *args, **kwargs)
@@ -174,13 +167,14 @@ async def _end_connections(variables: dict[str, Any], verdict: supervisor.Verdic
 
 def _close_after_response(connection: Any) -> None:
     """A proxy sends no further request over a connection that has had `Connection: close`."""
-    handle = connection.request_handler
 
-    def on_request(request: Any) -> Any:
+    def on_request(handle: Function, request: Any) -> Any:
         request.stream.keep_alive = False
         return handle(request)
 
-    connection.request_handler = on_request
+    patch_object(
+        "sanic.server.protocols.http_protocol.HttpProtocol", connection, request_handler=on_request
+    )
     # It is true while it handles a request.
     if connection.http:
         connection.http.keep_alive = False

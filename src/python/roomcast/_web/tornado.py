@@ -7,7 +7,8 @@ import signal
 import weakref
 from typing import Any
 
-from .._private import Environ
+from .._patches import patch
+from .._private import Environ, Function
 from .accept_queue import close_port, serve_each
 from .base import Abort, Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests
@@ -21,30 +22,29 @@ _handlers: "weakref.WeakKeyDictionary[asyncio.Task[Any], Any]" = weakref.WeakKey
 
 class Tornado(WebServer):
     def hook(self, async_mode: str | None) -> None:
-        kind = loaded("tornado.httpserver", "HTTPServer")
-        if async_mode != "tornado" or kind is None or hasattr(kind, "_has_roomcast"):
+        if async_mode != "tornado":
             return
-        add_sockets, stop, close_all = kind.add_sockets, kind.stop, kind.close_all_connections
-        start_request = kind.start_request
 
         # Tornado calls it as soon as a connection waits for its next request.
-        def on_request(server: Any, server_conn: Any, request_conn: Any) -> Any:
+        def on_request(
+            start_request: Function, server: Any, server_conn: Any, request_conn: Any
+        ) -> Any:
             with contextlib.suppress(AttributeError):
                 server_conn._roomcast_request = request_conn
                 request_conn._roomcast_server = server
             return start_request(server, server_conn, request_conn)
 
-        def on_sockets(server: Any, sockets: Any) -> None:
+        def on_sockets(add_sockets: Function, server: Any, sockets: Any) -> None:
             add_sockets(server, sockets)
             _servers[server] = _current_loop()
 
-        def on_stop(server: Any) -> None:
+        def on_stop(stop: Function, server: Any) -> None:
             # Another version may have other names.
             serve: Any = getattr(server, "_handle_connection", None)
             listeners = list(getattr(server, "_sockets", {}).values()) if serve else []
             serve_each(close_port(listeners, lambda: stop(server)), serve)
 
-        async def on_close_all(server: Any) -> None:
+        async def on_close_all(close_all: Function, server: Any) -> None:
             # Tornado's test cases call this too, and rely on it to abort requests.
             waits = callable(signal.getsignal(signal.SIGTERM))
             if waits:
@@ -53,10 +53,14 @@ class Tornado(WebServer):
                 await _end_connections(server, math.inf, waits=waits)
             await close_all(server)
 
-        kind._has_roomcast = True
-        kind.add_sockets, kind.stop, kind.close_all_connections = on_sockets, on_stop, on_close_all
-        kind.start_request = on_request
-        _track_handlers()
+        if patch(
+            "tornado.httpserver.HTTPServer",
+            add_sockets=on_sockets,
+            start_request=on_request,
+            stop=on_stop,
+            close_all_connections=on_close_all,
+        ):
+            _track_handlers()
 
     async def close_ports(self, deadline: float) -> None:
         own = [server for server, loop in list(_servers.items()) if loop is _current_loop()]
@@ -96,10 +100,8 @@ class Tornado(WebServer):
 
 def _track_handlers() -> None:
     """A handler runs on after its response, and after its client has left."""
-    kind = loaded("tornado.web", "RequestHandler")
-    execute: Any = getattr(kind, "_execute", None)
 
-    async def on_execute(handler: Any, /, *args: Any, **kwargs: Any) -> Any:
+    async def on_execute(execute: Function, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
         task = asyncio.current_task()
         if task is None or isinstance(handler, loaded("tornado.websocket", "WebSocketHandler")):
             return await execute(handler, *args, **kwargs)
@@ -109,8 +111,8 @@ def _track_handlers() -> None:
         finally:
             _handlers.pop(task, None)
 
-    if execute and loaded("tornado.websocket", "WebSocketHandler"):
-        kind._execute = on_execute
+    if loaded("tornado.websocket", "WebSocketHandler"):
+        patch("tornado.web.RequestHandler", _execute=on_execute)
 
 
 def _current_loop() -> Any:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import _last_warnings, _listeners, _native
+from .._patches import patch, patch_object
 from .._private import Function
 from . import supervisor
 from .asgi import protocol_of
@@ -74,21 +75,14 @@ class Uvicorn(WebServer):
             with contextlib.suppress(ImportError):
                 importlib.import_module("uvicorn.server")
         supervisor.enlist(_supervised_sockets())
-        kind = loaded("uvicorn.server", "Server")
-        if kind is None or hasattr(kind, "_has_roomcast"):
-            return
-        startup = kind.startup
-        shutdown = kind.shutdown
 
-        async def start(server: Any, sockets: Any = None, **more: Any) -> None:
+        async def start(startup: Function, server: Any, sockets: Any = None, **more: Any) -> None:
             await self._start(server, sockets, lambda: startup(server, sockets, **more))
 
-        async def stop(server: Any, sockets: Any = None, **more: Any) -> None:
+        async def stop(shutdown: Function, server: Any, sockets: Any = None, **more: Any) -> None:
             await self._stop(server, sockets, lambda: shutdown(server, sockets, **more))
 
-        kind._has_roomcast = True
-        kind.startup = start
-        kind.shutdown = stop
+        patch("uvicorn.server.Server", startup=start, shutdown=stop)
 
     def find(self, scene: Scene) -> Found | None:
         is_asgi = _is_asgi(scene.worker)
@@ -261,9 +255,8 @@ def _take_over_recycling(server: Any, has_siblings: bool) -> None:
     if limit is None or limit >= sys.maxsize:
         return
     server.limit_max_requests = server.config.limit_max_requests = None
-    on_tick = server.on_tick
 
-    async def tick(*args: Any) -> bool:
+    async def tick(on_tick: Function, *args: Any) -> bool:
         if await on_tick(*args):
             return True
         if server.server_state.total_requests < limit or not workers.may_be_recycled(has_siblings):
@@ -272,4 +265,4 @@ def _take_over_recycling(server: Any, has_siblings: bool) -> None:
         log.info("Maximum request limit of %d exceeded. Terminating process.", limit)
         return True
 
-    server.on_tick = tick
+    patch_object("uvicorn.server.Server", server, on_tick=tick)

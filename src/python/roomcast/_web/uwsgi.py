@@ -16,17 +16,19 @@ import threading
 import time
 
 from .. import _native
+from .._patches import patch
+from .._private import Function
 from .._runtime import TICK_SECONDS, run
+from .._shutdown_times import STEP_SECONDS, drain_seconds
 from . import supervisor, uwsgi_master
 from .base import Found, Scene, WebServer, loaded, workers
-from .last_requests import STEP_SECONDS, drain_seconds, finish_requests
+from .last_requests import finish_requests
 
 
 class Uwsgi(WebServer):
     closes_with_asyncio = False
 
     def __init__(self) -> None:
-        self._has_fork_hook = False
         self._watched_pid: int | None = None
         # The first caller of `close_ports` takes it for good.
         self._closing = threading.Lock()
@@ -35,16 +37,14 @@ class Uwsgi(WebServer):
     def hook(self, async_mode: str | None) -> None:
         if _is_worker():
             self._start_watching()
-        elif loaded("uwsgi", "worker_id") and not self._has_fork_hook:
-            self._has_fork_hook = True
-            users_hook = loaded("uwsgi", "post_fork_hook")
+        elif loaded("uwsgi", "worker_id"):
 
-            def after_fork() -> None:
+            def after_fork(users_hook: Function | None) -> None:
                 self._start_watching()
                 if users_hook:
                     users_hook()
 
-            vars(sys.modules["uwsgi"])["post_fork_hook"] = after_fork
+            patch("uwsgi", post_fork_hook=after_fork)
 
     def find(self, scene: Scene) -> Found | None:
         if loaded("uwsgi", "worker_id") is None:
@@ -146,9 +146,8 @@ class Uwsgi(WebServer):
 
     def _delay_exit(self) -> None:
         """The worker exits only after the drain, which ends by releasing the held signal."""
-        users_hook = loaded("uwsgi", "atexit")
 
-        def at_exit() -> None:
+        def at_exit(users_hook: Function | None) -> None:
             if not _has_gevent():
                 _ignore_signals()
             self._is_exiting = True
@@ -161,7 +160,7 @@ class Uwsgi(WebServer):
             if users_hook:
                 users_hook()
 
-        vars(sys.modules["uwsgi"])["atexit"] = at_exit
+        patch("uwsgi", atexit=at_exit)
 
     def _is_busy(self) -> bool:
         # The status "cheap" hides whether requests are running.

@@ -16,9 +16,31 @@ Example:
     ```
 """
 
-from ._blocking import Client, Cluster
-from ._client import AsyncClient
-from ._cluster import AsyncCluster
-from ._waiting import ClusterError
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._blocking import Client, Cluster
+    from ._client import AsyncClient
+    from ._cluster import AsyncCluster
+    from ._waiting import ClusterError
+else:
+
+    def __getattr__(name: str) -> object:
+        # pytest imports this package for its plugin, before gevent can patch `ssl`.
+        if name in ("Client", "Cluster"):
+            from . import _blocking as module
+        elif name == "AsyncClient":
+            from . import _client as module
+        elif name == "AsyncCluster":
+            from . import _cluster as module
+        elif name == "ClusterError":
+            from . import _waiting as module
+        else:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return globals().setdefault(name, getattr(module, name))
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = ["AsyncClient", "AsyncCluster", "Client", "Cluster", "ClusterError"]

@@ -3,21 +3,21 @@ roomcast.testing.plugin`.
 """
 
 import contextlib
+import sys
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from typing import Any
 
 import pytest
 
-from ._blocking import Cluster
-from ._cluster import AsyncCluster, open_clusters
-from ._waiting import ClusterError
+# Its classes load on first use, because pytest imports this module before `conftest.py`.
+from .. import testing
 
 __all__ = ["roomcast_async_cluster", "roomcast_cluster"]
 __tracebackhide__ = True
 
 
 @pytest.fixture
-def roomcast_cluster() -> Iterator[Callable[..., Cluster]]:
+def roomcast_cluster() -> Iterator[Callable[..., "testing.Cluster"]]:
     """A fixture that starts clusters, and closes them when the test ends.
 
     Yields:
@@ -33,11 +33,11 @@ def roomcast_cluster() -> Iterator[Callable[..., Cluster]]:
         ```
     """
     with contextlib.ExitStack() as stack:
-        yield lambda *args, **kwargs: stack.enter_context(Cluster.start(*args, **kwargs))
+        yield lambda *args, **kwargs: stack.enter_context(testing.Cluster.start(*args, **kwargs))
 
 
 @pytest.fixture
-def roomcast_async_cluster() -> Iterator[Callable[..., Awaitable[AsyncCluster]]]:
+def roomcast_async_cluster() -> Iterator[Callable[..., Awaitable["testing.AsyncCluster"]]]:
     """A fixture that starts clusters for an asynchronous test, and closes them when it ends.
 
     It works with pytest-asyncio, and with AnyIO on asyncio or Trio.
@@ -56,8 +56,8 @@ def roomcast_async_cluster() -> Iterator[Callable[..., Awaitable[AsyncCluster]]]
         ```
     """
 
-    async def start(*args: Any, **kwargs: Any) -> AsyncCluster:
-        cluster = await AsyncCluster.start(*args, **kwargs)
+    async def start(*args: Any, **kwargs: Any) -> testing.AsyncCluster:
+        cluster = await testing.AsyncCluster.start(*args, **kwargs)
         stack.callback(cluster._close)
         return cluster
 
@@ -69,5 +69,8 @@ def roomcast_async_cluster() -> Iterator[Callable[..., Awaitable[AsyncCluster]]]
 def pytest_runtest_makereport(call: "pytest.CallInfo[None]") -> Generator[None, Any, None]:
     """Adds the traces to the report of a failed test, unless its error has one."""
     report = (yield).get_result()
-    if report.failed and not (call.excinfo and call.excinfo.errisinstance(ClusterError)):
-        report.sections.extend(("roomcast cluster", cluster.trace()) for cluster in open_clusters)
+    clusters = getattr(sys.modules.get(f"{__package__}._cluster"), "open_clusters", ())
+    if not (report.failed and clusters):
+        return
+    if not (call.excinfo and call.excinfo.errisinstance(testing.ClusterError)):
+        report.sections.extend(("roomcast cluster", cluster.trace()) for cluster in clusters)

@@ -5,28 +5,24 @@ When it ends, it shuts the listening socket down, and uvloop aborts the workers 
 
 import contextlib
 import functools
-import multiprocessing
 import os
 import signal
 import sys
 import time
 from collections.abc import Callable
-from multiprocessing.process import BaseProcess
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._errors import logger
-from .base import loaded
-from .last_requests import CLIENTS_SECONDS, STEP_SECONDS, drain_seconds
+from .._shutdown_times import CLIENTS_SECONDS, STEP_SECONDS, drain_seconds
+from . import loaded, patch
 
-# The methods of the manager that start workers or use their states.
-TASKS = (
-    "start",
-    "_all_workers_ack",
-    "_sync_states",
-    "_handle_message",
-    "_handle_manage",
-    "_cleanup_non_tracked_workers",
-)
+if TYPE_CHECKING:
+    from multiprocessing.process import BaseProcess
+
+MANAGER = "sanic.worker.manager.WorkerManager"
+PROCESS = "sanic.worker.process.WorkerProcess"
+
+Method = Callable[..., object]
 
 
 class _ImportWatch:
@@ -45,30 +41,21 @@ def hook_on_import() -> None:
 
 
 def hook() -> None:
-    manager = loaded("sanic.worker.manager", "WorkerManager")
-    if manager is None or hasattr(manager, "_has_roomcast"):
-        return
-    manager._has_roomcast = True
-    process = loaded("sanic.worker.process", "WorkerProcess")
-    # Another version may have other names.
-    with contextlib.suppress(AttributeError):
-        _defer_signals(manager, process)
-    with contextlib.suppress(AttributeError):
-        _wait_for_workers(manager, process)
+    _defer_signals()
+    _wait_for_workers()
 
 
-def _defer_signals(kind: Any, process_kind: Any) -> None:
+def _defer_signals() -> None:
     """Lets the manager handle a signal between its tasks.
 
     The handler shares their connection to the workers' states, which would crash the manager. It
     would also miss the workers that are yet to start.
     """
-    shutdown_signal = kind.shutdown_signal
-    deferred: list[Callable[[], None]] = []
+    deferred: list[Callable[[], object]] = []
     busy_pid: int | None = None
     is_signalled = False
 
-    def on_signal(*args: Any, **kwargs: Any) -> None:
+    def on_signal(shutdown_signal: Method, *args: Any, **kwargs: Any) -> None:
         nonlocal is_signalled
         is_signalled = True
         if busy_pid is None:
@@ -79,7 +66,7 @@ def _defer_signals(kind: Any, process_kind: Any) -> None:
             # A forked worker has inherited the handler, and has none of its own yet.
             raise KeyboardInterrupt
 
-    def use_states(owner: Any, method: Callable[..., object], *args: Any, **kwargs: Any) -> object:
+    def use_states(method: Method, owner: Any, *args: Any, **kwargs: Any) -> object:
         try:
             return method(owner, *args, **kwargs)
         except (EOFError, ConnectionError):
@@ -88,31 +75,39 @@ def _defer_signals(kind: Any, process_kind: Any) -> None:
                 raise
             return None
 
-    def run(manager: Any, task: Callable[..., object], *args: Any) -> object:
+    def run(task: Method, manager: Any, *args: Any) -> object:
         nonlocal busy_pid
         busy_pid = os.getpid()
         try:
-            return None if _is_ending(manager) else use_states(manager, task, *args)
+            return None if _is_ending(manager) else use_states(task, manager, *args)
         finally:
             busy_pid = None
             while deferred:
                 deferred.pop(0)()
 
-    kind.shutdown_signal = on_signal
-    process_kind.set_state = functools.partialmethod(use_states, process_kind.set_state)
-    for name in TASKS:
-        setattr(kind, name, functools.partialmethod(run, getattr(kind, name)))
-    # It would wait forever for the start of workers that it has told to end.
-    have_started = kind._all_workers_ack
-    kind._all_workers_ack = lambda manager: have_started(manager) or _is_ending(manager)
+    def have_started(task: Method, manager: Any) -> object:
+        # It would wait forever for the start of workers that it has told to end.
+        return run(task, manager) or _is_ending(manager)
+
+    # The wrappers of both classes share this call's state.
+    if patch(
+        MANAGER,
+        shutdown_signal=on_signal,
+        # These tasks start workers or use their states.
+        start=run,
+        _all_workers_ack=have_started,
+        _sync_states=run,
+        _handle_message=run,
+        _handle_manage=run,
+        _cleanup_non_tracked_workers=run,
+    ):
+        patch(PROCESS, set_state=use_states)
 
 
-def _wait_for_workers(manager_kind: Any, process_kind: Any) -> None:
+def _wait_for_workers() -> None:
     """The manager waits only 10 s for a worker, and not at all for one that it is replacing."""
-    join, cleanup = manager_kind.join, manager_kind.cleanup
-    wait_to_terminate = process_kind._wait_to_terminate
 
-    def on_join(manager: Any) -> None:
+    def on_join(join: Method, manager: Any) -> None:
         for process in manager.processes:
             # Ends the thread that waits for the start of a replacement.
             process.THRESHOLD = 0
@@ -126,7 +121,7 @@ def _wait_for_workers(manager_kind: Any, process_kind: Any) -> None:
             time.sleep(STEP_SECONDS)
         join(manager)
 
-    def on_cleanup(manager: Any) -> None:
+    def on_cleanup(cleanup: Method, manager: Any) -> None:
         # In Sanic 24.12, it fails without the process that keeps the states.
         with contextlib.suppress(EOFError, ConnectionError):
             cleanup(manager)
@@ -138,22 +133,25 @@ def _wait_for_workers(manager_kind: Any, process_kind: Any) -> None:
             )
             worker.kill()
 
-    def on_wait(process: Any) -> None:
+    def on_wait(wait_to_terminate: Method, process: Any) -> None:
         try:
             wait_to_terminate(process)
         except TimeoutError:
             if process.THRESHOLD:
                 raise
 
-    manager_kind.join, manager_kind.cleanup = on_join, on_cleanup
-    process_kind._wait_to_terminate = on_wait
+    if patch(MANAGER, join=on_join, cleanup=on_cleanup):
+        patch(PROCESS, _wait_to_terminate=on_wait)
 
 
 def _is_ending(manager: Any) -> bool:
     return getattr(manager, "_shutting_down", False)
 
 
-def _running_workers() -> list[BaseProcess]:
+def _running_workers() -> "list[BaseProcess]":
+    # Its import changes `sys.modules`, which only a process with Sanic should see.
+    import multiprocessing
+
     return [it for it in multiprocessing.active_children() if it.name.startswith("Sanic-Server-")]
 
 
