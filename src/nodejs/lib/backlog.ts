@@ -4,7 +4,7 @@
 // a flush or during an upgrade, so only such connections are measured, except for WebSockets whose single packet the kernel has taken at once.
 
 import { hangUp } from "./shutdown/hang-up";
-import { allowFlushListener } from "./internals/batching";
+import { onFlush } from "./internals/batching";
 import type { Connection, Engine, PollResponse } from "./internals/types";
 import type { NativeNode } from "./native";
 import { performance, setTimeout } from "./timers";
@@ -95,8 +95,7 @@ export class Backlogs {
         connection.on("upgrading", () => this.trackUpgrade(connection));
       }
     });
-    allowFlushListener(engine);
-    engine.on("flush", (connection: Connection, packets: Packet[]) => {
+    onFlush(engine, (connection: Connection, packets: Packet[]) => {
       // A listener of the application may have flushed this connection before the previous one has drained.
       this.trackWriting();
       // Older versions of engine.io write several packets one at a time, so only a single one is complete at `drain`.

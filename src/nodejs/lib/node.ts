@@ -214,7 +214,8 @@ export class Node extends EventEmitter {
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());
     this.emitterOptions = isEmitter ? undefined : { ...sizes, id: undefined, advertise: undefined, listen: sizes.listen?.replace(/[\d-]+$/, "0") };
     const countDeliveries = (batched: number, single: number) => this.engine.countDeliveries(batched, single);
-    this.writes = new Writes({ callUser, countDeliveries, flushOutgoing: () => this.outgoing.flush() }, batchWrites);
+    const reportSlowPath = (reason: string, remedy: string) => this.engine.reportSlowPath(reason, remedy);
+    this.writes = new Writes({ callUser, countDeliveries, reportSlowPath, flushOutgoing: () => this.outgoing.flush() }, batchWrites);
     running.add(this);
     watchProcess();
     if (!isEmitter) {

@@ -4,6 +4,8 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
+import { createRequire } from "node:module";
+import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import msgpack from "socket.io-msgpack-parser";
@@ -12,6 +14,7 @@ import { startClient, startCluster, until } from "./cluster.mjs";
 import { startDefaultClient, webSocketTo } from "./differential/default-client.mjs";
 import { QUICK_SEEDS, seedsToPlay } from "./differential/seeds.mjs";
 import { SMALL_THRESHOLDS, THRESHOLDS, digest, isSizedText, payloadsAround } from "./differential/sizes.mjs";
+import { FRAMEWORKS, needsFrameworks } from "./frameworks/application.mjs";
 
 const SEEDS = seedsToPlay(process.env.BATCH_SEED);
 const STEPS = 250;
@@ -25,16 +28,31 @@ const ROOMS = ["a", "a", "a", "b", "c"];
 const LENGTHS = [0, 0, 0, 0, 70, 70, 70, 960, 960, 10_180];
 const [DISCONNECT, EVENT] = [1, 2];
 
+/** The slow run plays each seed again with one of these. Their number shares no factor with the periods of the other options. */
+const TOOLS = [
+  { perMessageDeflate: true },
+  { admin: "production" },
+  { perMessageDeflate: { threshold: 900 }, admin: "production" },
+  { admin: "development" },
+  { perMessageDeflate: { threshold: 100, serverNoContextTakeover: true } },
+];
+
 for (const seed of SEEDS) {
-  test(`seed ${seed}`, { timeout: 200_000 }, async (t) => {
-    const [on, off] = await Promise.all([play(t, seed, true), play(t, seed, false)]);
-    on.logs.forEach((log, index) => assert.deepEqual(log, off.logs[index]));
-    assert.ok(on.paths.batched > 0 && on.paths.single > 0, "both paths are taken");
-    assert.deepEqual(off.paths, { batched: 0, single: on.paths.batched + on.paths.single });
-  });
+  test(`seed ${seed}`, { timeout: 200_000 }, (t) => compare(t, seed, {}));
+  if (process.env.ROOMCAST_SLOW === "1") {
+    const tools = TOOLS[seed % TOOLS.length];
+    test(`seed ${seed} with ${JSON.stringify(tools)}`, { timeout: 200_000, ...needsFrameworks }, (t) => compare(t, seed, tools));
+  }
 }
 
-async function play(t, seed, batchWrites) {
+async function compare(t, seed, tools) {
+  const [on, off] = await Promise.all([play(t, seed, true, tools), play(t, seed, false, tools)]);
+  on.logs.forEach((log, index) => assert.deepEqual(log, off.logs[index]));
+  assert.ok(on.paths.batched > 0 && on.paths.single > 0, "both paths are taken");
+  assert.deepEqual(off.paths, { batched: 0, single: on.paths.batched + on.paths.single });
+}
+
+async function play(t, seed, batchWrites, { perMessageDeflate, admin }) {
   let draws = 0;
   const below = (limit) => createHash("sha256").update(`${seed} ${draws++}`).digest().readUInt32LE() % limit;
   const pick = (values) => values[below(values.length)];
@@ -42,11 +60,15 @@ async function play(t, seed, batchWrites) {
   const recovery = seed % 4 >= 2 ? { connectionStateRecovery: {} } : {};
   const [server, relay] = await startCluster(2, {
     upgradeTimeout: 200_000,
+    perMessageDeflate,
     ...parser,
     ...recovery,
     roomcast: { batchWrites, keepMissed: seed % 2 === 0 },
   });
   const { io } = server;
+  if (admin) {
+    createRequire(join(FRAMEWORKS, "package.json"))("@socket.io/admin-ui").instrument(io, { auth: false, mode: admin });
+  }
   const peers = [];
   t.after(() => {
     peers.forEach(({ client }) => client.io.engine.close());
@@ -61,6 +83,7 @@ async function play(t, seed, batchWrites) {
         ...route,
         transports,
         upgrade: false,
+        ...(peers.length === CLIENTS - 1 && { perMessageDeflate: false }),
         auth: pick([{}, REPLAY_AUTH]),
       }),
     );
@@ -83,7 +106,7 @@ async function play(t, seed, batchWrites) {
     pick([
       nsp,
       nsp.to(room),
-      nsp.to(room),
+      nsp.to(room).compress(false),
       socket.to(room),
       socket.broadcast,
       nsp.to([room, "b", socket.id]),

@@ -326,7 +326,7 @@ test("a new flush listener sees the queued batches as ordinary packets", async (
 });
 
 for (const [name, options, clientOptions] of [
-  ["compression", { perMessageDeflate: true }],
+  ["compression of every message", { perMessageDeflate: { threshold: 0 } }],
   ["the oldest Socket.IO", { Server: Oldest }],
   ["base64", {}, { query: { b64: 1 } }],
 ]) {
@@ -337,6 +337,47 @@ for (const [name, options, clientOptions] of [
     assert.deepEqual(paths, { batched: 0, single: 20 * MEMBERS });
   });
 }
+
+test("with compression, messages below the threshold and uncompressed ones are batched", async (t) => {
+  const options = { perMessageDeflate: { threshold: 200 } };
+  const negotiated = await startRoom(await startServer([], options));
+  const plain = await startRoom(await startServer([], options), { perMessageDeflate: false });
+  stopClock(t);
+  const text = (bytes) => "é".padEnd(bytes - '42["said",""]'.length - 1, "x");
+  for (const [{ room, got, warmUp, paths }, expected] of [[negotiated, [1, 0, 1, 0, 1]], [plain, [1, 1, 1, 1, 1]]]) {
+    await warmUp();
+    const values = [text(199), text(200), Buffer.alloc(199), Buffer.alloc(200), text(5000)];
+    const shares = values.map((value) => {
+      const { batched } = paths;
+      room.compress(value !== values.at(-1)).emit("said", value);
+      return (paths.batched - batched) / MEMBERS;
+    });
+    assert.deepEqual(shares, expected);
+    await receives(got, values);
+  }
+});
+
+test("a batch waits for the compression of earlier messages, also before a close", async (t) => {
+  const { io, room, socket, got, warmUp, paths } = await startRoom(await startServer([], { perMessageDeflate: true }));
+  stopClock(t);
+  const settle = async () => {
+    await nextTurn();
+    await until("the connection is idle", () => socket.conn.transport.writable);
+  };
+  await warmUp();
+  await settle();
+  // `ws` reports no buffered bytes while it compresses this.
+  socket.emit("said", Buffer.alloc(0));
+  room.emit("said", 0);
+  await settle();
+  const [{ batched }, { bytesWritten }] = [paths, streamOf(socket)];
+  const values = [1, 2, "x".repeat(9000), 3, "y".repeat(9000), 4];
+  readTogether(values.map((value) => ({ nsp: io.sockets, rooms: ["room"], event: ["said", value] })));
+  socket.conn.close();
+  await receives(got, [Buffer.alloc(0), 0, ...values]);
+  assert.equal(paths.batched - batched, 4 * MEMBERS);
+  assert.ok(streamOf(socket).bytesWritten - bytesWritten < 1000, "the large ones are compressed");
+});
 
 test("broadcasts from another server are batched, and the metric counts both paths", async (t) => {
   const [here, there] = await startCluster(2);

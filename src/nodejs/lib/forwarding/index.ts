@@ -12,6 +12,7 @@ import { type Handlers, sessionId } from "./engine-io";
 import { Forwarder } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
 import { type PipeSocket, Pipes } from "./pipes";
+import { RELAYED_HEADER } from "./websocket-relay";
 import { warnSticky } from "./sticky-warning";
 
 export { forwardsOf, endUpgrades } from "./interceptor";
@@ -60,6 +61,7 @@ export class AnyServer implements InterceptorHost {
     });
     this.server.on("upgrade", (req, socket, head) => {
       req.socket.ref();
+      (req.socket as PipeSocket).isRelayed = RELAYED_HEADER in req.headers;
       this.findHandlers(req).handleUpgrade(req, socket, head);
     });
   }

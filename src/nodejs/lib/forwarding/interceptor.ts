@@ -2,7 +2,7 @@
 
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { prepareHangUp } from "../shutdown/hang-up";
-import { allowFlushListener } from "../internals/batching";
+import { onFlush } from "../internals/batching";
 import type { AcceptedWebSocket, Engine, Connection as EngineSocket } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeNode } from "../native";
@@ -49,8 +49,7 @@ export class EngineIoInterceptor {
     httpServer?: Server,
   ) {
     interceptors.set(engine, this);
-    allowFlushListener(engine);
-    engine.on("flush", (socket: EngineSocket, [packet]: Packet[]) => {
+    onFlush(engine, (socket: EngineSocket, [packet]: Packet[]) => {
       // Socket.IO 2 clients also use the session id as their socket id.
       if (packet.type === "open" && socket.protocol === 4) {
         this.nameSession(socket, packet);

@@ -84,6 +84,8 @@ export class Pipes {
 
 /** A pipe as a `net.Socket`, which applications expect in a request. It has backpressure, and ends its own direction at EOF. */
 export class PipeSocket extends Socket {
+  /** Whether the forwarding server sends each WebSocket message by itself. */
+  isRelayed = false;
   /** Restarts the timer of `setTimeout`. */
   declare private readonly _unrefTimer?: () => void;
   private readBytes = 0;

@@ -10,6 +10,8 @@ import { Warnings } from "../warnings";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
 import { MemorySocket } from "./memory-socket";
 
+/** Tells the owner that its batches do not reach the client as such. */
+export const RELAYED_HEADER = "roomcast-relayed";
 /** A sender is paused while more than this many of its bytes wait for the receiver. */
 const MAX_PENDING_BYTES = 64 << 10;
 /** The memory of a pending message beside its data, in bytes. */
@@ -102,6 +104,7 @@ function upgradeRequest({ url, headers, rawHeaders, socket }: IncomingMessage, k
     Upgrade: "websocket",
     "Sec-WebSocket-Version": "13",
     "Sec-WebSocket-Key": key,
+    [RELAYED_HEADER]: "1",
   };
   const kept = rawHeaders.filter((_, index) => !CONNECTION_HEADER.test(rawHeaders[index - (index % 2)]));
   return { method: "GET", url, rawHeaders: [...Object.entries(handshake).flat(), ...kept], socket };

@@ -1,14 +1,23 @@
 // Tests whether a connection may get batches. A batch bypasses the methods and events through which applications observe packets. Anything
 // unknown counts as an observer, which only costs speed.
 
+import type { EventEmitter } from "node:events";
 import type { Packet } from "../writes/batch";
+import { sendFrameOf } from "../writes/deflate";
 import type { Client, Connection, Stream } from "./types";
 
 const OPEN = 1;
 const PRE_ENCODED: Packet = { type: "message", options: { wsPreEncodedFrame: [] } };
 
-/** The number of roomcast's own `flush` listeners on each engine.io server. */
-const ownListeners = new WeakMap<object, number>();
+/** Foreign code that has to see every packet. */
+export interface Observer {
+  /** As in "wraps conn.write". */
+  action: string;
+  code: unknown;
+}
+
+/** roomcast's own `flush` listeners on each engine.io server. */
+const ownListeners = new WeakMap<object, unknown[]>();
 
 export const isOriginalBroadcast = recognizer(".notifyOutgoingListeners(");
 export const isOriginalApply = recognizer("this.computeExceptSids(");
@@ -21,9 +30,10 @@ const isOriginalSend = recognizer("this._canSendPreEncodedFrame(");
 const isOriginalSendFrame = recognizer("this._socket.write(");
 export const isOriginalWebSocketSend = recognizer("this._sender.send(");
 
-/** Declares that one more `flush` listener of an engine.io server accepts batches. */
-export function allowFlushListener(engine: object): void {
-  ownListeners.set(engine, (ownListeners.get(engine) ?? 0) + 1);
+/** Adds a `flush` listener that accepts batches to an engine.io server. */
+export function onFlush<P>(engine: EventEmitter, listener: (conn: Connection, packets: P[]) => void): void {
+  ownListeners.set(engine, [...(ownListeners.get(engine) ?? []), listener]);
+  engine.on("flush", listener);
 }
 
 /** Whether the transport passes pre-encoded frames to its stream as they are. A WebSocket is never upgraded, so that lasts until it closes. */
@@ -43,7 +53,8 @@ export function takesFrames(conn: Connection): boolean {
 export function directStreamOf(conn: Connection): Stream | undefined {
   const { writable, socket } = conn.transport;
   const isIdle = writable && conn.writeBuffer.length === 0 && isWebSocketOpen(conn);
-  return isIdle && isOriginalSendFrame(socket?._sender?.sendFrame) ? socket?._sender?._socket : undefined;
+  const sender = isIdle ? socket?._sender : undefined;
+  return sender && !sender._bufferedBytes && isOriginalSendFrame(sendFrameOf(sender)) ? sender._socket : undefined;
 }
 
 export function isWebSocketOpen({ transport }: Connection): boolean {
@@ -51,16 +62,26 @@ export function isWebSocketOpen({ transport }: Connection): boolean {
 }
 
 /** The caller checks the listeners of `packetCreate`, some of which are its own. */
-export function isObserved({ conn, writeToEngine }: Client): boolean {
+export function observerOf({ conn, writeToEngine }: Client): Observer | undefined {
+  if (conn.listenerCount("flush") > 0) {
+    return { action: 'listens to "flush" on socket.conn', code: conn.listeners("flush")[0] };
+  }
+  const own = ownListeners.get(conn.server);
+  if (conn.server.listenerCount("flush") !== own?.length) {
+    const code = conn.server.listeners("flush").find((listener) => !own?.includes(listener));
+    return { action: code ? 'listens to "flush" on io.engine' : 'has removed the "flush" listeners of io.engine', code };
+  }
   return (
-    conn.listenerCount("flush") > 0 ||
-    conn.server.listenerCount("flush") !== ownListeners.get(conn.server) ||
-    !isOriginalWriteToEngine(writeToEngine) ||
-    !isOriginalWrite(conn.write) ||
-    !isOriginalSendPacket(conn.sendPacket) ||
-    !isOriginalFlush(conn.flush) ||
-    !isOriginalSend(conn.transport.send)
+    wrapperOf("socket.client.writeToEngine", writeToEngine, isOriginalWriteToEngine(writeToEngine)) ??
+    wrapperOf("socket.conn.write", conn.write, isOriginalWrite(conn.write)) ??
+    wrapperOf("socket.conn.sendPacket", conn.sendPacket, isOriginalSendPacket(conn.sendPacket)) ??
+    wrapperOf("socket.conn.flush", conn.flush, isOriginalFlush(conn.flush)) ??
+    wrapperOf("socket.conn.transport.send", conn.transport.send, isOriginalSend(conn.transport.send))
   );
+}
+
+export function wrapperOf(name: string, code: unknown, isOriginal: boolean): Observer | undefined {
+  return isOriginal ? undefined : { action: `wraps ${name}`, code };
 }
 
 /**

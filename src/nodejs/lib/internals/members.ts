@@ -30,6 +30,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     encoder: ["adapter"],
     opts: ["adapter"],
     parentNsps: ["alongside"],
+    _eventBuffer: [],
   },
   Namespace: {
     _ids: ["adapter"],
@@ -50,7 +51,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     leaveAll: [],
     _cleanup: [],
   },
-  Client: { writeToEngine: ["adapter"] },
+  Client: { writeToEngine: ["adapter"], server: [] },
   BroadcastOperator: { adapter: [], rooms: [], exceptRooms: [], flags: [] },
   Adapter: { encoder: ["adapter"], apply: ["adapter"], _encode: [], computeExceptSids: [] },
   Decoder: { opts: ["adapter"] },

@@ -22,6 +22,8 @@ export interface Private {
       pingTimeout?: number;
     };
     parentNsps: Map<unknown, unknown>;
+    /** The counters of `@socket.io/admin-ui`. */
+    _eventBuffer?: { push(type: string, subType: undefined, count: number): void };
   };
   Namespace: {
     _ids: number;
@@ -44,6 +46,7 @@ export interface Private {
     notifyOutgoingListeners?(packet: object): void;
   };
   Client: {
+    server?: Server;
     writeToEngine(parts: Part[], options: object): void;
   };
   BroadcastOperator: {
@@ -72,7 +75,7 @@ export interface Private {
   };
   Connection: {
     id: string;
-    server: EventEmitter;
+    server: Engine;
     upgrading?: boolean;
     writeBuffer: Packet[];
     sendPacket?(type: "ping" | "noop"): void;
@@ -99,7 +102,7 @@ export interface Private {
   };
   WebSocket: {
     _socket?: Stream | null;
-    _sender?: { _socket?: Stream; sendFrame?: unknown };
+    _sender?: Sender;
   };
 }
 
@@ -126,7 +129,7 @@ export interface Socket extends PrivateOf<"Socket"> {
   recovered?: boolean;
   rooms: Set<any>;
   data: unknown;
-  handshake: { auth?: { roomcast?: unknown } };
+  handshake: { issued: number; auth?: { roomcast?: unknown } };
   conn: Connection;
   client: Client;
   join(rooms: unknown): unknown;
@@ -151,7 +154,7 @@ export interface Engine extends EventEmitter, PrivateOf<"Engine"> {
     allowUpgrades?: boolean;
     allowEIO3?: boolean;
     allowRequest?: any;
-    perMessageDeflate?: unknown;
+    perMessageDeflate?: false | { threshold?: number };
     maxHttpBufferSize: number;
     maxBufferedChunks?: number;
     httpRequestBodyTimeout?: number;
@@ -196,6 +199,7 @@ export interface PollResponse {
 export interface WebSocket extends PrivateOf<"WebSocket"> {
   readyState?: number;
   bufferedAmount?: number;
+  extensions?: string;
   /** In uWebSockets.js only. */
   getBufferedAmount?(): number;
   send(data: string, ...optionsAndCallback: unknown[]): unknown;
@@ -203,6 +207,15 @@ export interface WebSocket extends PrivateOf<"WebSocket"> {
   on?(event: "pong", listener: (data: Buffer) => void): unknown;
   once?(event: "close", listener: () => void): unknown;
   terminate?(): unknown;
+}
+
+/** The part of `ws` that compresses, frames and writes messages. */
+export interface Sender {
+  _socket?: Stream;
+  /** The bytes that are being compressed, or wait behind such a message. */
+  _bufferedBytes?: number;
+  send(data: Buffer, options: object, onWritten?: unknown): void;
+  sendFrame(list: Buffer[], onWritten?: unknown): void;
 }
 
 /** A WebSocket of `ws`, as a framework passes it to engine.io. */
@@ -225,6 +238,8 @@ export interface AcceptedWebSocket {
 /** The TCP or TLS connection of a WebSocket, or the stream of a forwarded one. */
 export interface Stream extends NodeSocket {
   encrypted?: boolean;
+  /** Whether the forwarding server parses the frames, and sends each message by itself. */
+  isRelayed?: boolean;
   writable: boolean;
   writableLength?: number;
   writableCorked?: number;

@@ -13,6 +13,9 @@ const PING_EVERY_BYTES = 64 << 10;
 export class Pings {
   private bytes = 0;
 
+  /** `listener` counts the packets that pass `packetCreate`. */
+  constructor(readonly listener: (packet: Packet) => void) {}
+
   count(bytes: number): void {
     this.bytes += bytes;
   }
@@ -42,13 +45,13 @@ export function interleavePings(conn: Connection): void {
   if (conn.protocol !== 4 || pinged.has(conn)) {
     return;
   }
-  const pings = new Pings();
-  pinged.set(conn, pings);
   // Live messages count too, because they queue behind the replay.
-  conn.on("packetCreate", ({ data = "" }: Packet) => {
+  const pings: Pings = new Pings(({ data = "" }) => {
     if (conn.transport.name !== "polling" && pings.takeDue()) {
       conn.sendPacket?.("ping");
     }
     pings.count(typeof data === "string" ? data.length : data.byteLength);
   });
+  pinged.set(conn, pings);
+  conn.on("packetCreate", pings.listener);
 }

@@ -1,4 +1,4 @@
-// Tells busy rooms from quiet ones. (pure)
+// Tells busy rooms from quiet ones, and notices when a busy room is not batched. (pure)
 
 /** A room is busy after this many broadcasts, until it has none for `PAUSE_MS`. */
 const QUIET_BROADCASTS = 8;
@@ -9,6 +9,11 @@ const BURST_PAUSE_MS = 2000;
 const SUSTAINED_BURSTS = 2;
 /** In a long turn, a local broadcast ends a hold of this age. It must far exceed the time to write to all members, or each write causes the next. */
 const HOLD_MS = 1000;
+/** A busy room is slow if more than this share of its deliveries is not batched, and the excess adds up to `SLOW_BROADCASTS` whole broadcasts. */
+export const SLOW_SHARE = 0.25;
+const SLOW_BROADCASTS = 16;
+/** The shortest interval between two explanations for one room. */
+const EXPLAIN_MS = 10_000;
 
 /** A broadcast goes by itself, as a batch that is written at once, or as one that waits for the end of the turn. */
 export type Pace = "single" | "prompt" | "held";
@@ -20,6 +25,19 @@ export class Activity {
   private lastMs = -Infinity;
   private turn = -1;
   private heldSinceMs = Infinity;
+  private slowExcess = 0;
+  private explainedMs = -Infinity;
+
+  /** Records that this share of the last broadcast was not batched. Returns whether an explanation is due. */
+  countSlow(share: number): boolean {
+    this.slowExcess = Math.min(this.slowExcess + share, SLOW_BROADCASTS);
+    if (this.slowExcess < SLOW_BROADCASTS || this.lastMs - this.explainedMs < EXPLAIN_MS) {
+      return false;
+    }
+    this.slowExcess = 0;
+    this.explainedMs = this.lastMs;
+    return true;
+  }
 
   /** Records a broadcast. Only the application's own are prompt: it may block right after them. */
   next(turn: number, nowMs: number, isLocal: boolean): Pace {
@@ -35,6 +53,7 @@ export class Activity {
     }
     this.broadcastsInTurn += 1;
     this.lastMs = nowMs;
+    this.slowExcess = Math.max(0, this.slowExcess - SLOW_SHARE);
     if (this.broadcasts < QUIET_BROADCASTS) {
       this.broadcasts += 1;
       return "single";

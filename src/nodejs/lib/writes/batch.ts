@@ -17,6 +17,9 @@ export interface Packet {
   options: { compress?: boolean; wsPreEncodedFrame?: Buffer[] };
 }
 
+/** When a connection with compression leaves a message to engine.io. */
+export type Compression = "never" | "from threshold" | "always";
+
 let lastMessage = 0;
 
 /** Appending for one client creates another batch, which refers to this one until it is written. */
@@ -82,17 +85,34 @@ export class Message {
   readonly packets: readonly Packet[];
   private readonly number = ++lastMessage;
   private readonly results: Batch[] = [];
+  private knownDataBytes: number | undefined;
 
-  private constructor(private readonly frames: Buffer) {
+  private constructor(readonly parts: Part[], private readonly frames: Buffer, private readonly compression: Compression) {
     this.bytes = frames.length;
     this.alone = new Batch(undefined, frames, this.bytes > JOINED_BYTES ? 0 : BATCH_BYTES - this.bytes);
     this.packets = [this.alone];
   }
 
   /** Returns nothing if the parts are too large, or of a type that only the transport knows. `frames` are theirs, if they are at hand. */
-  static of(parts: Part[], frames?: Buffer): Message | undefined {
+  static of(parts: Part[], compression: Compression, frames?: Buffer): Message | undefined {
     const length = parts.reduce((sum, part) => sum + HEADER_BYTES + lengthOf(part), 0);
-    return length <= MESSAGE_LENGTH ? new Message(frames ?? toFrames(parts)) : undefined;
+    return length <= MESSAGE_LENGTH ? new Message(parts, frames ?? toFrames(parts), compression) : undefined;
+  }
+
+  /** The size of its parts, without framing. */
+  get dataBytes(): number {
+    return (this.knownDataBytes ??= this.parts.reduce((sum, part) => sum + bytesOf(part), 0));
+  }
+
+  /** Whether a connection with this threshold compresses a part. A text has one more byte, for its Engine.IO type. */
+  isCompressedFrom(threshold: number): boolean {
+    if (threshold === Infinity || this.compression === "never") {
+      return false;
+    }
+    return (
+      this.compression === "always" ||
+      (this.bytes >= threshold && this.parts.some((part) => bytesOf(part) + (typeof part === "string" ? 1 : 0) >= threshold))
+    );
   }
 
   fits(batch: Batch): boolean {
@@ -117,6 +137,10 @@ export class Message {
     }
     return this.results[batch.nextIndex];
   }
+}
+
+function bytesOf(part: Part): number {
+  return typeof part === "string" ? Buffer.byteLength(part) : part.byteLength;
 }
 
 function lengthOf(part: Part): number {

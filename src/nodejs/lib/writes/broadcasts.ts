@@ -2,14 +2,17 @@
 
 import { Adapter, type BroadcastOptions } from "socket.io-adapter";
 import {
+  type Observer,
   isOriginalApply,
   isOriginalBroadcast,
   isOriginalExcept,
   isOriginalWebSocketSend,
+  wrapperOf,
 } from "../internals/batching";
-import type { Socket } from "../internals/types";
+import type { Server, Socket } from "../internals/types";
 import { performance } from "../timers";
 import { Activity, type Pace } from "./activity";
+import { AdminCounters } from "./admin-ui";
 import { Message } from "./batch";
 import type { Part } from "./frames";
 import type { Writes } from "./index";
@@ -58,6 +61,9 @@ interface BroadcastsHost {
 /** A broadcast to a busy room. */
 interface Busy {
   ids: Ids;
+  activity: Activity;
+  /** An upper bound. */
+  recipients: number;
   source: Source;
   isPrompt: boolean;
 }
@@ -121,24 +127,33 @@ export class Broadcasts {
       return this.from("local", () => this.sendSingle(packet, opts));
     }
     packet.nsp = this.adapter.nsp.name;
-    const encoded = this.encode(packet, opts);
+    const encoded = this.encode(packet, opts, busy);
     const { message } = encoded;
     let isRun = busy.source === "remote" && this.isWholeRoom(opts);
     // Visiting the members takes over a third of the CPU time in the large room of `just bench-busy-rooms`.
-    if (isRun && run?.ids === busy.ids && message?.follow(run.message)) {
+    if (isRun && run?.ids === busy.ids && message && !message.isCompressedFrom(run.threshold) && message.follow(run.message)) {
+      if (run.adminListeners > 0) {
+        AdminCounters.of(this.adapter.nsp.server).add(message, run.adminListeners);
+      }
       writes.run = run;
       return writes.count(run.recipients, 0);
     }
     const write = this.writer(encoded, busy);
     let recipients = 0;
+    let threshold = Infinity;
+    let adminListeners = 0;
     this.forEach(opts, busy, (socket, outlet) => {
       isRun &&= !socket._anyOutgoingListeners?.length;
       socket.notifyOutgoingListeners?.(packet);
       const isBatched = write(socket, outlet);
       isRun &&= isBatched && !outlet?.countsBytes;
-      recipients += 1;
+      if (isRun) {
+        recipients += 1;
+        threshold = Math.min(threshold, outlet!.threshold);
+        adminListeners += outlet!.adminListeners;
+      }
     });
-    writes.run = isRun && message ? { ids: busy.ids, message, recipients } : undefined;
+    writes.run = isRun && message ? { ids: busy.ids, message, recipients, threshold, adminListeners } : undefined;
   }
 
   /** `S` is the caller's view of a Socket.IO socket. */
@@ -150,7 +165,7 @@ export class Broadcasts {
           ? this.forEach(opts, busy, visit as Visitor)
           : this.from("local", () => this.adapter["apply"](opts, visit)),
       writer: (packet) => {
-        const encoded = this.encode(packet, opts);
+        const encoded = this.encode(packet, opts, busy);
         return busy
           ? this.writer(encoded, busy)
           : (socket, outlet) => this.writeSingle(encoded, socket, outlet);
@@ -194,17 +209,17 @@ export class Broadcasts {
     if (!largest) {
       return undefined;
     }
-    const canBatch = !this.members.isVisiting && this.sharesFrames();
-    const pace = canBatch ? this.record(largest, source) : "single";
+    const activity = writes.isBatching && !this.members.isVisiting ? this.activityOf(largest) : undefined;
+    const pace = activity ? this.record(activity, largest, source) : "single";
     if (pace !== "held" && source === "local") {
       this.host.beforeFanOut(recipients);
     }
-    if (pace === "single") {
+    if (!activity || pace === "single") {
       return undefined;
     }
     this.source = undefined;
     writes.holdsRemote ||= source !== "local";
-    return { ids: largest, source, isPrompt: pace === "prompt" };
+    return { ids: largest, activity, recipients, source, isPrompt: pace === "prompt" };
   }
 
   private largestOf({ rooms }: BroadcastOptions): Ids | undefined {
@@ -216,30 +231,54 @@ export class Broadcasts {
     return largest;
   }
 
-  /** Shared frames bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
   private sharesFrames(): boolean {
+    return this.writes.isBatching && !this.wrapper();
+  }
+
+  /** Shared frames bypass these methods. Applications replace them to filter recipients, and Socket.IO does so to publish natively on uWebSockets.js. */
+  private wrapper(): Observer | undefined {
     const { adapter } = this;
+    const { broadcast } = Adapter.prototype;
+    const except: unknown = adapter["computeExceptSids"];
     return (
-      this.writes.isBatching &&
-      adapter["apply"] === this.apply &&
-      adapter["_encode"] === this.host.encode &&
-      isOriginalApply(this.select) &&
-      isOriginalExcept(adapter["computeExceptSids"]) &&
-      isOriginalBroadcast(Adapter.prototype.broadcast)
+      wrapperOf("adapter.apply", adapter["apply"], adapter["apply"] === this.apply) ??
+      wrapperOf("adapter._encode", adapter["_encode"], adapter["_encode"] === this.host.encode) ??
+      wrapperOf("Adapter.prototype.apply", this.select, isOriginalApply(this.select)) ??
+      wrapperOf("adapter.computeExceptSids", except, isOriginalExcept(except)) ??
+      wrapperOf("Adapter.prototype.broadcast", broadcast, isOriginalBroadcast(broadcast))
     );
   }
 
-  private record(ids: Ids, source: Source): Pace {
+  private activityOf(ids: Ids): Activity {
     let activity = this.activities.get(ids);
     if (!activity) {
       this.activities.set(ids, (activity = new Activity()));
     }
+    return activity;
+  }
+
+  private record(activity: Activity, ids: Ids, source: Source): Pace {
     this.writes.watchTurn();
     const pace = activity.next(this.writes.turn, performance.now(), source === "local");
     if (pace === "single" && ids.size < LARGE_ROOM) {
       this.members.forget(ids);
     }
-    return pace;
+    const wrapper = pace === "single" ? undefined : this.wrapper();
+    // The native publishing of uWebSockets.js is no slow path.
+    if (wrapper && activity.countSlow(1) && (this.adapter.nsp.server as Server).engine?.onWebSocket) {
+      this.writes.slowPaths.blame(wrapper);
+    }
+    return wrapper ? "single" : pace;
+  }
+
+  /** Counts a delivery to a busy room that is not batched. A message that is too large for a batch needs no explanation. */
+  private countSlow({ ids, activity, recipients }: Busy, message: Message | undefined): void {
+    const { writes } = this;
+    writes.count(0, 1);
+    if (message && activity.countSlow(1 / recipients)) {
+      const sockets: Socket[] = [...ids.keys()].flatMap((id) => this.adapter.nsp.sockets.get(id) ?? []);
+      writes.slowPaths.explain(sockets.map((socket) => [socket, writes.outletOf(socket.client)]), message);
+    }
   }
 
   private forEach(opts: BroadcastOptions, { ids, source }: Busy, visit: Visitor): void {
@@ -260,14 +299,16 @@ export class Broadcasts {
     return rooms.size <= 1 && ![...except].some((room) => this.adapter.rooms.has(room));
   }
 
-  private encode(packet: object, { flags }: BroadcastOptions): Encoded {
+  private encode(packet: object, { flags }: BroadcastOptions, busy?: Busy): Encoded {
     const options: PacketOptions = { preEncoded: true, volatile: flags?.volatile, compress: flags?.compress };
     const parts: Part[] = this.adapter["_encode"](packet, options);
-    const message = this.sharesFrames() ? Message.of(parts, options.wsPreEncodedFrame?.[0]) : undefined;
+    // engine.io 6.6 also compresses messages below the threshold. Quiet rooms keep that saving.
+    const compression = flags?.compress === false ? "never" : busy ? "from threshold" : "always";
+    const message = this.sharesFrames() ? Message.of(parts, compression, options.wsPreEncodedFrame?.[0]) : undefined;
     return { parts, options, message };
   }
 
-  /** The function returns whether the message went into a batch. */
+  /** The function returns whether the message reaches the client in a batch. */
   private writer(
     { parts, options, message }: Encoded,
     busy: Busy,
@@ -279,6 +320,10 @@ export class Broadcasts {
         return false;
       }
       if (message && outlet && ((busy.isPrompt && outlet.send(message)) || outlet.append(message))) {
+        if (outlet.isRelayed) {
+          this.countSlow(busy, message);
+          return false;
+        }
         writes.count(1, 0);
         return true;
       }
@@ -288,7 +333,7 @@ export class Broadcasts {
         isFanningOut = true;
         this.host.beforeFanOut(busy.ids.size);
       }
-      writes.count(0, 1);
+      this.countSlow(busy, message);
       socket.client.writeToEngine(parts, options);
       return false;
     };

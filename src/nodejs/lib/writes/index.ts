@@ -8,13 +8,14 @@
 
 import type { EventEmitter } from "node:events";
 import { clientsOf } from "../shutdown/connections";
-import { allowFlushListener } from "../internals/batching";
+import { onFlush } from "../internals/batching";
 import type { Client, Connection, Stream } from "../internals/types";
 import { setImmediate, setTimeout } from "../timers";
 import type { Message } from "./batch";
 import { DirectWriter } from "./direct";
 import type { Ids } from "./members";
 import { Outlet } from "./outlet";
+import { SlowPaths } from "./slow-paths";
 
 /** The value of `transport.writable` while it is corked. To engine.io, the transport is busy. */
 const CORKED = 0;
@@ -27,6 +28,7 @@ interface WritesHost {
   /** Passes the emitted messages to the other servers. */
   flushOutgoing(): void;
   countDeliveries(batched: number, single: number): void;
+  reportSlowPath(reason: string, remedy: string): void;
 }
 
 /** A message from another server that is the last packet of all members of a room, none of whom has to see each message. */
@@ -34,6 +36,10 @@ export interface Run {
   ids: Ids;
   message: Message;
   recipients: number;
+  /** The lowest compression threshold of the members. */
+  threshold: number;
+  /** The Admin UI's listeners on their connections. */
+  adminListeners: number;
 }
 
 export class Writes {
@@ -44,6 +50,7 @@ export class Writes {
   /** Lasts while only further messages to that room are read, so that no code of the application runs in between. */
   run: Run | undefined;
   readonly direct: DirectWriter;
+  readonly slowPaths: SlowPaths;
   private isTurnWatched = false;
   private readonly engines = new WeakSet<object>();
   private readonly outlets = new WeakMap<Connection, Outlet>();
@@ -62,6 +69,7 @@ export class Writes {
     public isBatching: boolean,
   ) {
     this.direct = new DirectWriter(host.callUser);
+    this.slowPaths = new SlowPaths(host.reportSlowPath);
   }
 
   /** Serves the clients of an engine.io server. */
@@ -208,8 +216,7 @@ function joinFlushes(engine: EventEmitter): void {
     corked?.uncork();
     corked = undefined;
   };
-  allowFlushListener(engine);
-  engine.on("flush", ({ transport }: Connection, packets: unknown[]) => {
+  onFlush(engine, ({ transport }: Connection, packets: unknown[]) => {
     // The packets are sent one by one after this, and then it drains. Only sockets of `ws` can be corked.
     const stream = packets.length > 1 ? transport.socket?._socket : undefined;
     if (stream?.cork) {

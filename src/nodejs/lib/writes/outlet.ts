@@ -1,9 +1,11 @@
 // Holds the batches of one connection, and writes them. On the wire, they follow engine.io's `writeBuffer`, and precede every later packet.
 
-import { directStreamOf, isObserved, isWebSocketOpen, takesFrames } from "../internals/batching";
+import { type Observer, directStreamOf, isWebSocketOpen, observerOf, takesFrames } from "../internals/batching";
 import type { Client, Connection } from "../internals/types";
 import { type Pings, pingsOf } from "../replay/heartbeats";
+import { AdminCounters, isAdminListener } from "./admin-ui";
 import { BATCH_BYTES, Batch, type Message, type Packet } from "./batch";
+import { allowSharedFrames } from "./deflate";
 import type { DirectWriter } from "./direct";
 import { textFrame } from "./frames";
 
@@ -18,6 +20,15 @@ interface OutletHost {
 
 export class Outlet {
   readonly conn: Connection;
+  /** The size from which its messages are compressed, in bytes. */
+  threshold = Infinity;
+  /** Whether the last hop writes the messages of a batch one by one. */
+  isRelayed = false;
+  /** The Admin UI's listeners of `packetCreate`, when the newest batch began. */
+  adminListeners = 0;
+  private adminCounters: AdminCounters | undefined;
+  private isPrepared = false;
+  private beforePacket: (() => void) | undefined;
   /** The packets that wait for this server. Applications take the length of `writeBuffer` for the number that wait for the client. */
   private held: Packet[] | undefined;
   /** The newest batch. It grows only in its own turn, so that clients that fall behind at different times share their later batches. */
@@ -39,8 +50,11 @@ export class Outlet {
 
   /** Queues a message of a busy room without writing it. Returns false if the connection needs ordinary packets. */
   append(message: Message): boolean {
+    if (message.isCompressedFrom(this.threshold)) {
+      return false;
+    }
     if (!this.grow(message)) {
-      if (!this.takesBatches()) {
+      if (!this.takes(message)) {
         return false;
       }
       this.hook();
@@ -56,12 +70,12 @@ export class Outlet {
   /** Writes a message at once, or holds it while the transport is corked. Returns false if the connection is busy or needs ordinary packets. */
   send(message: Message): boolean {
     const { writable } = this.conn.transport;
-    if (writable === false || !this.takesBatches()) {
+    if (writable === false || !this.takes(message)) {
       return false;
     }
     const stream = this.held || this.pings?.isDue(BATCH_BYTES) ? undefined : directStreamOf(this.conn);
     if (stream) {
-      this.pings?.count(message.bytes);
+      this.count(message);
       this.host.direct.write(this.conn, stream, message.packets);
       return true;
     }
@@ -116,16 +130,52 @@ export class Outlet {
     packets.forEach((packet) => queue.push(packet));
   }
 
-  private takesBatches(): boolean {
+  /** Adapts to the connection's WebSocket, as soon as it has one. */
+  prepare(): void {
+    const { conn } = this;
+    if (!this.isPrepared && conn.transport.name === "websocket") {
+      this.isPrepared = true;
+      this.threshold = allowSharedFrames(conn) ?? Infinity;
+      this.isRelayed = conn.transport.socket?._socket?.isRelayed === true;
+    }
+  }
+
+  /** Looks through the listeners of `packetCreate`. Notes those that only count, and returns an unknown one. */
+  packetObserver(): Observer | undefined {
     const { conn, hooks } = this;
-    if (hooks === "removed" || !takesFrames(conn)) {
-      return false;
+    if (hooks === "removed") {
+      return { action: 'has removed the "packetCreate" listeners of socket.conn', code: undefined };
     }
-    const listeners = conn.listenerCount("packetCreate") - (hooks === "installed" ? 1 : 0);
-    if (listeners > 0) {
-      this.pings ??= pingsOf(conn);
+    this.adminListeners = 0;
+    if (conn.listenerCount("packetCreate") === (hooks === "installed" ? 1 : 0)) {
+      return undefined;
     }
-    return listeners === (this.pings ? 1 : 0) && !isObserved(this.client);
+    this.pings ??= pingsOf(conn);
+    const { server } = this.client;
+    for (const code of conn.listeners("packetCreate")) {
+      if (code === this.beforePacket || code === this.pings?.listener) {
+        continue;
+      }
+      if (!isAdminListener(server, code)) {
+        return { action: 'listens to "packetCreate" on socket.conn', code };
+      }
+      this.adminCounters ??= AdminCounters.of(server!);
+      this.adminListeners += 1;
+    }
+    return undefined;
+  }
+
+  private takes(message: Message): boolean {
+    this.prepare();
+    return takesFrames(this.conn) && !message.isCompressedFrom(this.threshold) && !this.packetObserver() && !observerOf(this.client);
+  }
+
+  /** Does the work of the listeners that the message bypasses. */
+  private count(message: Message): void {
+    this.pings?.count(message.bytes);
+    if (this.adminListeners > 0) {
+      this.adminCounters!.add(message, this.adminListeners);
+    }
   }
 
   /** Appends to the newest batch, if that is still the last packet. */
@@ -140,7 +190,7 @@ export class Outlet {
       return false;
     }
     queue[last] = this.batch = message.after(batch);
-    this.pings?.count(message.bytes);
+    this.count(message);
     return true;
   }
 
@@ -150,7 +200,7 @@ export class Outlet {
       this.push(PING);
     }
     this.push((this.batch = message.alone));
-    this.pings?.count(message.bytes);
+    this.count(message);
     this.turn = this.host.turn;
     this.write = this.conn.write;
   }
@@ -186,10 +236,10 @@ export class Outlet {
     // Applications close the WebSocket itself to send a close code.
     this.releaseBefore(conn.transport.socket!, "close");
     this.releaseBefore(conn.transport.socket!, "terminate");
-    const beforePacket = (): void => this.handOver();
-    conn.on("packetCreate", beforePacket);
+    this.beforePacket = (): void => this.handOver();
+    conn.on("packetCreate", this.beforePacket);
     conn.on("removeListener", (_, listener) => {
-      if (listener === beforePacket) {
+      if (listener === this.beforePacket) {
         this.hooks = "removed";
         this.handOver();
       }

@@ -1,0 +1,52 @@
+// Keeps the figures of `@socket.io/admin-ui` right. Its `packetCreate` listener only counts packets and bytes, so shared frames bypass the
+// listener, and their sums go to the same counters.
+
+import type { Server } from "../internals/types";
+import { nextTick } from "../timers";
+import type { Message } from "./batch";
+
+/** The whole listener without white space, also when minified. A version that does anything more is an unknown observer. */
+const LISTENER = new RegExp(
+  String.raw`^\(\{data(:[\w$]+)?\}\)=>\{(if\([\w$]+\)\{|[\w$]+&&\()` +
+    String.raw`[\w$]+\._eventBuffer\.push\("packetsOut",(undefined|void0)\)[;,]` +
+    String.raw`[\w$]+\._eventBuffer\.push\("bytesOut",(undefined|void0),Buffer\.byteLength\([\w$]+\)\)[;)}]+$`,
+);
+
+const verdicts = new WeakMap<object, boolean>();
+const counters = new WeakMap<Server, AdminCounters>();
+
+export function isAdminListener(server: Server | undefined, listener: object): boolean {
+  if (!verdicts.has(listener)) {
+    verdicts.set(listener, LISTENER.test(Function.prototype.toString.call(listener).replace(/\s/g, "")));
+  }
+  return typeof server?._eventBuffer?.push === "function" && verdicts.get(listener)!;
+}
+
+export class AdminCounters {
+  private packets = 0;
+  private bytes = 0;
+
+  private constructor(private readonly server: Server) {}
+
+  static of(server: Server): AdminCounters {
+    if (!counters.has(server)) {
+      counters.set(server, new AdminCounters(server));
+    }
+    return counters.get(server)!;
+  }
+
+  /** Stands for this many calls of the listener with each packet of a message. */
+  add(message: Message, calls: number): void {
+    if (this.packets === 0) {
+      nextTick(() => this.report());
+    }
+    this.packets += calls * message.parts.length;
+    this.bytes += calls * message.dataBytes;
+  }
+
+  private report(): void {
+    this.server._eventBuffer?.push("packetsOut", undefined, this.packets);
+    this.server._eventBuffer?.push("bytesOut", undefined, this.bytes);
+    this.packets = this.bytes = 0;
+  }
+}
