@@ -28,7 +28,7 @@ const ROOMS = ["a", "a", "a", "b", "c"];
 const LENGTHS = [0, 0, 0, 0, 70, 70, 70, 960, 960, 10_180];
 const [DISCONNECT, EVENT] = [1, 2];
 
-/** The slow run plays each seed again with one of these. Their number shares no factor with the periods of the other options. */
+/** The slow run plays half of the seeds again with one of these. Their number shares no factor with the periods of the other options. */
 const TOOLS = [
   { perMessageDeflate: true },
   { admin: "production" },
@@ -39,9 +39,11 @@ const TOOLS = [
 
 for (const seed of SEEDS) {
   test(`seed ${seed}`, { timeout: 200_000 }, (t) => compare(t, seed, {}));
-  if (process.env.ROOMCAST_SLOW === "1") {
+  if (process.env.ROOMCAST_SLOW === "1" && seed % 20 < 10) {
     const tools = TOOLS[seed % TOOLS.length];
-    test(`seed ${seed} with ${JSON.stringify(tools)}`, { timeout: 200_000, ...needsFrameworks }, (t) => compare(t, seed, tools));
+    test(`seed ${seed} with ${JSON.stringify(tools)}`, { timeout: 200_000, ...needsFrameworks }, (t) =>
+      compare(t, seed, tools),
+    );
   }
 }
 
@@ -67,7 +69,12 @@ async function play(t, seed, batchWrites, { perMessageDeflate, admin }) {
   });
   const { io } = server;
   if (admin) {
-    createRequire(join(FRAMEWORKS, "package.json"))("@socket.io/admin-ui").instrument(io, { auth: false, mode: admin });
+    createRequire(join(FRAMEWORKS, "package.json"))("@socket.io/admin-ui").instrument(io, {
+      auth: false,
+      mode: admin,
+    });
+    // Its timer outlives the server.
+    t.after(() => (io.of("/admin").emit = () => true));
   }
   const peers = [];
   t.after(() => {

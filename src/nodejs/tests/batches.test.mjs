@@ -344,7 +344,10 @@ test("with compression, messages below the threshold and uncompressed ones are b
   const plain = await startRoom(await startServer([], options), { perMessageDeflate: false });
   stopClock(t);
   const text = (bytes) => "é".padEnd(bytes - '42["said",""]'.length - 1, "x");
-  for (const [{ room, got, warmUp, paths }, expected] of [[negotiated, [1, 0, 1, 0, 1]], [plain, [1, 1, 1, 1, 1]]]) {
+  for (const [{ room, got, warmUp, paths }, expected] of [
+    [negotiated, [1, 0, 1, 0, 1]],
+    [plain, [1, 1, 1, 1, 1]],
+  ]) {
     await warmUp();
     const values = [text(199), text(200), Buffer.alloc(199), Buffer.alloc(200), text(5000)];
     const shares = values.map((value) => {
@@ -358,7 +361,9 @@ test("with compression, messages below the threshold and uncompressed ones are b
 });
 
 test("a batch waits for the compression of earlier messages, also before a close", async (t) => {
-  const { io, room, socket, got, warmUp, paths } = await startRoom(await startServer([], { perMessageDeflate: true }));
+  const { io, room, socket, got, warmUp, paths } = await startRoom(
+    await startServer([], { perMessageDeflate: true }),
+  );
   stopClock(t);
   const settle = async () => {
     await nextTurn();

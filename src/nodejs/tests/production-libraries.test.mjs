@@ -16,7 +16,14 @@ import { PACKAGE } from "./project.mjs";
 
 const CLIENTS = 12;
 const MESSAGES = 400;
-const PACKAGES = ["socket.io", "@socket.io/admin-ui", "@sentry/node", "@opentelemetry/sdk-trace-node", "@opentelemetry/instrumentation-http", "@opentelemetry/instrumentation-socket.io"];
+const PACKAGES = [
+  "socket.io",
+  "@socket.io/admin-ui",
+  "@sentry/node",
+  "@opentelemetry/sdk-trace-node",
+  "@opentelemetry/instrumentation-http",
+  "@opentelemetry/instrumentation-socket.io",
+];
 
 /** Both libraries report to the standard output. */
 const TRACING = `
@@ -45,13 +52,18 @@ console.log("started");
 
 const slowTest = process.env.ROOMCAST_SLOW === "1" ? test : () => {};
 
-for (const [mode, perMessageDeflate] of [["production", true], ["development", false]]) {
+for (const [mode, perMessageDeflate] of [
+  ["production", true],
+  ["development", false],
+]) {
   const name = `batches stay on with Sentry, OpenTelemetry, the Admin UI in ${mode} mode, and perMessageDeflate: ${perMessageDeflate}`;
   slowTest(name, needsFrameworks, async (t) => {
     const [, example] = /^```js\n(.*?)^```/ms.exec(readFileSync(join(PACKAGE, "README.md"), "utf8"));
     const folder = makeApplication(PACKAGES, {
       "tracing.cjs": TRACING,
-      "server.mjs": example.replace("3000, {", `Number(process.env.PORT), { perMessageDeflate: ${perMessageDeflate},`) + adminUi(mode),
+      "server.mjs":
+        example.replace("3000, {", `Number(process.env.PORT), { perMessageDeflate: ${perMessageDeflate},`) +
+        adminUi(mode),
     });
     const first = await startServer(t, folder);
     const servers = [first, await startServer(t, folder, first.address)];
@@ -59,7 +71,11 @@ for (const [mode, perMessageDeflate] of [["production", true], ["development", f
     const received = { packetsOut: 0, bytesOut: 0 };
     const clients = Array.from({ length: CLIENTS }, (_, index) => {
       // Half of each server's clients open their WebSocket at the other server.
-      const client = connect(servers[index % 2].url, { forceNew: true, reconnection: false, ...webSocketTo(servers[(index >> 1) % 2]) });
+      const client = connect(servers[index % 2].url, {
+        forceNew: true,
+        reconnection: false,
+        ...webSocketTo(servers[(index >> 1) % 2]),
+      });
       client.io.engine.on("data", (data) => {
         received.packetsOut += 1;
         received.bytesOut += Buffer.byteLength(data);
@@ -67,7 +83,9 @@ for (const [mode, perMessageDeflate] of [["production", true], ["development", f
       t.after(() => client.disconnect());
       return client;
     });
-    await until("all have upgraded", () => clients.every(({ connected, io }) => connected && io.engine.transport.name === "websocket"));
+    await until("all have upgraded", () =>
+      clients.every(({ connected, io }) => connected && io.engine.transport.name === "websocket"),
+    );
 
     const got = clients.map((client) => listen(client, "said"));
     const texts = Array.from({ length: MESSAGES }, (_, number) => {
@@ -81,7 +99,8 @@ for (const [mode, perMessageDeflate] of [["production", true], ["development", f
     }
 
     for (const { status } of servers) {
-      const count = async (path) => sum(await metrics(status), `roomcast_client_deliveries_total\\{path="${path}"\\}`);
+      const count = async (path) =>
+        sum(await metrics(status), `roomcast_client_deliveries_total\\{path="${path}"\\}`);
       await poll("all deliveries are counted", async () => (await count("\\w+")) === CLIENTS * MESSAGES);
       const share = (await count("batched")) / (CLIENTS * MESSAGES);
       t.diagnostic(`batched: ${share}`);
@@ -101,14 +120,23 @@ for (const [mode, perMessageDeflate] of [["production", true], ["development", f
 
 /** Adds up the lines that consist of this pattern and a number. */
 function sum(text, pattern) {
-  return [...text.matchAll(new RegExp(`^${pattern} (\\d+)$`, "gm"))].reduce((total, [, count]) => total + Number(count), 0);
+  return [...text.matchAll(new RegExp(`^${pattern} (\\d+)$`, "gm"))].reduce(
+    (total, [, count]) => total + Number(count),
+    0,
+  );
 }
 
 async function startServer(t, cwd, seed) {
   const port = await stablePort(2);
   const [address, status] = [port, port + 1].map((port) => `127.0.0.1:${port}`);
   const server = { url: `http://${address}`, address, status, output: "" };
-  const env = { PORT: port, ROOMCAST_LISTEN: address, ROOMCAST_STATUS: status, ROOMCAST_SEEDS: seed, ROOMCAST_SECRET: SECRET };
+  const env = {
+    PORT: port,
+    ROOMCAST_LISTEN: address,
+    ROOMCAST_STATUS: status,
+    ROOMCAST_SEEDS: seed,
+    ROOMCAST_SECRET: SECRET,
+  };
   const child = spawn(process.execPath, ["--require", "./tracing.cjs", "server.mjs"], { cwd, env });
   [child.stdout, child.stderr].forEach((stream) => stream.on("data", (text) => (server.output += text)));
   const closed = once(child, "close");

@@ -24,10 +24,16 @@ async function startRoom(t, options = {}, clientOptions = {}, seeds = []) {
     members.forEach(({ client }) => client.disconnect());
     return server.io.close();
   });
-  await until("the servers are linked", () => server.node.members().length > seeds.length && !server.node.whyNotReady());
+  await until(
+    "the servers are linked",
+    () => server.node.members().length > seeds.length && !server.node.whyNotReady(),
+  );
   while (members.length < MEMBERS) members.push(await startClient(server, "/", clientOptions));
   const status = server.node.serveStatus("127.0.0.1:0");
-  const notes = async (path = "status") => (await (await fetch(`http://${status}/${path}`)).json()).notes.filter((note) => note.includes("not batched"));
+  const notes = async (path = "status") =>
+    (await (await fetch(`http://${status}/${path}`)).json()).notes.filter((note) =>
+      note.includes("not batched"),
+    );
   return {
     ...server,
     notes,
@@ -51,7 +57,10 @@ test("a listener is logged once with its package, and reported again while it la
   const library = join(folder, "node_modules/@acme/apm");
   mkdirSync(library, { recursive: true });
   const name = "meter";
-  writeFileSync(join(library, "index.js"), `module.exports = ({ conn }) => conn.on("packetCreate", function ${name}() {});`);
+  writeFileSync(
+    join(library, "index.js"),
+    `module.exports = ({ conn }) => conn.on("packetCreate", function ${name}() {});`,
+  );
   const log = [];
   const write = (line) => log.push(String(line));
   const room = await startRoom(t, { roomcast: { logger: { error: write, warn: write, info: write } } });
@@ -59,7 +68,9 @@ test("a listener is logged once with its package, and reported again while it la
   let now = performance.now();
   t.mock.method(performance, "now", () => now);
   await room.burst(1, 200);
-  await room.explains(/the function "meter" of @acme\/apm listens to "packetCreate" on socket.conn: remove it/);
+  await room.explains(
+    /the function "meter" of @acme\/apm listens to "packetCreate" on socket.conn: remove it/,
+  );
   assert.equal(room.blamed.callCount(), 1);
   now += 11_000;
   await room.burst();
@@ -77,18 +88,27 @@ function wrap(object, name) {
   };
 }
 
-const each = (action) => ({ sockets }) => sockets.forEach(action);
+const each =
+  (action) =>
+  ({ sockets }) =>
+    sockets.forEach(action);
 const wrapWrites = each(({ conn }) => wrap(conn, "write"));
 
 for (const [reason, { options, client, prepare, length }] of [
   [/"traced" of slow-paths.test.mjs wraps socket.conn.write/, { prepare: wrapWrites }],
   [/wraps socket.conn.transport.send/, { prepare: each(({ conn }) => wrap(conn.transport, "send")) }],
   [/"traced" .* wraps adapter.apply/, { prepare: ({ io }) => wrap(io.sockets.adapter, "apply") }],
-  [/"isArray" listens to "flush" on io.engine/, { prepare: ({ io }) => io.engine.on("flush", Array.isArray) }],
+  [
+    /"isArray" listens to "flush" on io.engine/,
+    { prepare: ({ io }) => io.engine.on("flush", Array.isArray) },
+  ],
   [/perMessageDeflate/, { options: { perMessageDeflate: true }, length: 2000 }],
   [/Socket.IO 4.6/, { options: { Server: Oldest } }],
   [/base64/, { client: { query: { b64: 1 } } }],
-  [/stay on long-polling/, { client: POLLING, prepare: each(({ handshake }) => (handshake.issued -= 31_000)) }],
+  [
+    /stay on long-polling/,
+    { client: POLLING, prepare: each(({ handshake }) => (handshake.issued -= 31_000)) },
+  ],
 ]) {
   slowTest(`the status has the reason ${reason}`, async (t) => {
     const room = await startRoom(t, options, client);
@@ -99,7 +119,10 @@ for (const [reason, { options, client, prepare, length }] of [
 }
 
 for (const [name, { options, client, prepare, length, count }] of Object.entries({
-  "new clients that poll": { client: POLLING, prepare: each(({ handshake }) => (handshake.issued = Date.now())) },
+  "new clients that poll": {
+    client: POLLING,
+    prepare: each(({ handshake }) => (handshake.issued = Date.now())),
+  },
   "a quiet room": { prepare: wrapWrites, count: 8 },
   "batchWrites: false": { options: { roomcast: { batchWrites: false } }, prepare: wrapWrites },
   "one observed client": { prepare: ({ sockets }) => wrap(sockets[0].conn, "write"), count: 200 },

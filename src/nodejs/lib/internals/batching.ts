@@ -54,7 +54,9 @@ export function directStreamOf(conn: Connection): Stream | undefined {
   const { writable, socket } = conn.transport;
   const isIdle = writable && conn.writeBuffer.length === 0 && isWebSocketOpen(conn);
   const sender = isIdle ? socket?._sender : undefined;
-  return sender && !sender._bufferedBytes && isOriginalSendFrame(sendFrameOf(sender)) ? sender._socket : undefined;
+  return sender && !sender._bufferedBytes && isOriginalSendFrame(sendFrameOf(sender))
+    ? sender._socket
+    : undefined;
 }
 
 export function isWebSocketOpen({ transport }: Connection): boolean {
@@ -69,7 +71,10 @@ export function observerOf({ conn, writeToEngine }: Client): Observer | undefine
   const own = ownListeners.get(conn.server);
   if (conn.server.listenerCount("flush") !== own?.length) {
     const code = conn.server.listeners("flush").find((listener) => !own?.includes(listener));
-    return { action: code ? 'listens to "flush" on io.engine' : 'has removed the "flush" listeners of io.engine', code };
+    return {
+      action: code ? 'listens to "flush" on io.engine' : 'has removed the "flush" listeners of io.engine',
+      code,
+    };
   }
   return (
     wrapperOf("socket.client.writeToEngine", writeToEngine, isOriginalWriteToEngine(writeToEngine)) ??

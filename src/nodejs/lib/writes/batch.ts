@@ -87,7 +87,11 @@ export class Message {
   private readonly results: Batch[] = [];
   private knownDataBytes: number | undefined;
 
-  private constructor(readonly parts: Part[], private readonly frames: Buffer, private readonly compression: Compression) {
+  private constructor(
+    readonly parts: Part[],
+    private readonly frames: Buffer,
+    private readonly compression: Compression,
+  ) {
     this.bytes = frames.length;
     this.alone = new Batch(undefined, frames, this.bytes > JOINED_BYTES ? 0 : BATCH_BYTES - this.bytes);
     this.packets = [this.alone];
@@ -111,7 +115,8 @@ export class Message {
     }
     return (
       this.compression === "always" ||
-      (this.bytes >= threshold && this.parts.some((part) => bytesOf(part) + (typeof part === "string" ? 1 : 0) >= threshold))
+      (this.bytes >= threshold &&
+        this.parts.some((part) => bytesOf(part) + (typeof part === "string" ? 1 : 0) >= threshold))
     );
   }
 

@@ -131,7 +131,13 @@ export class Broadcasts {
     const { message } = encoded;
     let isRun = busy.source === "remote" && this.isWholeRoom(opts);
     // Visiting the members takes over a third of the CPU time in the large room of `just bench-busy-rooms`.
-    if (isRun && run?.ids === busy.ids && message && !message.isCompressedFrom(run.threshold) && message.follow(run.message)) {
+    if (
+      isRun &&
+      run?.ids === busy.ids &&
+      message &&
+      !message.isCompressedFrom(run.threshold) &&
+      message.follow(run.message)
+    ) {
       if (run.adminListeners > 0) {
         AdminCounters.of(this.adapter.nsp.server).add(message, run.adminListeners);
       }
@@ -153,7 +159,8 @@ export class Broadcasts {
         adminListeners += outlet!.adminListeners;
       }
     });
-    writes.run = isRun && message ? { ids: busy.ids, message, recipients, threshold, adminListeners } : undefined;
+    writes.run =
+      isRun && message ? { ids: busy.ids, message, recipients, threshold, adminListeners } : undefined;
   }
 
   /** `S` is the caller's view of a Socket.IO socket. */
@@ -277,7 +284,10 @@ export class Broadcasts {
     writes.count(0, 1);
     if (message && activity.countSlow(1 / recipients)) {
       const sockets: Socket[] = [...ids.keys()].flatMap((id) => this.adapter.nsp.sockets.get(id) ?? []);
-      writes.slowPaths.explain(sockets.map((socket) => [socket, writes.outletOf(socket.client)]), message);
+      writes.slowPaths.explain(
+        sockets.map((socket) => [socket, writes.outletOf(socket.client)]),
+        message,
+      );
     }
   }
 
@@ -304,7 +314,9 @@ export class Broadcasts {
     const parts: Part[] = this.adapter["_encode"](packet, options);
     // engine.io 6.6 also compresses messages below the threshold. Quiet rooms keep that saving.
     const compression = flags?.compress === false ? "never" : busy ? "from threshold" : "always";
-    const message = this.sharesFrames() ? Message.of(parts, compression, options.wsPreEncodedFrame?.[0]) : undefined;
+    const message = this.sharesFrames()
+      ? Message.of(parts, compression, options.wsPreEncodedFrame?.[0])
+      : undefined;
     return { parts, options, message };
   }
 

@@ -21,12 +21,16 @@ export function allowSharedFrames({ server, transport }: Connection): number | u
   }
   transport._canSendPreEncodedFrame = admit;
   sender.sendFrame = sendInOrder;
-  return transport.socket?.extensions?.includes("permessage-deflate") ? (options.threshold ?? THRESHOLD) : Infinity;
+  return transport.socket?.extensions?.includes("permessage-deflate")
+    ? (options.threshold ?? THRESHOLD)
+    : Infinity;
 }
 
 /** The method through which frames reach the stream. */
 export function sendFrameOf(sender: Sender): Sender["sendFrame"] {
-  return sender.sendFrame === sendInOrder ? (Object.getPrototypeOf(sender) as Sender).sendFrame : sender.sendFrame;
+  return sender.sendFrame === sendInOrder
+    ? (Object.getPrototypeOf(sender) as Sender).sendFrame
+    : sender.sendFrame;
 }
 
 /** Socket.IO's own packets have data beside their frame, and are compressed as usual. */
@@ -41,5 +45,9 @@ function sendInOrder(this: Sender, list: Buffer[], onWritten?: unknown): void {
   if (framed.has(list[0])) {
     return this.send(list[0], UNCOMPRESSED, onWritten);
   }
-  (Object.getPrototypeOf(this) as Sender).sendFrame.call(this, framed.has(list[1]) ? [list[1]] : list, onWritten);
+  (Object.getPrototypeOf(this) as Sender).sendFrame.call(
+    this,
+    framed.has(list[1]) ? [list[1]] : list,
+    onWritten,
+  );
 }

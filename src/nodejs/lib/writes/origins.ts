@@ -9,7 +9,10 @@ const MAX_NAME_LENGTH = 60;
 
 /** As in `the function "count" of some-package`. Never rejects. */
 export async function describeFunction(name: unknown, source: string): Promise<string> {
-  const subject = typeof name === "string" && name ? `the function "${name.slice(0, MAX_NAME_LENGTH)}"` : "an anonymous function";
+  const subject =
+    typeof name === "string" && name
+      ? `the function "${name.slice(0, MAX_NAME_LENGTH)}"`
+      : "an anonymous function";
   const modules = source.includes("[native code]") ? [] : await modulesWith(source);
   return modules.length === 1 ? `${subject} of ${modules[0]}` : subject;
 }
@@ -38,5 +41,7 @@ async function modulesWith(source: string): Promise<string[]> {
 function moduleOf(path: string): string {
   const names = path.split(/[\\/]/);
   const start = names.lastIndexOf("node_modules") + 1;
-  return start === 0 ? names.at(-1)! : names.slice(start, start + (names[start].startsWith("@") ? 2 : 1)).join("/");
+  return start === 0
+    ? names.at(-1)!
+    : names.slice(start, start + (names[start].startsWith("@") ? 2 : 1)).join("/");
 }

@@ -1,6 +1,12 @@
 // Holds the batches of one connection, and writes them. On the wire, they follow engine.io's `writeBuffer`, and precede every later packet.
 
-import { type Observer, directStreamOf, isWebSocketOpen, observerOf, takesFrames } from "../internals/batching";
+import {
+  type Observer,
+  directStreamOf,
+  isWebSocketOpen,
+  observerOf,
+  takesFrames,
+} from "../internals/batching";
 import type { Client, Connection } from "../internals/types";
 import { type Pings, pingsOf } from "../replay/heartbeats";
 import { AdminCounters, isAdminListener } from "./admin-ui";
@@ -167,7 +173,12 @@ export class Outlet {
 
   private takes(message: Message): boolean {
     this.prepare();
-    return takesFrames(this.conn) && !message.isCompressedFrom(this.threshold) && !this.packetObserver() && !observerOf(this.client);
+    return (
+      takesFrames(this.conn) &&
+      !message.isCompressedFrom(this.threshold) &&
+      !this.packetObserver() &&
+      !observerOf(this.client)
+    );
   }
 
   /** Does the work of the listeners that the message bypasses. */

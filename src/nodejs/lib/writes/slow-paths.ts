@@ -68,14 +68,18 @@ export class SlowPaths {
     }
     const { action, code } = cause;
     if (typeof code !== "function") {
-      return this.report(`the application ${action}`, "remove only your own listeners, and replace no methods");
+      return this.report(
+        `the application ${action}`,
+        "remove only your own listeners, and replace no methods",
+      );
     }
     const { descriptions } = this;
     const source = Function.prototype.toString.call(code);
     if (!descriptions.has(source) && descriptions.size < MAX_OBSERVERS) {
       descriptions.set(source, describeFunction(code.name, source));
     }
-    const remedy = "remove it; socket.onAnyOutgoing() observes messages and except() filters recipients, both with batches";
+    const remedy =
+      "remove it; socket.onAnyOutgoing() observes messages and except() filters recipients, both with batches";
     void descriptions.get(source)?.then((subject) => this.report(`${subject} ${action}`, remedy));
   }
 }
@@ -95,6 +99,10 @@ function causeOf({ client, conn, handshake }: Socket, outlet: Outlet, message: M
   if (!takesFrames(conn)) {
     return NO_FRAMES;
   }
-  const limitation = outlet.isRelayed ? RELAYED : message.isCompressedFrom(outlet.threshold) ? COMPRESSED : undefined;
+  const limitation = outlet.isRelayed
+    ? RELAYED
+    : message.isCompressedFrom(outlet.threshold)
+      ? COMPRESSED
+      : undefined;
   return outlet.packetObserver() ?? observerOf(client) ?? limitation;
 }
