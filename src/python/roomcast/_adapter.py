@@ -16,6 +16,7 @@ from ._private import Function, Internals
 from ._rooms import Rooms, name_of, names_of, rooms_in
 from ._running import Running, Server
 from ._runtime import call
+from ._sessions import Session
 from ._test_clients import TestClients
 
 NO_CALLBACK = "an emit with a callback reaches nobody, because no server runs"
@@ -88,13 +89,14 @@ class Adapter:
         skip: Rooms | None,
         callback: Function | None,
         is_local: bool,
-    ) -> None:
+    ) -> bool:
+        """Returns whether it has yielded to the transports of its recipients."""
         values = data if isinstance(data, tuple) else () if data is None else (data,)
         payload, attachments = self.core.codec.encode([event, *values])
         rooms = [] if to is None else names_of(to)
         skipped = [] if skip is None else [str(name) for name in names_of(skip)]
         if (to is not None and not rooms) or (is_local and self.server is None):
-            return
+            return False
 
         def send(running: Running, native: _native.Namespace) -> None:
             if callback is None:
@@ -114,9 +116,14 @@ class Adapter:
             )
             request.callback = callback
 
-        is_sent = await self.send(path, send, needs_responses=callback is not None)
+        recipients: list[Session] = []
+        is_sent = await self.send(path, send, callback is not None, recipients)
         if callback is not None and not is_sent:
             self.core.job.drop(NO_CALLBACK)
+        server = self.core.server
+        if server is None or (loop := server.node.runtime.serving_loop()) is None:
+            return False
+        return await server.quiet_rooms.after_emit((loop, path, *rooms[:1]), recipients)
 
     async def enter_room(self, sid: str, path: str | None, room: Hashable) -> None:
         with self.locked():
@@ -201,10 +208,12 @@ class Adapter:
         path: str | None,
         action: Callable[[Running, _native.Namespace], None],
         needs_responses: bool = False,
+        recipients: list[Session] | None = None,
     ) -> bool:
         """Passes a message to the engine. Returns false if there is nobody to send it to.
 
         Local clients have it when this returns, so that an acknowledgement cannot overtake it.
+        Their sessions are added to `recipients`.
         """
         while True:
             running = self.core.ready_server() or await self.sender(needs_responses)
@@ -222,7 +231,7 @@ class Adapter:
                     break
                 finally:
                     if may_read:
-                        node.read()
+                        running.namespaces.read(recipients)
         if isinstance(running, Emitter):
             if needs_responses and running.knows_no_server():
                 # With seeds, an emitter cannot rule servers out in advance.

@@ -10,6 +10,9 @@ Message = tuple[bool, bytes]
 PING: Message = (True, b"2")
 # A shorter batch is compressed for each client, because it needs the earlier messages to get small.
 SHARED_DEFLATE_MESSAGES = 8
+# A batch with this many messages is long, and a connection gets this much of those uncompressed.
+PLAIN_MESSAGES = 200
+PLAIN_BYTES = 1 << 20
 _PING_FRAME = b"\x81\x012"
 _TEXT = 0x81
 _BINARY = 0x82
@@ -27,7 +30,7 @@ class Deflate(NamedTuple):
 class Batch:
     """It is made from messages, or from their uncompressed frames."""
 
-    __slots__ = ("_deflated", "_messages", "_plain", "charged", "deliveries", "pings")
+    __slots__ = ("_deflated", "_length", "_messages", "_plain", "charged", "deliveries", "pings")
 
     def __init__(
         self, content: list[Message] | bytes, charged: int = 0, deliveries: int = 0
@@ -42,11 +45,20 @@ class Batch:
             self.messages.count(PING) if self._messages or _PING_FRAME in self._plain else 0
         )
         self._deflated: dict[tuple[int, int], bytes] = {}
+        self._length = 0
 
     @property
     def messages(self) -> list[Message]:
         self._messages = self._messages or list(unframed(self._plain))
         return self._messages
+
+    @property
+    def length(self) -> int:
+        """The characters of its text messages, plus the bytes of the others."""
+        self._length = self._length or sum(
+            len(payload.decode() if is_text else payload) for is_text, payload in self.messages
+        )
+        return self._length
 
     def encode(self, deflate: Deflate | None) -> bytes:
         """The result must be the next data on the connection, because its context has changed."""
@@ -76,6 +88,34 @@ class Batch:
             for is_text, payload in self.messages
         ]
         return framed(messages, _COMPRESSED)
+
+
+class Encoder:
+    """Encodes the batches of one connection.
+
+    A client inflates each message separately. For the small messages of a long replay, that takes
+    the Node.js client several times as long as all its other work. So the first long batches stay
+    uncompressed, unless the link turns out to be the bottleneck.
+    """
+
+    def __init__(self, deflate: Deflate | None) -> None:
+        self._deflate = deflate
+        self._plain_bytes = PLAIN_BYTES if deflate else 0
+
+    def encode(self, batch: Batch) -> bytes:
+        if self._plain_bytes <= 0 or len(batch.messages) < PLAIN_MESSAGES:
+            return batch.encode(self._deflate)
+        data = batch.encode(None)
+        self._plain_bytes -= len(data)
+        return data
+
+    def on_backpressure(self) -> None:
+        self._plain_bytes = 0
+
+
+def is_event(is_text: bool, payload: bytes) -> bool:
+    """Whether a message begins a Socket.IO event, with the default serializer or MessagePack."""
+    return payload.startswith((b"42", b"45")) if is_text else payload.startswith(b"\xa4type\x02", 1)
 
 
 def framed(messages: Iterable[Message], flags: int = 0) -> bytes:

@@ -14,8 +14,9 @@ from typing import Any
 from ._batch import Batch
 from ._errors import logger, warn_once
 from ._node import Node
-from ._private import Internals
+from ._private import Internals, behind_admin_ui, module_of
 from ._runtime import call, current_task
+from ._slow_paths import WEB_SERVER, Obstacle, wrapped_by
 from ._web import abort_of, outlet_of
 from ._web.wires import Wire, wire_of
 
@@ -35,6 +36,10 @@ class Connection:
         self.websocket = websocket
         self.tasks = {current_task()}
         self.is_aborted = False
+        # Whether another server has the client's connection.
+        self.is_forwarded: bool = getattr(websocket, "is_forwarded", False)
+        self.has_sent = False
+        self.obstacle: Obstacle | None = None
         self._node = node
         self._close = websocket.close
         self._send = websocket.send
@@ -48,6 +53,9 @@ class Connection:
         self._wire: Wire | None = None
         self._loop = node.runtime.current_loop()
         websocket.send = self._own_send = self._count_ping
+        # The outermost `send` that batches may bypass.
+        self._known_send: object = self._own_send
+        self._count_in_admin_ui: Callable[[int, int], None] | None = None
         websocket.wait = internals.adapt(self._count_pong)
 
     @property
@@ -57,17 +65,32 @@ class Connection:
 
     def find_wire(self) -> bool:
         """Call it after the first message. Returns whether this connection can take batches."""
-        if self._loop is not None and self.websocket.send is self._own_send:
-            self._wire = wire_of(self.websocket)
+        send, self._count_in_admin_ui = behind_admin_ui(self.websocket)
+        self._known_send = self.websocket.send
+        if self._loop is None:
+            # For a forwarded client, the web server of the last hop counts.
+            self.obstacle = None if self.is_forwarded else WEB_SERVER
+        elif send is not self._own_send:
+            self._blame(send)
+        elif isinstance(found := wire_of(self.websocket), Wire):
+            self._wire = found
+        else:
+            self.obstacle = found
         return self._wire is not None
 
-    def write(self, batch: Batch, loop: object) -> bool:
-        """Writes a batch if that needs no wait. `loop` is the caller's event loop."""
+    def write(self, batch: Batch, loop: object, is_writer: bool = False) -> bool:
+        """Writes a batch if that needs no wait. `loop` is the caller's event loop.
+
+        The WebSocket's own writer may add to unsent data, because its next `send` waits.
+        """
         wire = self._wire
-        if wire is None or loop is not self._loop or self.websocket.send is not self._own_send:
+        if wire is None or loop is not self._loop:
+            return False
+        if self.websocket.send is not self._known_send:
+            self._blame(self.websocket.send)
             return False
         try:
-            if not wire.write(batch):
+            if not (wire.append(batch) if is_writer else wire.write(batch)):
                 return False
         except Exception as error:
             # A part may have been written. The other clients still get their batches.
@@ -75,6 +98,8 @@ class Connection:
             self._wire = None
             self.abort()
         self._open_pings += batch.pings
+        if self._count_in_admin_ui:
+            self._count_in_admin_ui(len(batch.messages), batch.length)
         return True
 
     def drain(self) -> None:
@@ -136,6 +161,9 @@ class Connection:
         self._is_lost = True
         self.tasks.clear()
 
+    def _blame(self, send: object) -> None:
+        self.obstacle = self.obstacle or wrapped_by(module_of(send), "the `send` of WebSockets")
+
     async def _confirm(self) -> None:
         deadline = self.start_timeout()
         if self._is_lost or self.is_aborted:
@@ -151,7 +179,7 @@ class Connection:
         self._is_settled = True
 
     async def _end(self) -> None:
-        if getattr(self.websocket, "is_forwarded", False):
+        if self.is_forwarded:
             # The engine sends no close frame.
             await call(self._close)
         elif outlet := outlet_of(self.websocket):
@@ -171,6 +199,7 @@ class Connection:
         return True
 
     def _count_ping(self, message: str | bytes, *args: Any, **options: Any) -> Any:
+        self.has_sent = True
         if isinstance(message, str) and message == PING:
             self._open_pings += 1
         return self._send(message, *args, **options)

@@ -4,6 +4,7 @@ forward.
 
 import asyncio
 import contextlib
+import contextvars
 import io
 import itertools
 import types
@@ -14,12 +15,12 @@ from typing import Any
 from urllib.parse import parse_qsl, quote
 
 from . import _messages
-from ._batch import Batch, Message, framed, unframed
+from ._batch import Batch, Message, framed, is_event, unframed
 from ._connection import Connection
 from ._node import Node
 from ._private import FORWARDED, Environ, Function, Headers, Internals
 from ._receipts import PollBody
-from ._runtime import Condition, Task, call, current_task
+from ._runtime import Condition, Task, call, current_task, enter_context
 from ._sessions import Sessions
 from ._web import client_address
 from ._web.wires import Wire
@@ -254,12 +255,18 @@ class Forwarding:
         writes = self._sessions.writes
         singles = itertools.count()
         has_wire = False
+        # Tracing middleware finds the WebSocket's span there.
+        context = contextvars.copy_context()
 
         def write_all(frames: bytes, loop: object) -> bool:
             # Only a large message makes a batch exceed the engine's window by that much.
-            return len(frames) <= 2 * BATCH_BYTES and connection.write(
-                writes.forwarded_batch_of(frames), loop
-            )
+            if len(frames) > 3 * BATCH_BYTES:
+                return False
+            batch = writes.forwarded_batch_of(frames)
+            if not connection.write(batch, loop):
+                return False
+            writes.batched += batch.deliveries
+            return True
 
         async def next_single() -> str | bytes | None:
             nonlocal has_wire
@@ -268,6 +275,10 @@ class Forwarding:
             message = await owner.wait(write_all if has_wire else None)
             if message is None:
                 self._sessions.linger(connection)
+            elif _is_event(message):
+                with self._node.lock:
+                    writes.single += 1
+                    writes.blame(connection, connection.obstacle, 1)
             connection.drain()
             return message
 
@@ -287,6 +298,7 @@ class Forwarding:
 
         async def write() -> None:
             nonlocal is_writing
+            enter_context(context)
             connection.tasks.add(current_task())
             try:
                 await copy(next_single, client.send)
@@ -367,6 +379,12 @@ class Forwarding:
         self._open.pop(exchange.number, None)
         self.lasting.discard(exchange)
         exchange.end()
+
+
+def _is_event(message: str | bytes) -> bool:
+    if isinstance(message, str):
+        return is_event(True, message[:2].encode())
+    return is_event(False, message)
 
 
 def _is_header(key: str) -> bool:

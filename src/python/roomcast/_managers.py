@@ -507,11 +507,12 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             await manager.emit("moved", (3, 4), to=["team:red", "team:blue"], skip_sid=sid)
             ```
         """
-        await self._adapter.emit(
+        has_yielded = await self._adapter.emit(
             event, data, namespace, room if to is None else to, skip_sid, callback, ignore_queue
         )
         # A loop of emits must let the clients' writers run.
-        await asyncio.sleep(0)
+        if not has_yielded:
+            await asyncio.sleep(0)
 
     async def enter_room(
         self, sid: str, namespace: str | None, room: Hashable, eio_sid: str | None = None

@@ -103,6 +103,8 @@ class Namespace:
                 if inspect.iscoroutine(sending):
                     self._all.node.runtime.spawn(sending)
         self._all.writes.send(sessions, frames)
+        if self._all.recipients is not None:
+            self._all.recipients += sessions
 
     def on_write(self, header: _messages.Write, payload: bytes) -> None:
         codec = self._all.codec
@@ -189,6 +191,8 @@ class Namespaces:
         self.node = node
         self.codec = codec
         self.by_path: dict[str, Namespace] = {}
+        # Set during `read`.
+        self.recipients: list[Session] | None = None
         self._by_number: dict[int, Namespace] = {}
         self._numbers = itertools.count()
         self._opened = 0
@@ -204,6 +208,14 @@ class Namespaces:
                 handler(namespace, header, payload)
 
         self.node.handlers[kind] = handle
+
+    def read(self, recipients: list[Session] | None) -> None:
+        """Handles the node's queued messages, and collects their recipients. Needs its lock."""
+        self.recipients = recipients
+        try:
+            self.node.read()
+        finally:
+            self.recipients = None
 
     def open(self, path: str) -> Namespace:
         with self.node.lock:

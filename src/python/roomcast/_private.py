@@ -93,6 +93,44 @@ def is_defined_in(function: object, *prefixes: str) -> bool:
     return module.startswith(prefixes)
 
 
+def module_of(wrapper: object) -> str:
+    """The module with the code of any callable."""
+    while type(wrapper) is MethodType or type(wrapper) is functools.partial:
+        wrapper = wrapper.__func__ if isinstance(wrapper, MethodType) else wrapper.func
+    # The proxies of wrapt pose as the function that they wrap.
+    wrapper = getattr(wrapper, "_self_wrapper", wrapper)
+    return str(getattr(wrapper, "__globals__", {}).get("__name__", type(wrapper).__module__))
+
+
+def captured(function: Any, name: str) -> Any:
+    """A variable of a closure, or `None`."""
+    try:
+        return function.__closure__[function.__code__.co_freevars.index(name)].cell_contents
+    except (AttributeError, ValueError):
+        return None
+
+
+def behind_admin_ui(websocket: Any) -> tuple[object, Callable[[int, int], None] | None]:
+    """Skips the Admin UI's wrapper of `send`, which only counts packets and their lengths.
+
+    The second result adds to those two figures.
+    """
+    wrapper = getattr(websocket.send, "func", None)
+    is_async = is_defined_in(wrapper, "socketio.async_admin")
+    if not (is_async or is_defined_in(wrapper, "socketio.admin")):
+        return websocket.send, None
+    admin = captured(wrapper, "self")
+    send = getattr(websocket, f"_Instrumented{'Async' if is_async else ''}Server__send", None)
+    if send is None or not hasattr(getattr(admin, "event_buffer", None), "push"):
+        return websocket.send, None
+
+    def count(packets: int, length: int) -> None:
+        admin.event_buffer.push("packetsOut", packets)
+        admin.event_buffer.push("bytesOut", length)
+
+    return send, count
+
+
 def _version(name: str) -> str:
     try:
         return importlib.metadata.version(f"python-{name}")
@@ -379,9 +417,11 @@ class EngineSocket:
         self._socket.poll = self._own_poll = internals.adapt(poll)
         self.ping_timeout: float = internals.eio.ping_timeout
 
-    def is_observed(self) -> bool:
-        """Whether foreign code sees the packets that the transport takes."""
-        return self._socket.poll is not self._own_poll or not is_defined_in(self.poll, "engineio.")
+    def observer(self) -> str | None:
+        """The module of any foreign code that sees the packets that the transport takes."""
+        if self._socket.poll is not self._own_poll:
+            return module_of(self._socket.poll)
+        return None if is_defined_in(self.poll, "engineio.") else module_of(self.poll)
 
     def before_other_packets(self, callback: Callable[[], None]) -> None:
         """Calls back before anything enters the queue, except through `put` of this class."""

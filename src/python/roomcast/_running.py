@@ -15,6 +15,7 @@ from ._node import Node, Request
 from ._options import Options, with_argument_names
 from ._presence import Watches
 from ._private import Internals
+from ._quiet import QuietRooms
 from ._runtime import Condition, Runtime
 from ._serving import Serving
 from ._writes import Writes
@@ -128,6 +129,7 @@ class Server(Running):
     ) -> None:
         writes = Writes(node, batch_writes)
         self.serving = Serving(node, internals, writes)
+        self.quiet_rooms = QuietRooms(node, writes, internals.is_async)
         # Whether it stops only to start again with other keys.
         self.is_moving = False
         # Whether roomcast itself closes the web server's ports, which then causes no second end.

@@ -52,6 +52,12 @@ async def call(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> An
     return await result if inspect.iscoroutine(result) else result
 
 
+def enter_context(context: contextvars.Context) -> None:
+    """Gives the current task the variables of a request. A spawned task starts without any."""
+    for variable, value in context.items():
+        variable.set(value)
+
+
 async def _logged(task: Task[object]) -> None:
     try:
         await task
@@ -94,9 +100,21 @@ class Runtime(ABC):
         """The event loop of the caller's thread. `None` if there is none."""
         return None
 
+    def serving_loop(self) -> object:
+        """Like `current_loop`, but `None` for any other loop than that of the clients."""
+        return None
+
     def soon(self, callback: Callable[[], None]) -> bool:
         """Calls back after the tasks that are ready now. Refuses outside the serving event loop."""
         return False
+
+    def may_yield(self) -> bool:
+        """Whether a caller on the event loop can safely let other tasks run."""
+        return True
+
+    async def next_turn(self) -> None:
+        """Lets the event loop check its sockets once, without a wait."""
+        await self.sleep(0)
 
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
@@ -192,6 +210,9 @@ class Gevent(Runtime):
 
         return gevent.get_hub()
 
+    def serving_loop(self) -> object:
+        return self._hub if self.current_loop() is self._hub else None
+
     def soon(self, callback: Callable[[], None]) -> bool:
         import gevent
 
@@ -199,6 +220,21 @@ class Gevent(Runtime):
             return False
         gevent.spawn_raw(callback)
         return True
+
+    def may_yield(self) -> bool:
+        import gevent.monkey
+
+        # Without the patch, a lock that the caller holds would block the whole thread.
+        is_patched: bool = gevent.monkey.is_module_patched("threading")
+        return is_patched and gevent.getcurrent() is not self._hub
+
+    async def next_turn(self) -> None:
+        import gevent
+
+        # `sleep(0)` checks no sockets, and any longer sleep takes a millisecond.
+        hub = gevent.get_hub()
+        with hub.loop.timer(0) as timer:
+            hub.wait(timer)
 
     async def sleep(self, seconds: float) -> None:
         import gevent
@@ -241,6 +277,9 @@ class Asyncio(Runtime):
 
     def current_loop(self) -> object:
         return _current_loop()
+
+    def serving_loop(self) -> object:
+        return self._loop if _current_loop() is self._loop else None
 
     def soon(self, callback: Callable[[], None]) -> bool:
         if self._loop is None or _current_loop() is not self._loop:

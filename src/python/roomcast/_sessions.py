@@ -17,7 +17,9 @@ from ._errors import warn_once
 from ._node import Node
 from ._pacing import Pacer
 from ._private import EngineSocket, Internals
-from ._runtime import call, current_task
+from ._queued import MIN_PACKETS, QueuedPackets
+from ._runtime import call, current_task, enter_context
+from ._slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
 from ._writes import Writes
 
 # How long a WebSocket may outlast its session, to write the last messages.
@@ -49,6 +51,9 @@ class Session:
         # Whether the WebSocket's writer has written all that was ever queued. An empty queue is no
         # proof, because the writer resumes some turns after it has taken a packet.
         self._is_idle = False
+        # Whether the transport has yet to take a message that `enqueue` has queued.
+        self._has_queued = False
+        self._upgrades_until = time.monotonic() + UPGRADE_SECONDS
         self._writes = writes
         self._lock = node.lock
 
@@ -57,8 +62,7 @@ class Session:
 
     def enter_context(self) -> None:
         """For a task of roomcast's own that calls the application's handlers."""
-        for variable, value in self._context.items():
-            variable.set(value)
+        enter_context(self._context)
 
     def write(self, frames: list[Frame]) -> None:
         """The caller must hold the node's lock, as for `enqueue` and `release`."""
@@ -66,9 +70,13 @@ class Session:
 
     def enqueue(self, frames: Iterable[Frame]) -> None:
         self._is_idle = False
+        self._has_queued = True
         for frame in frames:
             self.socket.put(frame)
-            self._writes.single += frame.is_delivery
+
+    def needs_turns(self) -> bool:
+        """Whether its messages leave only if the transport's task runs."""
+        return self._has_queued or (bool(self.held) and not self._is_idle)
 
     def release(self, loop: object) -> None:
         """Writes the held messages, or else queues them. `loop` is the caller's event loop."""
@@ -84,7 +92,8 @@ class Session:
             batch = self._writes.batch_of((_PING, *frames))
         if not self.connection.write(batch, loop):
             return self.enqueue(frames)
-        self._writes.batched += batch.deliveries
+        if not self.connection.is_forwarded:
+            self._writes.batched += batch.deliveries
         if pacer:
             pacer.on_written(batch.charged, batch.pings > 0)
         if self.backlog:
@@ -148,11 +157,35 @@ class Session:
     def _check_idle(self, connection: Connection) -> None:
         with self._lock:
             self._is_idle = self.socket.is_upgraded() and not self.socket.is_busy()
-            if self._is_idle and self._seeks_wire:
+            if self._seeks_wire and connection.has_sent and self.socket.is_upgraded():
                 self._seeks_wire = False
-                self.has_wire = not self.socket.is_observed() and connection.find_wire()
+                if observer := self.socket.observer():
+                    connection.obstacle = wrapped_by(observer, "Engine.IO's `poll`")
+                self.has_wire = not observer and connection.find_wire()
                 if self.has_wire:
                     self.socket.before_other_packets(self._before_other_packet)
+
+    def _write_queued(self, frames: list[Frame]) -> bool:
+        with self._lock:
+            batch = self._writes.batch_of(tuple(frames))
+            connection, loop = self.connection, self._runtime.current_loop()
+            if not (connection and connection.write(batch, loop, is_writer=True)):
+                return False
+            if not connection.is_forwarded:
+                self._writes.batched += batch.deliveries
+        connection.drain()
+        return True
+
+    def _count_singles(self, deliveries: int) -> None:
+        """The server that forwards a WebSocket counts its deliveries."""
+        connection = self.connection if self.socket.is_upgraded() else None
+        with self._lock:
+            if not (connection and connection.is_forwarded):
+                self._writes.single += deliveries
+            if connection:
+                self._writes.blame(self, connection.obstacle, deliveries)
+            elif time.monotonic() > self._upgrades_until and not self.socket.is_upgraded():
+                self._writes.blame(self, POLLING, deliveries)
 
     async def _poll(self) -> list[Any]:
         self._batch = []
@@ -163,11 +196,13 @@ class Session:
             self._pacer.before_batch(is_last=self.is_closed)
         if (self.has_wire or self._seeks_wire) and (connection := self.connection):
             self._check_idle(connection)
+        # A long-poll that outlasts the upgrade has begun without a wire.
+        has_wire = self.has_wire
         self._is_polled = True
         try:
             packets: list[Any] = await call(self.socket.poll)
         finally:
-            self._is_polled = self._is_idle = False
+            self._is_polled = self._is_idle = self._has_queued = False
             if backlog:
                 backlog.set_behind()
             if self.has_wire and self.connection:
@@ -176,10 +211,17 @@ class Session:
         if self._is_discarded or (not packets and self.is_closed):
             # Engine.IO responds with an error, instead of a payload that clients cannot parse.
             raise QueueEmpty
+        deliveries = 0
         for packet in packets:
-            self._batch_bytes += getattr(packet, "charged", 0)
+            if isinstance(packet, Frame):
+                self._batch_bytes += packet.charged
+                deliveries += packet.is_delivery
         if self._pacer:
             packets = self._pacer.with_pings(packets, self._batch_bytes)
+        if has_wire and len(packets) > MIN_PACKETS and not self.socket.observer():
+            packets = QueuedPackets(packets, self._write_queued, self._count_singles)
+        elif deliveries:
+            self._count_singles(deliveries)
         if connection := self.connection:
             self._batch = packets
             connection.tasks.add(current_task())

@@ -11,10 +11,11 @@ import time
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Protocol
 
-from ._batch import Batch
+from ._batch import Batch, is_event
 from ._codec import Frame
 from ._node import Node
 from ._runtime import TICK_SECONDS
+from ._slow_paths import Obstacle, SlowPaths
 
 if TYPE_CHECKING:
     from ._sessions import Session
@@ -64,7 +65,10 @@ class Load:
     def on_turn(self, now: float) -> bool:
         """Returns whether to collect for another turn."""
         self.empty_turns += 1
-        return self.empty_turns <= EMPTY_TURNS and now < self._collects_until
+        return self.empty_turns <= EMPTY_TURNS and self.is_collecting(now)
+
+    def is_collecting(self, now: float) -> bool:
+        return now < self._collects_until
 
     def is_at_rest(self, now: float) -> bool:
         return now > self._flushed_at + TICK_SECONDS
@@ -76,7 +80,7 @@ class Load:
 
 
 class Writes:
-    """Call `send`, `hold` and `batch_of` with the node's lock."""
+    """Call all methods with the node's lock."""
 
     def __init__(self, node: Node, is_batching: bool) -> None:
         self.is_batching = is_batching
@@ -90,6 +94,7 @@ class Writes:
         # How many of the holding sessions have been looked up there.
         self._checked = 0
         self._load = Load()
+        self._slow_paths = SlowPaths(node)
         self._held_bytes = 0
         self._batches: dict[Hashable, Batch] = {}
         self._is_scheduled = False
@@ -101,7 +106,7 @@ class Writes:
         for frame in frames:
             size += len(frame.head) + len(frame.body)
         if self._held_bytes + size > BATCH_BYTES:
-            self._flush()
+            self.flush()
         is_first = not self._holding
         for session in sessions:
             if session.is_closed:
@@ -122,6 +127,33 @@ class Writes:
         self._holding.append(holder)
         self._schedule(is_first=len(self._holding) == 1)
 
+    def is_collecting(self) -> bool:
+        """Whether held messages may wait beyond this turn."""
+        return self._load.is_collecting(time.perf_counter())
+
+    def release(self, sessions: "list[Session]") -> None:
+        """Writes the held messages of these sessions before the turn ends."""
+        loop = self._node.runtime.current_loop()
+        for session in sessions:
+            session.release(loop)
+
+    def flush(self) -> None:
+        if holding := self._holding:
+            start = time.perf_counter()
+            self._holding = []
+            self._held_bytes = self._checked = 0
+            self._busy = set(holding)
+            loop = self._node.runtime.current_loop()
+            for session in holding:
+                session.release(loop)
+            self._load.on_flush(start, time.perf_counter())
+        self._batches.clear()
+
+    def blame(self, client: object, obstacle: Obstacle | None, deliveries: int) -> None:
+        """Records the cause of single writes."""
+        if obstacle and self.is_batching:
+            self._slow_paths.count(client, obstacle, deliveries)
+
     def batch_of(self, frames: tuple[Frame, ...]) -> Batch:
         if batch := self._batches.get(frames):
             return batch
@@ -134,8 +166,12 @@ class Writes:
         return self._share(frames, Batch(messages, charged, deliveries))
 
     def forwarded_batch_of(self, frames: bytes) -> Batch:
-        """The owner of the session has charged and counted these."""
-        return self._batches.get(frames) or self._share(frames, Batch(frames))
+        """The owner of the session has charged these."""
+        if batch := self._batches.get(frames):
+            return batch
+        batch = Batch(frames)
+        batch.deliveries = sum(is_event(*message) for message in batch.messages)
+        return self._share(frames, batch)
 
     def _schedule(self, is_first: bool) -> None:
         if is_first:
@@ -143,7 +179,7 @@ class Writes:
         self._load.empty_turns = 0
         self._is_scheduled = self._is_scheduled or self._node.runtime.soon(self._end_turn)
         if not self._is_scheduled:
-            self._flush()
+            self.flush()
 
     def _share(self, key: Hashable, batch: Batch) -> Batch:
         if len(self._batches) >= SHARED_BATCHES:
@@ -169,19 +205,7 @@ class Writes:
 
     def _finish(self) -> None:
         self._is_scheduled = False
-        self._flush()
+        self.flush()
         if self.batched or self.single:
             self._node.native.count_deliveries(self.batched, self.single)
             self.batched = self.single = 0
-
-    def _flush(self) -> None:
-        if holding := self._holding:
-            start = time.perf_counter()
-            self._holding = []
-            self._held_bytes = self._checked = 0
-            self._busy = set(holding)
-            loop = self._node.runtime.current_loop()
-            for session in holding:
-                session.release(loop)
-            self._load.on_flush(start, time.perf_counter())
-        self._batches.clear()

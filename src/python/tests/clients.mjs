@@ -58,6 +58,9 @@ const commands = {
     socket.io.uri = url;
     socket.connect();
   },
+  pollAt({ client, port }) {
+    sockets.get(client).io.engine.transport.opts.port = port;
+  },
   pause({ client }) {
     sockets.get(client).io.engine.transport.ws.pause();
     report(client, "paused");

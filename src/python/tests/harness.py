@@ -289,6 +289,10 @@ class JsClient(Client):
     def call(self, event, *args):
         return self.begin_call(event, *args)()
 
+    def poll_at(self, port):
+        """Sends the further requests of its long-polling to another port."""
+        self._command("pollAt", port=port)
+
     def pause(self):
         """Stops reading the WebSocket."""
         self._command("pause")

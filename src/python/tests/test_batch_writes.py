@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from default_clients import DefaultClients
 from harness import DEADLINE_SECONDS, free_port, scope, serve, until
+from roomcast._batch import PLAIN_BYTES, PLAIN_MESSAGES, Batch, Deflate, Encoder
 from roomcast._pacing import STEP_BYTES
 from roomcast._writes import BUSY_FLUSHES, COLLECT_SECONDS, EMPTY_TURNS, Load
 from seeds import long_count
@@ -172,6 +173,29 @@ def test_a_batch_is_compressed(uvicorn: Servers):
     assert client.wire_bytes < sum(map(len, client.packets)) / 10
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", [{}, {"ws": "wsproto"}, {"gevent": True}], ids=str)
+@pytest.mark.parametrize("via", ["on", "on-relay"])
+def test_a_long_queue_is_batched_after_the_upgrade(setup: dict, via: str):
+    servers = Servers(setup)
+    client = RawClient(servers.site, "on", deflate={}, polls=True, auth={"roomcast": {"v": 2}})
+    RawClient(servers.site, "on").call("play", [client.sid], [*(emit(f"n{it}", 0) for it in range(3000)), emit("end", 0)])
+    client.upgrade(via)
+    client.read_until("end")
+    assert re.findall(r'42\["n(\d+)"', "".join(client.packets)) == list(map(str, range(3000)))
+    if via == "on":
+        until(lambda: servers.deliveries("on", "batched") > 2900)
+
+
+def test_only_the_first_long_batches_on_a_free_link_are_uncompressed():
+    batch = Batch([(True, b"a" * 100)] * PLAIN_MESSAGES)
+    plain = batch.encode(None)
+    free, congested = Encoder(Deflate(15, None)), Encoder(Deflate(15, None))
+    congested.on_backpressure()
+    assert sum(free.encode(batch) == plain for _ in range(100)) == PLAIN_BYTES // len(plain) + 1
+    assert congested.encode(batch) != plain
+
+
 def test_a_replay_client_gets_pings_between_its_batches(uvicorn: Servers):
     client = RawClient(uvicorn.site, "on", auth={"roomcast": {"v": 2}})
     for _ in range(36):
@@ -180,10 +204,10 @@ def test_a_replay_client_gets_pings_between_its_batches(uvicorn: Servers):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("setup", "path", "other"), [({}, "batched", "single"), ({"admin": True}, "single", "batched")])
-def test_the_metric_counts_each_delivery_and_the_admin_ui_gets_no_batches(setup: dict, path: str, other: str):
+@pytest.mark.parametrize("setup", [{}, {"admin": True}, {"admin": True, "gevent": True}], ids=str)
+def test_the_metric_counts_each_delivery_also_beside_the_admin_ui(setup: dict):
     servers = Servers(setup)
     clients = [RawClient(servers.site, "on") for _ in range(3)]
     clients[0].call("play", [], [emit("first"), emit("second", form="binary")])
-    until(lambda: servers.deliveries("on", path) == 6)
-    assert servers.deliveries("on", other) == 0
+    until(lambda: servers.deliveries("on", "batched") == 6)
+    assert servers.deliveries("on", "single") == 0

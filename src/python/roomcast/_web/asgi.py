@@ -6,7 +6,7 @@ import functools
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any
 
-from .._private import is_defined_in
+from .._private import captured, is_defined_in
 
 _WRAPPERS = (BuiltinMethodType, FunctionType, MethodType, functools.partial)
 # The limit for the functions that are searched.
@@ -35,13 +35,23 @@ def owner_of(receive: Any, send: Any, package: str) -> Any:
     return None
 
 
-def behind_starlette(send: Any) -> Any:
-    """Skips the wrappers of Starlette and FastAPI, which look only at HTTP responses."""
+def behind_known_wrappers(send: Any) -> Any:
+    """Skips the wrappers that do not look at the messages of a WebSocket."""
     for _ in range(MAX_WRAPPERS):
-        if not is_defined_in(send, "starlette.", "fastapi."):
+        if not _ignores_messages(send) or (inner := captured(send, "send")) is None:
             break
-        send = send.__closure__[send.__code__.co_freevars.index("send")].cell_contents
+        send = inner
     return send
+
+
+def _ignores_messages(send: Any) -> bool:
+    if is_defined_in(send, "sentry_sdk.integrations."):
+        # The first reads the status of an HTTP response. The second times a middleware.
+        return send.__code__.co_name in ("_sentry_wrapped_send", "_sentry_send")
+    if is_defined_in(send, "opentelemetry.instrumentation.asgi"):
+        # Otherwise each message gets a span, and reaches the application's hook.
+        return bool(getattr(captured(send, "self"), "exclude_send_span", False))
+    return is_defined_in(send, "starlette.", "fastapi.")
 
 
 def _held_by(wrapper: Any) -> list[object]:

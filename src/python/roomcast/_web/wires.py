@@ -5,14 +5,19 @@ A connection has no wire if a private member is missing, or if foreign code woul
 
 import contextlib
 import functools
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from .._batch import Batch, Deflate
-from .._private import is_defined_in
-from .asgi import behind_starlette
+from .._batch import Batch, Deflate, Encoder
+from .._private import is_defined_in, module_of
+from .._slow_paths import FRAME_LOG, WEB_SERVER, Obstacle, wrapped_by
+from .asgi import behind_known_wrappers
 from .outlet import Outlet
+
+# A `send` from these packages is no wrapper.
+_WEB_SERVERS = ("builtins", "daphne", "eventlet", "granian", "hypercorn", "sanic", "uvicorn")
 
 
 class Wire(ABC):
@@ -20,20 +25,33 @@ class Wire(ABC):
     def write(self, batch: Batch) -> bool:
         """Never waits. Refuses the batch if the connection is closing, or still has unsent data."""
 
+    def append(self, batch: Batch) -> bool:
+        """Like `write`, for a caller that waits under backpressure. It may follow unsent data."""
+        return self.write(batch)
+
     def drain(self) -> None:  # noqa: B027
         """Returns when the library may write again."""
 
 
-def wire_of(websocket: Any) -> Wire | None:
+def wire_of(websocket: Any) -> Wire | Obstacle:
     """For a driver's WebSocket that has sent its first message."""
     if getattr(websocket, "is_forwarded", False):
         wire: Wire = websocket.wire
         return wire
     for find in (_of_uvicorn, _of_simple_websocket, _of_gevent_websocket):
-        with contextlib.suppress(AttributeError, ImportError, KeyError, TypeError, ValueError):
+        try:
             _expect_own(type(websocket).send, "engineio.")
             return find(websocket)
-    return None
+        except _Observed as observed:
+            return observed.obstacle
+        except (AttributeError, ImportError, KeyError, TypeError, ValueError):
+            continue
+    return WEB_SERVER
+
+
+class _Observed(Exception):
+    def __init__(self, obstacle: Obstacle) -> None:
+        self.obstacle = obstacle
 
 
 class _TransportWire(Wire):
@@ -43,13 +61,21 @@ class _TransportWire(Wire):
         _expect(is_open())
         self._transport = transport
         self._is_open = is_open
-        self._deflate = deflate
+        self._encoder = Encoder(deflate)
 
     def write(self, batch: Batch) -> bool:
         transport = self._transport
         if transport.is_closing() or transport.get_write_buffer_size() or not self._is_open():
             return False
-        transport.write(batch.encode(self._deflate))
+        transport.write(self._encoder.encode(batch))
+        return True
+
+    def append(self, batch: Batch) -> bool:
+        if self._transport.is_closing() or not self._is_open():
+            return False
+        if self._transport.get_write_buffer_size():
+            self._encoder.on_backpressure()
+        self._transport.write(self._encoder.encode(batch))
         return True
 
 
@@ -60,7 +86,7 @@ class _GeventWire(Wire):
         _expect(isinstance(socket, gevent.socket.socket) and is_open())
         self._socket = socket
         self._is_open = is_open
-        self._deflate = deflate
+        self._encoder = Encoder(deflate)
         self._send_now: Callable[[bytes], int] = (
             functools.partial(socket.send, timeout=0.0)
             if type(socket) is gevent.socket.socket
@@ -72,7 +98,7 @@ class _GeventWire(Wire):
     def write(self, batch: Batch) -> bool:
         if self._sender is not None or not self._is_open():
             return False
-        data = batch.encode(self._deflate)
+        data = self._encoder.encode(batch)
         try:
             # TLS takes one record at a time.
             while data:
@@ -80,6 +106,7 @@ class _GeventWire(Wire):
         except OSError:
             import gevent
 
+            self._encoder.on_backpressure()
             self._sender = gevent.spawn(self._send_rest, data)
         return True
 
@@ -106,7 +133,8 @@ class _GeventWire(Wire):
 
 
 def _of_uvicorn(websocket: Any) -> Wire:
-    send = behind_starlette(websocket.asgi_send)
+    send = behind_known_wrappers(websocket.asgi_send)
+    _expect("uvicorn" in sys.modules)
     _expect_own(send, "uvicorn.protocols.websockets.")
     protocol = send.__self__
     transport = protocol.transport
@@ -139,8 +167,8 @@ def _of_gevent_websocket(websocket: Any) -> Wire:
 
 
 def _of_websockets(protocol: Any) -> tuple[Callable[[], bool], Deflate | None]:
-    # With this flag, it logs each frame.
-    _expect(not protocol.debug)
+    if protocol.debug:
+        raise _Observed(FRAME_LOG)
     deflate = None
     if extension := _deflate_in(protocol.extensions):
         context = None if extension.local_no_context_takeover else extension.encoder
@@ -168,7 +196,10 @@ def _open_check(protocol: Any) -> Callable[[], bool]:
 
 
 def _expect_own(function: object, package: str) -> None:
-    _expect(is_defined_in(function, package))
+    if not is_defined_in(function, package):
+        module = module_of(function)
+        _expect(module.partition(".")[0] not in _WEB_SERVERS)
+        raise _Observed(wrapped_by(module, "the `send` of WebSockets"))
 
 
 def _expect(holds: object) -> None:
