@@ -427,7 +427,7 @@ class EngineSocket:
         """Calls back before anything enters the queue, except through `put` of this class."""
         self._batched().before_put = callback
 
-    def limit_batches(self, packets: int) -> None:
+    def limit_batches(self, packets: float) -> None:
         self._batched().most_packets = packets
 
     def leave_room_for_ping(self) -> None:

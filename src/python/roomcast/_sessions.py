@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import math
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -164,6 +165,8 @@ class Session:
                 self.has_wire = not observer and connection.find_wire()
                 if self.has_wire:
                     self.socket.before_other_packets(self._before_other_packet)
+                    # Only long-polling needs the limit for Python clients.
+                    self.socket.limit_batches(math.inf)
 
     def _write_queued(self, frames: list[Frame]) -> bool:
         with self._lock:

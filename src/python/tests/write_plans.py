@@ -51,7 +51,7 @@ class RawClient:
             self._query += "&sid=" + json.loads(self._poll()[1:])["sid"]
             connect = self._encode(0, auth)
             self._poll(b"b" + base64.b64encode(connect) if site.is_msgpack else connect.encode())
-            self.sid = self._decode(self._poll())["sid"]
+            self.sid = self._decode(self._poll().partition("\x1e")[0])["sid"]
         else:
             self._open(server)
             self._receive()
