@@ -20,8 +20,9 @@ Example:
 
 from typing import TYPE_CHECKING
 
-from . import _last_warnings, client  # noqa: F401 (it adds a log filter)
+from . import client
 from ._errors import Error, IncompleteError, LostError, StartError
+from ._lifecycle import last_warnings as _last_warnings  # noqa: F401 (it adds a log filter)
 from ._messages import MemberState
 from ._native import VERSION
 from ._patches import sanic_manager as _sanic_manager

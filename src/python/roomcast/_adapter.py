@@ -7,17 +7,17 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from . import _messages, _native, _options, _replay
-from ._codec import codec_for
-from ._core import Core
 from ._emitters import Emitter
 from ._errors import Error, warn_of_emit, warn_once
-from ._namespace import Client, Namespace
+from ._lifecycle.core import Core
+from ._lifecycle.flask_clients import TestClients
+from ._lifecycle.running import Running, Server
 from ._private import Function, Internals
 from ._rooms import Rooms, name_of, names_of, rooms_in
-from ._running import Running, Server
 from ._runtime import call
-from ._sessions import Session
-from ._test_clients import TestClients
+from ._sessions.codec import codec_for
+from ._sessions.namespace import Client, Namespace
+from ._sessions.sessions import Session
 
 NO_CALLBACK = "an emit with a callback reaches nobody, because no server runs"
 # The timeout of the `call` that is being emitted.

@@ -12,14 +12,14 @@ import threading
 import weakref
 from collections.abc import Callable
 
-from . import _process
-from ._codec import Codec
 from ._errors import Error, LostError, StartError, logger, warn_of_emit
 from ._events import members_of
+from ._lifecycle import process
+from ._lifecycle.running import Losses, Running, create_node, overflow_warning
 from ._node import Node
 from ._options import Options
-from ._running import Losses, Running, create_node, overflow_warning
 from ._runtime import AsyncioJobs, Runtime, Threads, Unswitched
+from ._sessions.codec import Codec
 
 NO_SERVERS = (
     "this process cannot find the Socket.IO servers: on one machine give its manager and theirs "
@@ -120,7 +120,7 @@ class Pool:
 
 
 _pool = Pool()
-_process.owners.add(_pool)
+process.owners.add(_pool)
 
 
 class Job:
@@ -236,7 +236,7 @@ class Job:
         if self._is_async:
             return AsyncioJobs
         has_greenlets = "gevent.monkey" in sys.modules or "eventlet" in sys.modules
-        return Unswitched if has_greenlets and _process.is_child_of_worker else Threads
+        return Unswitched if has_greenlets and process.is_child_of_worker else Threads
 
     def _adopt(self, emitter: Emitter, keys: list[str]) -> None:
         if self.emitter and not self.emitter.is_closed:

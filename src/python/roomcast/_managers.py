@@ -12,15 +12,15 @@ import socketio
 from . import _disconnects, _options, _trial
 from ._adapter import Adapter
 from ._cluster import Cluster
-from ._codec import codec_for
-from ._core import Core
 from ._events import ClusterEvent, Member, ServerHandler
-from ._hooks import ServerHooks
+from ._lifecycle.core import Core
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
 from ._private import Internals
 from ._replay import Verdict
 from ._rooms import Rooms
 from ._runtime import run
+from ._sessions.codec import codec_for
+from ._sessions.hooks import ServerHooks
 
 _OnClusterEvent = TypeVar("_OnClusterEvent", bound=Callable[[ClusterEvent], object])
 _OnServerEvent = TypeVar("_OnServerEvent", bound=Callable[[str, Any], object])

@@ -4,8 +4,8 @@ import dataclasses
 import re
 from collections.abc import Sequence
 
-from ._codec import Codec
 from ._native import read_bytes
+from ._sessions.codec import Codec
 
 
 @dataclasses.dataclass(frozen=True)

@@ -9,9 +9,9 @@ from typing import Any, Generic, Literal, TypeVar
 
 from . import _native
 from ._errors import Error, logger
-from ._namespace import Namespaces
 from ._node import Node
 from ._runtime import call
+from ._sessions.namespace import Namespaces
 
 T = TypeVar("T")
 

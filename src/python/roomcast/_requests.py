@@ -67,7 +67,7 @@ def _dispatchers_in(frame: FrameType) -> Iterator[object]:
         yield getattr(frame.f_locals.get("self"), "wsgi", None)
     elif is_call(frame, "hypercorn.asyncio.run", "worker_serve"):
         yield frame.f_locals.get("app")
-    elif is_request(frame) and frame.f_globals.get("__package__") != __package__:
+    elif is_request(frame) and not _is_own(frame):
         code = frame.f_code
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         variables = frame.f_locals
@@ -101,3 +101,7 @@ def _loops() -> set[asyncio.AbstractEventLoop]:
             elif issubclass(type(value), asyncio.Task):
                 loops.add(value.get_loop())
     return loops
+
+
+def _is_own(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__package__")).partition(".")[0] == __package__

@@ -18,7 +18,6 @@ from typing import Any
 import engineio
 import socketio
 
-from ._codec import Frame
 from ._private import (
     FORWARDED,
     EngineSocket,
@@ -30,6 +29,7 @@ from ._private import (
     unsupported,
 )
 from ._runtime import call, run
+from ._sessions.codec import Frame
 
 # After this time, a poll gives up on a packet that should have been queued.
 POLL_SECONDS = 2

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from default_clients import DefaultClients
 from harness import DEADLINE_SECONDS, free_port, scope, serve, until
-from roomcast._batch import PLAIN_BYTES, PLAIN_MESSAGES, Batch, Deflate, Encoder
 from roomcast._pacing import STEP_BYTES
+from roomcast._sessions.batch import PLAIN_BYTES, PLAIN_MESSAGES, Batch, Deflate, Encoder
 from roomcast._writes import BUSY_FLUSHES, COLLECT_SECONDS, EMPTY_TURNS, Load
 from seeds import long_count
 from sizes import SMALL_THRESHOLDS, THRESHOLDS

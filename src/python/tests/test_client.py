@@ -547,7 +547,7 @@ import os, sys, roomcast, socketio
 threads = os.listdir("/proc/self/task")
 roomcast.keep_up(socketio.Client())
 assert os.listdir("/proc/self/task") == threads
-assert not {"roomcast._core", "roomcast._process"} & set(sys.modules)
+assert not {"roomcast._lifecycle.core", "roomcast._lifecycle.process"} & set(sys.modules)
 """
     assert python("-c", source).wait() == 0
 

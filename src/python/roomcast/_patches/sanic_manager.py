@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from .._errors import logger
-from .._shutdown_times import CLIENTS_SECONDS, STEP_SECONDS, drain_seconds
+from .._lifecycle.shutdown_times import CLIENTS_SECONDS, STEP_SECONDS, drain_seconds
 from . import loaded, patch
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import signal
 import threading
 from typing import Any
 
-from .._listeners import listening
+from .._lifecycle.listeners import listening
 from .._private import Environ
 from .aiohttp import Aiohttp
 from .base import Abort, Found, Scene, WebServer, Worker, workers

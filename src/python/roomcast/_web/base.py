@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Protocol
 
-from .. import _listeners
 from .._lifecycle import Addresses
-from .._listeners import Listener
+from .._lifecycle import listeners as _listeners
+from .._lifecycle.listeners import Listener
 from .._options import Options
 from .._patches import loaded as loaded
 from .._private import Environ, Internals

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from .. import _native
 from .._errors import warn_once
-from .._shutdown_times import STEP_SECONDS, drain_seconds
+from .._lifecycle.shutdown_times import STEP_SECONDS, drain_seconds
 
 
 async def finish_requests(

@@ -17,7 +17,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from .. import _last_warnings, _listeners, _native
+from .. import _native
+from .._lifecycle import last_warnings
+from .._lifecycle import listeners as _listeners
 from .._patches import patch, patch_object
 from .._private import Function
 from . import supervisor
@@ -141,7 +143,7 @@ class Uvicorn(WebServer):
             return gunicorn.keep_alive() and not server.should_exit
 
         if not await worker.boot(is_wanted):
-            _last_warnings.save()
+            last_warnings.save()
             if is_supervised and not loaded("uvicorn.supervisors.multiprocess", "STARTUP_FAILURE"):
                 # This version would start the worker again, whatever its exit code.
                 os.kill(os.getppid(), signal.SIGTERM)
@@ -172,7 +174,7 @@ class Uvicorn(WebServer):
             for worker in served:
                 await worker.stop()
             if has_signal:
-                _last_warnings.save()
+                last_warnings.save()
 
 
 def _is_asgi(worker: Worker | None) -> bool:

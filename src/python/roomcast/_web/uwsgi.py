@@ -16,10 +16,10 @@ import threading
 import time
 
 from .. import _native
+from .._lifecycle.shutdown_times import STEP_SECONDS, drain_seconds
 from .._patches import patch
 from .._private import Function
 from .._runtime import TICK_SECONDS, run
-from .._shutdown_times import STEP_SECONDS, drain_seconds
 from . import supervisor, uwsgi_master
 from .base import Found, Scene, WebServer, loaded, workers
 from .last_requests import finish_requests

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from .. import _listeners
+from .._lifecycle import listeners
 from .base import loaded
 
 
@@ -31,7 +31,7 @@ def own_listeners() -> Iterator[list[socket.socket]]:
     # With these options, another master can share the sockets.
     addresses = [] if options("zerg.*|master-fifo") else options(".*socket")
     places = [_port_or_path(address) for address in addresses]
-    found = _listeners.scan(loaded("uwsgi", "sockets") or [])
+    found = listeners.scan(loaded("uwsgi", "sockets") or [])
     own = [socket.socket(fileno=it.descriptor) for it in found if any(map(it.is_at, places))]
     try:
         yield own

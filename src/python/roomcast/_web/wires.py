@@ -10,9 +10,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from .._batch import Batch, Deflate, Encoder
 from .._private import is_defined_in, module_of
-from .._slow_paths import FRAME_LOG, WEB_SERVER, Obstacle, wrapped_by
+from .._sessions.batch import Batch, Deflate, Encoder
+from .._sessions.slow_paths import FRAME_LOG, WEB_SERVER, Obstacle, wrapped_by
 from .asgi import behind_known_wrappers
 from .outlet import Outlet
 

@@ -5,12 +5,13 @@ from collections.abc import Callable
 
 import roomcast
 import socketio
-from roomcast import _native, _quiet
+from roomcast import _native
 from roomcast._runtime import call, run
+from roomcast._sessions import quiet
 
 IS_GEVENT = os.environ["MODE"] == "gevent"
 # A garbage collection, or a slow machine, must not use up the time for yields.
-_quiet.BUDGET_SECONDS = _quiet.MAX_YIELD_SECONDS = 60
+quiet.BUDGET_SECONDS = quiet.MAX_YIELD_SECONDS = 60
 manager = roomcast.Manager() if IS_GEVENT else roomcast.AsyncManager()
 sio = (socketio.Server if IS_GEVENT else socketio.AsyncServer)(async_mode=os.environ["MODE"], client_manager=manager, ping_interval=3600)
 app = (socketio.WSGIApp if IS_GEVENT else socketio.ASGIApp)(sio)

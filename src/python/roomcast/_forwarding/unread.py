@@ -10,11 +10,11 @@ import threading
 import time
 from collections.abc import Iterator
 
-from ._node import Node
-from ._private import Environ, Internals
-from ._sessions import LINGER_SECONDS
-from ._web.outlet import Outlet
-from ._web.responses import outlet_of_response
+from .._node import Node
+from .._private import Environ, Internals
+from .._sessions.sessions import LINGER_SECONDS
+from .._web.outlet import Outlet
+from .._web.responses import outlet_of_response
 
 # The system takes a smaller response at once, so ordinary polls are not tracked.
 LARGE_BYTES = 16 << 10

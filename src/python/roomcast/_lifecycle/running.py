@@ -6,19 +6,20 @@ import sys
 import time
 from collections.abc import Iterator
 
-from . import _messages, _native, _process
-from ._codec import Codec
-from ._errors import Error, LostError, StartError
-from ._events import ClusterEvent, Dispatcher, Handlers, members_of
-from ._namespace import Namespaces
-from ._node import Node, Request
-from ._options import Options, with_argument_names
-from ._presence import Watches
-from ._private import Internals
-from ._quiet import QuietRooms
-from ._runtime import Condition, Runtime
-from ._serving import Serving
-from ._writes import Writes
+from .. import _messages, _native
+from .._errors import Error, LostError, StartError
+from .._events import ClusterEvent, Dispatcher, Handlers, members_of
+from .._forwarding.serving import Serving
+from .._node import Node, Request
+from .._options import Options, with_argument_names
+from .._presence import Watches
+from .._private import Internals
+from .._runtime import Condition, Runtime
+from .._sessions.codec import Codec
+from .._sessions.namespace import Namespaces
+from .._sessions.quiet import QuietRooms
+from .._writes import Writes
+from . import process
 
 # How long a worker with state waits for its successor. gunicorn kills it after 30 s.
 SUCCESSOR_SECONDS = 20
@@ -52,7 +53,7 @@ class Running:
         self.lost = 0
         self._changed = Condition(node.runtime)
         self._starting = node.request(lambda id: node.native.start(id, upload_bytes))
-        _process.drain_at_exit()
+        process.drain_at_exit()
 
     async def started(self) -> None:
         self.node.runtime.enter()
@@ -189,12 +190,12 @@ class Server(Running):
 
     def pauses_for_successor(self) -> Iterator[float]:
         """A reload can end all old workers before a new one can take their state over."""
-        if not self.is_ready or self.is_draining or not _process.may_have_successor():
+        if not self.is_ready or self.is_draining or not process.may_have_successor():
             return
         deadline = self._begin_ending() + SUCCESSOR_SECONDS
         self.node.request(lambda id: self.node.native.leave(id, 0))
         end = time.monotonic() + GOSSIP_SECONDS
-        while time.monotonic() < min(end, deadline) and _process.may_have_successor():
+        while time.monotonic() < min(end, deadline) and process.may_have_successor():
             yield POLL_SECONDS
             if not any(member.state == "live" for member in members_of(self.node)[1:]):
                 end = time.monotonic() + STARTUP_SECONDS

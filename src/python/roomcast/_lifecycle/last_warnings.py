@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 
-from ._errors import logger
+from .._errors import logger
 
 # Warnings count as the last ones for as long as a graceful shutdown can take.
 RECENT_SECONDS = 30

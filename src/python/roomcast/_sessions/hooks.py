@@ -5,15 +5,15 @@ from typing import Any
 
 from socketio import packet
 
-from . import _replay
-from ._adapter import Adapter
-from ._codec import frames_of
-from ._disconnects import HANDLER_SECONDS
-from ._errors import Error, StartError, logger, warn_once
-from ._private import Environ, Function, Internals
-from ._running import Server
-from ._runtime import call
-from ._serving import Serving, refuse
+from .. import _replay
+from .._adapter import Adapter
+from .._disconnects import HANDLER_SECONDS
+from .._errors import Error, StartError, logger, warn_once
+from .._forwarding.serving import Serving, refuse
+from .._lifecycle.running import Server
+from .._private import Environ, Function, Internals
+from .._runtime import call
+from .codec import frames_of
 
 
 class ServerHooks:

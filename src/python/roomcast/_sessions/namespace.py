@@ -9,14 +9,14 @@ import secrets
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from . import _messages, _native
-from ._codec import Codec, Frame
-from ._node import Node
-from ._private import Internals
-from ._rooms import name_of, room_of
-from ._runtime import call
-from ._sessions import Session
-from ._writes import Writes
+from .. import _messages, _native
+from .._node import Node
+from .._private import Internals
+from .._rooms import name_of, room_of
+from .._runtime import call
+from .._writes import Writes
+from .codec import Codec, Frame
+from .sessions import Session
 
 
 class Client:

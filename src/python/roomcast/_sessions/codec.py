@@ -13,7 +13,7 @@ import engineio.json
 import engineio.packet
 from socketio import packet
 
-from ._batch import PING, Message
+from .batch import PING, Message
 
 # The encoded arguments, and the lengths of the attachments at their end.
 Payload = tuple[bytes, list[int]]

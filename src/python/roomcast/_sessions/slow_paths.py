@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from typing import NamedTuple
 
-from ._node import Node
+from .._node import Node
 
 WINDOW_SECONDS = 1
 # Batches would save little for a client with so few messages in a window.

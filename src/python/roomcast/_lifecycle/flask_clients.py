@@ -7,10 +7,10 @@ tests are paused, and start again with their clients when they are used.
 from collections.abc import Hashable
 from typing import NamedTuple
 
-from ._core import Core
-from ._private import Internals
-from ._running import Server
-from ._runtime import run
+from .._private import Internals
+from .._runtime import run
+from .core import Core
+from .running import Server
 
 # How many servers run for test clients at a time. Each has about ten open files.
 MAX_RUNNING = 8

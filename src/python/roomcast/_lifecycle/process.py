@@ -10,7 +10,8 @@ import weakref
 from pathlib import Path
 from typing import Protocol
 
-from . import _errors, _last_warnings, _native, _web
+from .. import _errors, _native, _web
+from . import last_warnings
 
 
 class Owner(Protocol):
@@ -49,7 +50,7 @@ def check_fork() -> None:
         is_exiting = _drains_at_exit = False
         _holding.clear()
         _errors.forget_warnings()
-        _last_warnings.forget()
+        last_warnings.forget()
         _web.on_fork()
         for owner in list(owners):
             owner.on_fork()
@@ -89,7 +90,7 @@ def release_signals(manager: object) -> None:
         _holding.discard(manager)
         if not _holding:
             if _native.Signals.is_pending():
-                _last_warnings.save()
+                last_warnings.save()
             _native.Signals.release()
 
 
@@ -130,7 +131,7 @@ def _on_exit() -> None:
     finally:
         # Later exit handlers emit as jobs.
         is_exiting = False
-        _last_warnings.save()
+        last_warnings.save()
 
 
 def _before_fork() -> None:

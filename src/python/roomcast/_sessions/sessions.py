@@ -11,17 +11,17 @@ from typing import Any
 from engineio.exceptions import QueueEmpty
 from engineio.packet import NOOP, Packet
 
-from . import _disconnects, _messages, _native
-from ._codec import Frame, Ping
-from ._connection import STEP_SECONDS, Connection
-from ._errors import warn_once
-from ._node import Node
-from ._pacing import Pacer
-from ._private import EngineSocket, Internals
-from ._queued import MIN_PACKETS, QueuedPackets
-from ._runtime import call, current_task, enter_context
-from ._slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
-from ._writes import Writes
+from .. import _disconnects, _messages, _native
+from .._errors import warn_once
+from .._node import Node
+from .._pacing import Pacer
+from .._private import EngineSocket, Internals
+from .._runtime import call, current_task, enter_context
+from .._writes import Writes
+from .codec import Frame, Ping
+from .connection import STEP_SECONDS, Connection
+from .queued import MIN_PACKETS, QueuedPackets
+from .slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20

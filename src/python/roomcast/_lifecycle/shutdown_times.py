@@ -2,7 +2,7 @@
 
 import os
 
-from . import _native
+from .. import _native
 
 # The pause between two checks of a wait.
 STEP_SECONDS = 0.02

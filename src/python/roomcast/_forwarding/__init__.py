@@ -14,17 +14,17 @@ from http.client import responses
 from typing import Any
 from urllib.parse import parse_qsl, quote
 
-from . import _messages
-from ._batch import Batch, Message, framed, is_event, unframed
-from ._connection import Connection
-from ._node import Node
-from ._private import FORWARDED, Environ, Function, Headers, Internals
-from ._receipts import PollBody
-from ._runtime import Condition, Task, call, current_task, enter_context
-from ._sessions import Sessions
-from ._web import client_address
-from ._web.wires import Wire
-from ._writes import BATCH_BYTES, Writes
+from .. import _messages
+from .._node import Node
+from .._private import FORWARDED, Environ, Function, Headers, Internals
+from .._runtime import Condition, Task, call, current_task, enter_context
+from .._sessions.batch import Batch, Message, framed, is_event, unframed
+from .._sessions.connection import Connection
+from .._sessions.sessions import Sessions
+from .._web import client_address
+from .._web.wires import Wire
+from .._writes import BATCH_BYTES, Writes
+from .receipts import PollBody
 
 # The client's own web server sets these.
 OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ._codec import Frame
-from ._writes import BATCH_BYTES
+from .._writes import BATCH_BYTES
+from .codec import Frame
 
 # Fewer packets are not worth a batch that no other client shares.
 MIN_PACKETS = 8

@@ -11,14 +11,14 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from ._batch import Batch
-from ._errors import logger, warn_once
-from ._node import Node
-from ._private import Internals, behind_admin_ui, module_of
-from ._runtime import call, current_task
-from ._slow_paths import WEB_SERVER, Obstacle, wrapped_by
-from ._web import abort_of, outlet_of
-from ._web.wires import Wire, wire_of
+from .._errors import logger, warn_once
+from .._node import Node
+from .._private import Internals, behind_admin_ui, module_of
+from .._runtime import call, current_task
+from .._web import abort_of, outlet_of
+from .._web.wires import Wire, wire_of
+from .batch import Batch
+from .slow_paths import WEB_SERVER, Obstacle, wrapped_by
 
 STEP_SECONDS = 0.02
 # How long a web server may take to report a closed connection, or to write its last message.

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
-from ._runtime import Runtime
-from ._web.base import current_frames, stack
-from ._web.generic import is_request
+from .._runtime import Runtime
+from .._web.base import current_frames, stack
+from .._web.generic import is_request
 
 # The pauses between the checks on middleware that holds a response double from the first to the
 # last value.

@@ -9,16 +9,16 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl
 
-from . import _messages
-from ._connection import STEP_SECONDS
-from ._errors import Error, warn_once
-from ._forwarding import FAILED, Forwarding
-from ._node import Node
-from ._private import FORWARDED, Environ, Function, Internals
-from ._runtime import Condition, call
-from ._sessions import Session, Sessions
-from ._unread import UnreadResponses
-from ._writes import Writes
+from .. import _messages
+from .._errors import Error, warn_once
+from .._node import Node
+from .._private import FORWARDED, Environ, Function, Internals
+from .._runtime import Condition, call
+from .._sessions.connection import STEP_SECONDS
+from .._sessions.sessions import Session, Sessions
+from .._writes import Writes
+from . import FAILED, Forwarding
+from .unread import UnreadResponses
 
 # The length of a session id that names a Python or Node.js server.
 NAMED_ID_LENGTH = 36

@@ -5,8 +5,8 @@ import os
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from . import _native
-from ._lifecycle import Addresses
+from .. import _native
+from . import Addresses
 
 # The limit of the cache of ports and paths on which requests have arrived.
 MAX_LOCALS = 64

@@ -10,19 +10,19 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from . import _applications, _listeners, _process, _shutdown_times, _web
-from ._codec import Codec
-from ._emitters import NO_SERVERS, Job
-from ._errors import Error, LostError, StartError, logger, warn_once
-from ._events import Handlers, members_of
-from ._lifecycle import NOWHERE, Addresses, Lifecycle, Phase, Step
-from ._listeners import Listener
-from ._node import LEFT
-from ._options import Options
-from ._private import Environ, Internals
-from ._running import Running, Server, create_node
-from ._runtime import Asyncio, Gevent, Runtime, Threads, run
-from ._serving import is_in_handler
+from .. import _applications, _web
+from .._emitters import NO_SERVERS, Job
+from .._errors import Error, LostError, StartError, logger, warn_once
+from .._events import Handlers, members_of
+from .._forwarding.serving import is_in_handler
+from .._node import LEFT
+from .._options import Options
+from .._private import Environ, Internals
+from .._runtime import Asyncio, Gevent, Runtime, Threads, run
+from .._sessions.codec import Codec
+from . import NOWHERE, Addresses, Lifecycle, Phase, Step, listeners, process, shutdown_times
+from .listeners import Listener
+from .running import Running, Server, create_node
 
 NO_AUDIENCE = (
     "an emit reaches nobody, because this process has had no Socket.IO client and knows no other "
@@ -40,11 +40,11 @@ _clusters: deque[str] = deque(maxlen=256)
 
 class Core:
     """Its methods, in this order: the application's calls, requests, web servers' hooks (see
-    `_web.base.Worker`), and events of the process (see `_process.Owner`).
+    `_web.base.Worker`), and events of the process (see `_lifecycle.process.Owner`).
     """
 
     def __init__(self, options: Options, is_async: bool, source: str) -> None:
-        _process.check_fork()
+        process.check_fork()
         self.options = options
         self.is_async = is_async
         self.codec = options.codec
@@ -58,7 +58,7 @@ class Core:
         self._server: Server | None = None
         self._application: _applications.Application | None = None
         self._source = source
-        self._listeners = _listeners.Tracker()
+        self._listeners = listeners.Tracker()
         # Those of the running server.
         self._keys: list[str] = []
         self._names: list[str] = []
@@ -71,11 +71,11 @@ class Core:
         self._is_booted = False
         self._has_checked_audience = False
         self._lock = threading.RLock()
-        _process.owners.add(self)
+        process.owners.add(self)
 
     @property
     def server(self) -> Server | None:
-        _process.check_fork()
+        process.check_fork()
         return self._server
 
     def attach(self, internals: Internals, codec: Codec) -> None:
@@ -132,7 +132,7 @@ class Core:
 
     async def sender(self, needs_responses: bool = False) -> Running | None:
         """The node through which this process emits. `None` if there is nobody to emit to."""
-        if _process.is_exiting:
+        if process.is_exiting:
             raise Error(LEFT)
         if (server := self.server) and server.is_draining:
             # Earlier messages go first.
@@ -142,7 +142,7 @@ class Core:
             if found.is_reloader:
                 warn_once("the parent process of the debug mode does not emit, as its child does")
                 return None
-            if found.is_worker and not _process.is_child_of_worker and self.lifecycle.may_infer:
+            if found.is_worker and not process.is_child_of_worker and self.lifecycle.may_infer:
                 self._report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
         if self.lifecycle.is_server:
             server = await self.joined()
@@ -156,8 +156,8 @@ class Core:
 
     async def watcher(self) -> Server | None:
         """Only a server can watch presence, so this is a `start` wherever a web server may run."""
-        _process.check_fork()
-        if self._application and not self.lifecycle.is_server and not _process.is_child_of_worker:
+        process.check_fork()
+        if self._application and not self.lifecycle.is_server and not process.is_child_of_worker:
             self._report(lambda: self.lifecycle.on_emit(bool(_web.find(self).listeners())))
         if (server := self.server) and server.is_draining:
             await server.closed()
@@ -323,7 +323,7 @@ class Core:
         return not self._has_checked_audience and self.lifecycle.may_move
 
     def _report(self, fact: Callable[[], object]) -> None:
-        _process.check_fork()
+        process.check_fork()
         with self._lock:
             fact()
 
@@ -354,7 +354,7 @@ class Core:
         application = self._application or _applications.newest()
         if (keys := self._fixed_keys()) is not None or application is None:
             return keys or []
-        return application.keys(_listeners.bound(_web.find(self).listeners()), is_server=False)
+        return application.keys(listeners.bound(_web.find(self).listeners()), is_server=False)
 
     def _review_application(self, is_final: bool = False) -> None:
         """A lazy factory may start its manager before it stores the application."""
@@ -379,7 +379,7 @@ class Core:
     def _launch(self) -> Server:
         assert self.internals
         self._listeners.known = self._web_listeners()
-        addresses = _listeners.bound(self._listeners.known)
+        addresses = listeners.bound(self._listeners.known)
         fixed = self._fixed_keys()
         self._keys = fixed or []
         if fixed is None and (application := self._application):
@@ -421,7 +421,7 @@ class Core:
         found = self._listeners.look_up(local, self._web_listeners)
         with self._lock:
             self._listeners.add(found)
-        return _listeners.listening(found)
+        return listeners.listening(found)
 
     def _begin_serving(self, server: Server) -> None:
         with server.node.lock:
@@ -448,25 +448,25 @@ class Core:
                 with contextlib.suppress(Error):  # it is draining
                     server.node.native.set_listening(True)
             step = lifecycle.on_listeners(listening)
-            if lifecycle.awaits_signal and _process.is_told_to_end(self):
+            if lifecycle.awaits_signal and process.is_told_to_end(self):
                 step = lifecycle.on_signal()
         if step is Step.LEAVE and not server.is_closing_ports:
             server.node.runtime.spawn(self._end(server))
 
     async def _end(self, server: Server) -> None:
         """The drain follows when the process exits, so that running requests can still emit."""
-        drain_seconds = _shutdown_times.drain_seconds()
-        _process.allow_signal_delay(self, _shutdown_times.CLIENTS_SECONDS + 2 * drain_seconds)
+        drain_seconds = shutdown_times.drain_seconds()
+        process.allow_signal_delay(self, shutdown_times.CLIENTS_SECONDS + 2 * drain_seconds)
         # The drain needs the rest of that time.
-        requests_deadline = time.monotonic() + _shutdown_times.CLIENTS_SECONDS + drain_seconds
+        requests_deadline = time.monotonic() + shutdown_times.CLIENTS_SECONDS + drain_seconds
         try:
             await self.release_clients()
-            if _process.is_signal_fatal(self):
+            if process.is_signal_fatal(self):
                 server.is_closing_ports = True
                 await _web.close_ports(requests_deadline, self.is_async)
                 await self.stop(for_good=True)
         finally:
-            _process.release_signals(self)
+            process.release_signals(self)
 
     def _follow_address(self, server: Server) -> None:
         """The engine cannot change its keys and its secret, so a server moves by a restart."""
@@ -476,7 +476,7 @@ class Core:
             if server.is_draining:
                 return
             self._listeners.add(found)
-            step = self.lifecycle.on_bind(_listeners.bound(found), server.is_alone())
+            step = self.lifecycle.on_bind(listeners.bound(found), server.is_alone())
             if self._application and self._application.names[:1] != self._names:
                 step = self.lifecycle.on_rename()
             if step is Step.NONE:
@@ -508,7 +508,7 @@ class Core:
                 return
             self._reset()
         server.close()
-        _process.release_signals(self)
+        process.release_signals(self)
 
     def _reset(self) -> None:
         self._server = None

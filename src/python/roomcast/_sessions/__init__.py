@@ -1,0 +1,1 @@
+"""The clients of this worker: their sessions, namespaces, connections and packets."""
