@@ -48,6 +48,7 @@ class _Base:
         find_workers: bool = True,
         handle_shutdown: bool = True,
         batch_writes: bool = True,
+        yield_on_emit: bool = False,
         auto_flush: bool = True,
         serializer: str | type = "default",
         json: Any = None,
@@ -111,6 +112,8 @@ class _Base:
                 `stop`.
             batch_writes: Whether a WebSocket client gets all messages of one turn of the event loop
                 in one write, under uvicorn and gevent. It receives the same packets either way.
+            yield_on_emit: Under gevent, whether an emit to a quiet room yields until long-polling
+                clients and large messages are written. Other handlers can then run during an emit.
             auto_flush: Whether each emit of a job waits up to 2 s for the servers' confirmation,
                 and logs a warning if none arrives. For many messages, pass `False` and call `flush`
                 at the end. A normal exit also flushes, for up to 5 s.
@@ -149,6 +152,7 @@ class _Base:
             find_workers=find_workers,
             handle_shutdown=handle_shutdown,
             batch_writes=batch_writes,
+            yield_on_emit=yield_on_emit,
             callback_timeout=_options.seconds("callback_timeout", callback_timeout),
         )
         is_async = isinstance(self, socketio.AsyncManager)

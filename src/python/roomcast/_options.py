@@ -19,6 +19,7 @@ class Options:
     find_workers: bool
     handle_shutdown: bool
     batch_writes: bool
+    yield_on_emit: bool
     callback_timeout: float
 
 

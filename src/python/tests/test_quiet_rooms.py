@@ -18,7 +18,7 @@ COMMANDS = {
 @pytest.fixture(scope="module", params=COMMANDS)
 def pair(request: pytest.FixtureRequest) -> tuple[Worker, Worker]:
     mode = "gevent" if request.param == "gevent" else "asgi"
-    owner, relay = (Worker(*COMMANDS[request.param], MODE=mode, **env) for env in cluster_variables(2))
+    owner, relay = (Worker(*COMMANDS[request.param], MODE=mode, YIELDS="1", **env) for env in cluster_variables(2))
     owner.wait_for_link(relay)
     return owner, relay
 
@@ -60,6 +60,17 @@ def test_emits_to_one_room_return_in_their_order(pair: tuple[Worker, Worker]) ->
     for transport in ("polling", "websocket"):
         [client] = js_clients(pair[0].server.url, transports=[transport])
         assert client.call("race", 300) == list(range(300))
+
+
+@pytest.mark.slow
+def test_by_default_a_gevent_emit_is_written_and_lets_no_other_greenlet_run(tmp_path: Path) -> None:
+    worker = Worker(*COMMANDS["gevent"], MODE="gevent", **cluster_variables(1)[0])
+    [client] = worker.default_clients(1, via=worker)
+    [file] = ask(client, tmp_path, 1, 10)
+    until(lambda: client.received("token"))
+    file.touch()
+    [polling] = js_clients(worker.server.url, transports=["polling"])
+    assert polling.call("switches") == 0
 
 
 def test_a_room_is_quiet_until_it_exceeds_a_burst_and_again_after_a_rest() -> None:

@@ -396,7 +396,7 @@ class Core:
         node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **engine)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
         _web.hook()
-        return Server(node, self.codec, self.internals, self.handlers, self.options.batch_writes)
+        return Server(node, self.codec, self.internals, self.handlers, self.options)
 
     def _runtime(self) -> type[Runtime]:
         assert self.internals

@@ -126,11 +126,11 @@ class Losses:
 
 class Server(Running):
     def __init__(
-        self, node: Node, codec: Codec, internals: Internals, handlers: Handlers, batch_writes: bool
+        self, node: Node, codec: Codec, internals: Internals, handlers: Handlers, options: Options
     ) -> None:
-        writes = Writes(node, batch_writes)
+        writes = Writes(node, options.batch_writes)
         self.serving = Serving(node, internals, writes)
-        self.quiet_rooms = QuietRooms(node, writes, internals.is_async)
+        self.quiet_rooms = QuietRooms(node, writes, internals.is_async, options.yield_on_emit)
         # Whether it stops only to start again with other keys.
         self.is_moving = False
         # Whether roomcast itself closes the web server's ports, which then causes no second end.

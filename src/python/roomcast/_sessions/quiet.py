@@ -66,10 +66,12 @@ class _Yield:
 
 
 class QuietRooms:
-    def __init__(self, node: Node, writes: Writes, is_async: bool) -> None:
+    def __init__(self, node: Node, writes: Writes, is_async: bool, yield_on_emit: bool) -> None:
         self._node = node
         self._writes = writes
         self._is_async = is_async
+        # A gevent program may rely on an emit that does not switch greenlets.
+        self._may_yield = is_async or yield_on_emit
         self._rates = Rates()
         self._write_budget = Budget()
         self._yield_budget = Budget()
@@ -86,6 +88,8 @@ class QuietRooms:
         # With asyncio, every emit yields once, and that normally ends the turn.
         if is_due and (not self._is_async or self._writes.is_collecting()):
             self._write(sessions, is_overdue, now)
+        if not self._may_yield:
+            return False
         passed = None
         while (earlier := self._yields.get(room)) and earlier is not passed and runtime.may_yield():
             was_over = earlier.is_over

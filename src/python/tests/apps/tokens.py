@@ -12,7 +12,7 @@ from roomcast._sessions import quiet
 IS_GEVENT = os.environ["MODE"] == "gevent"
 # A garbage collection, or a slow machine, must not use up the time for yields.
 quiet.BUDGET_SECONDS = quiet.MAX_YIELD_SECONDS = 60
-manager = roomcast.Manager() if IS_GEVENT else roomcast.AsyncManager()
+manager = roomcast.Manager(yield_on_emit="YIELDS" in os.environ) if IS_GEVENT else roomcast.AsyncManager()
 sio = (socketio.Server if IS_GEVENT else socketio.AsyncServer)(async_mode=os.environ["MODE"], client_manager=manager, ping_interval=3600)
 app = (socketio.WSGIApp if IS_GEVENT else socketio.ASGIApp)(sio)
 returned: list[int] = []
@@ -45,6 +45,14 @@ async def race(sid: str, count: int) -> list[int]:
     while len(returned) < count:
         await call(sio.sleep, 0.01)
     return returned
+
+
+@event
+async def switches(sid: str) -> int:
+    returned.clear()
+    sio.start_background_task(returned.append, 0)
+    sio.emit("token", "x", to=sid)
+    return len(returned)
 
 
 sio.on("join", sio.enter_room)
