@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use crate::peers::connection::Link;
 
-/// The smallest window. It has room for two writes, so that the link does not wait for an acknowledgement.
-const MIN_BYTES: usize = 256 << 10;
+/// The smallest window. Up to half of it, a write does not ask quinn for the congestion window.
+const MIN_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct VolatileWindow {

@@ -19,7 +19,7 @@ const CONGESTED_MS: u64 = 100;
 /// A link counts as congested for this long after messages were overdue.
 const RECOVERY_MS: u64 = 2_000;
 /// The smallest sample, for a link that has carried few volatile messages lately.
-const MIN_SAMPLE_BYTES: usize = 64 << 10;
+const MIN_SAMPLE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct VolatileQueue {
