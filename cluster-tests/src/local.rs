@@ -115,7 +115,7 @@ impl Local {
 
     fn end(&mut self, server: usize) {
         self.relay.silence(server);
-        self.addresses.lock().remove(&server);
+        self.addresses.send_modify(|running| _ = running.remove(&server));
         if let Some(Running { runtime, agent, hold, .. }) = self.running[server].take() {
             drop(hold);
             let _on = runtime.enter();
@@ -165,7 +165,7 @@ impl Backend for Local {
                 "server {server} did not start within {SERVER_TIME:?}: its function has to return the address, and to serve in a task. With `Cluster::serve`, it has to await `roomcast::serve` instead"
             ),
         };
-        self.addresses.lock().insert(server, addr);
+        self.addresses.send_modify(|running| _ = running.insert(server, addr));
         self.running[server] = Some(Running { runtime, agent, addr, task, hold: None });
     }
 
@@ -181,7 +181,9 @@ impl Backend for Local {
         match timeout(SERVER_TIME, leaving).await {
             Ok(Ok(true)) => {}
             Ok(_) => panic!("the function of server {server} has failed, see above"),
-            Err(_) => panic!("server {server} did not leave within {SERVER_TIME:?}"),
+            Err(_) => panic!(
+                "server {server} did not leave within {SERVER_TIME:?}: `before_drain` and the code after `serve` have to end without a signal"
+            ),
         }
         self.end(server);
         self.event_log.record((server, 0), What::Left);

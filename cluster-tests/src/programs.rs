@@ -293,7 +293,7 @@ impl Backend for Programs {
             "accepts no clients within {PROGRAM_TIMEOUT:?}: let it serve them on the address in HTTP, {clients}, or the port in PORT"
         );
         program.wait(&problem, |_| TcpStream::connect(clients).ok());
-        let client = match Client::try_connect(clients, "/", &self.auth).await {
+        let client = match Client::try_connect(clients, crate::socketio::DEFAULT_PATH, "/", &self.auth).await {
             Ok(Ok(client)) => client,
             Ok(Err(reason)) => program.fail(&format!(
                 "does not let a Socket.IO client into the namespace `/` with {} as `auth`, which `--auth` sets: {reason}",

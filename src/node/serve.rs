@@ -5,7 +5,7 @@ use std::future::{pending, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::Node;
 use super::any_server::any_server;
-use super::connections::Connections;
+use super::connections::{Connections, Tracked};
 use super::files::raise_file_limit;
 use crate::gossip::actor::Stage;
 
@@ -41,15 +41,18 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// their disconnect handlers and for running requests, and [drains](Node::drain) the node. The future then resolves. Dropping it earlier only
 /// closes the port.
 ///
-/// To serve the app on several listeners, call this once for each. They shut down together, and the node drains after the last of them.
+/// For several listeners, call this once for each. They shut down together, and the node drains after the last of them. Their apps may
+/// differ, but those with Socket.IO must share its layers.
 ///
 /// # Errors
 /// If the signal handlers cannot be installed. [`io::ErrorKind::Interrupted`] if Ctrl-C aborts a shutdown that a signal has begun.
 pub fn serve<L: Listener>(node: &Node, listener: L, app: Router) -> Serve<L> {
+    let layer = any_server(node);
     Serve {
         node: node.clone(),
+        has_sessions: Arc::clone(&layer.has_sessions),
         listener,
-        app: app.layer(any_server(node)),
+        app: app.layer(layer),
         connections: Connections::of(node),
         tls: None,
         signal: None,
@@ -64,6 +67,7 @@ pub struct Serve<L> {
     node: Node,
     listener: L,
     app: Router,
+    has_sessions: Arc<AtomicBool>,
     connections: Connections,
     tls: Option<Arc<ServerConfig>>,
     signal: Option<Task<()>>,
@@ -109,10 +113,11 @@ impl<L: Listener<Addr: Clone + Debug + Sync>> IntoFuture for Serve<L> {
     type IntoFuture = Task<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { node, listener, app, connections, tls, signal, before_drain, is_ending } = self;
+        let Self { node, listener, app, has_sessions, connections, tls, signal, before_drain, is_ending } =
+            self;
         raise_file_limit();
         // axum knows the addresses of its own listener types only.
-        let listener = connections.listener(listener).with_tls(tls).tap_io(|_| {});
+        let listener = Tracked::new(listener, &connections, has_sessions).with_tls(tls).tap_io(|_| {});
         let serving =
             axum::serve(listener, app.into_make_service_with_connect_info::<L::Addr>()).into_future();
         Box::pin(async move {

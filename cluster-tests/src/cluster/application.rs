@@ -14,7 +14,7 @@ use crate::socketio::Browser;
 impl Cluster {
     /// Runs `servers` instances of your server in this process, and waits until they form one cluster. `run` is the function that your `main`
     /// calls too: it gets a node and a listener, and awaits [`roomcast::serve`]. [`shut_down`](Self::shut_down) acts as SIGTERM does, and
-    /// waits until `run` has returned.
+    /// waits until `run` has returned. It does not resolve a future of `with_graceful_shutdown`, so stop your own tasks in `before_drain`.
     ///
     /// # Panics
     /// If `run` fails or does not call `serve` within 40 s, or if the servers do not form one cluster.
@@ -35,6 +35,11 @@ impl Cluster {
     ) -> Self {
         let hosts: Vec<String> = hosts.into_iter().map(Into::into).collect();
         Self::local(Setup { servers: hosts.len(), ..Setup::default() }, hosts, Program::whole(run)).await
+    }
+
+    /// Sets the path at which new clients connect, for a server with its own `req_path`. Default is `/socket.io`.
+    pub fn socketio_path(&mut self, path: &str) {
+        self.socketio_path = path.trim_end_matches('/').to_owned();
     }
 
     /// Connects a [`Browser`] to one of your servers, and waits for its upgrade at the next one.
@@ -59,8 +64,10 @@ impl Cluster {
         namespace: &str,
         auth: impl Serialize,
     ) -> Result<Browser, Value> {
-        assert!(self.addresses.lock().contains_key(&server), "server {server} does not run");
-        let browser = Browser::connect(self.addresses.clone(), server, namespace, json!(auth)).await;
+        assert!(self.addresses.borrow().contains_key(&server), "server {server} does not run");
+        let browser =
+            Browser::connect(self.addresses.clone(), server, &self.socketio_path, namespace, json!(auth))
+                .await;
         self.backend.settle(server).await;
         browser
     }

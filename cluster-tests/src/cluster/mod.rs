@@ -26,8 +26,8 @@ use crate::checker::{self, Violation};
 use crate::history::{Entry, InstanceId, What, format_trace};
 use crate::local::{Local, Program};
 use crate::network::Rule;
-use crate::socketio::Client;
 use crate::socketio::reconnecting::Addresses;
+use crate::socketio::{Client, DEFAULT_PATH};
 
 /// The polling interval of conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -75,6 +75,7 @@ pub struct Cluster {
     /// The host of each server. Empty if the test names none.
     hosts: Vec<String>,
     addresses: Addresses,
+    socketio_path: String,
     /// The disturbed paths, each as sender and receiver.
     disturbed: BTreeSet<(usize, usize)>,
     history: Vec<Entry>,
@@ -145,6 +146,7 @@ impl Cluster {
             servers: vec![Server::default(); setup.servers],
             hosts: Vec::new(),
             addresses: Addresses::default(),
+            socketio_path: DEFAULT_PATH.to_owned(),
             disturbed: BTreeSet::new(),
             history: Vec::new(),
             newest: HashMap::new(),
@@ -392,7 +394,7 @@ impl Cluster {
     ) -> Result<Client, Value> {
         let addr = self.backend.address(server);
         let addr = addr.expect("only servers of Cluster::start have clients of their own");
-        let client = Client::connect_with(addr, namespace, auth).await;
+        let client = Client::connect_at(addr, &self.socketio_path, namespace, auth).await;
         self.backend.settle(server).await;
         client
     }

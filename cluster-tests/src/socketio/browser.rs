@@ -23,6 +23,7 @@ const UPGRADE_TIME: Duration = Duration::from_secs(5);
 /// - It receives binary data as arrays of numbers.
 pub struct Browser {
     client: Client,
+    addresses: Addresses,
     /// The server to connect to, or `None` to stay offline.
     target: watch::Sender<Option<usize>>,
     status: watch::Receiver<Status>,
@@ -32,15 +33,17 @@ impl Browser {
     pub(crate) async fn connect(
         addresses: Addresses,
         server: usize,
+        path: &str,
         namespace: &str,
         auth: Value,
     ) -> Result<Self, Value> {
         assert!(auth.is_null() || auth.is_object(), "expected an object or `()` as `auth`, not {auth}");
         let ((target, targets), (statuses, status)) =
             (watch::channel(Some(server)), watch::channel(Status::default()));
-        let client =
-            Client::spawn(|mailbox| Driver::new(addresses, namespace, auth, mailbox, statuses).run(targets));
-        let mut browser = Self { client, target, status };
+        let client = Client::spawn(|mailbox| {
+            Driver::new(addresses.clone(), path, namespace, auth, mailbox, statuses).run(targets)
+        });
+        let mut browser = Self { client, addresses, target, status };
         browser.client.status = Some(browser.status.clone());
         browser.connected(Location::caller(), 0).await?;
         let _ = timeout(UPGRADE_TIME, browser.status.wait_for(|status| status.is_upgraded.is_some())).await;
@@ -96,7 +99,9 @@ impl Browser {
 
     /// The server that owns its session. `None` while it is not connected.
     pub fn server(&self) -> Option<usize> {
-        if let Phase::Connected(server) = self.status.borrow().phase { Some(server) } else { None }
+        let status = self.status.borrow();
+        let Phase::Connected(server) = status.phase else { return None };
+        (!status.is_outdated(&self.addresses.borrow())).then_some(server)
     }
 
     /// Whether it has upgraded to a WebSocket. At another server, that needs forwarding.
@@ -115,7 +120,8 @@ impl Browser {
     }
 
     /// The status when the condition holds, or at the deadline.
-    async fn until(&self, holds: impl FnMut(&Status) -> bool) -> Status {
+    async fn until(&self, holds: impl Fn(&Status) -> bool) -> Status {
+        let holds = |status: &Status| holds(status) && !status.is_outdated(&self.addresses.borrow());
         match timeout(DEADLINE, self.status.clone().wait_for(holds)).await {
             Ok(Ok(status)) => status.clone(),
             _ => self.status.borrow().clone(),

@@ -19,6 +19,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 pub(super) struct Session {
     /// The session's own server first. Requests go to the first that accepts a connection, and the WebSocket to the second.
     pub(super) servers: Vec<SocketAddr>,
+    /// The server's `req_path`, without a slash at its end.
+    pub(super) path: String,
     pub(super) incoming: mpsc::UnboundedSender<Message>,
 }
 
@@ -29,7 +31,7 @@ impl Session {
         mut outgoing: mpsc::UnboundedReceiver<Message>,
         on_upgrade: impl Fn(bool),
     ) -> Result<Infallible> {
-        let open = request(&self.servers[..1], Method::GET, "", String::new()).await?;
+        let open = request(&self.servers[..1], &self.path, Method::GET, "", String::new()).await?;
         let settings =
             open.split('\x1e').next().and_then(|it| it.strip_prefix('0')).ok_or("no open packet")?;
         let settings: serde_json::Value = serde_json::from_str(settings)?;
@@ -39,7 +41,7 @@ impl Session {
         let (pause, mut is_paused) = watch::channel(false);
         let poll = async {
             while !*pause.borrow() {
-                self.receive(&request(&self.servers, Method::GET, query, String::new()).await?)?;
+                self.receive(&request(&self.servers, &self.path, Method::GET, query, String::new()).await?)?;
             }
             Result::Ok(())
         };
@@ -53,7 +55,7 @@ impl Session {
                         text => text.to_string(),
                     },
                 };
-                request(&self.servers, Method::POST, query, body).await?;
+                request(&self.servers, &self.path, Method::POST, query, body).await?;
             }
         };
         let probe = async {
@@ -87,7 +89,7 @@ impl Session {
 
     async fn probe(&self, query: &str) -> Result<WebSocketStream<TcpStream>> {
         let addr = self.servers[1 % self.servers.len()];
-        let url = format!("ws://{addr}/socket.io/?EIO=4&transport=websocket{query}");
+        let url = format!("ws://{addr}{}/?EIO=4&transport=websocket{query}", self.path);
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let (mut websocket, _) = client_async(url, stream).await?;
@@ -101,13 +103,19 @@ impl Session {
     }
 }
 
-async fn request(servers: &[SocketAddr], method: Method, query: &str, body: String) -> Result<String> {
+async fn request(
+    servers: &[SocketAddr],
+    path: &str,
+    method: Method,
+    query: &str,
+    body: String,
+) -> Result<String> {
     static REQUESTS: AtomicU64 = AtomicU64::new(0);
     let stream = TcpStream::connect(servers).await?;
     let token = REQUESTS.fetch_add(1, Ordering::Relaxed);
     let request = Request::builder()
         .method(method)
-        .uri(format!("/socket.io/?EIO=4&transport=polling&t=r{token}{query}"))
+        .uri(format!("{path}/?EIO=4&transport=polling&t=r{token}{query}"))
         .header("host", stream.peer_addr()?.to_string())
         .header("content-type", "text/plain;charset=UTF-8")
         .header("connection", "close")

@@ -29,6 +29,7 @@ use self::reconnecting::Status;
 
 /// The time limit for a response or an event: far more than it needs on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEFAULT_PATH: &str = "/socket.io";
 
 /// A Socket.IO client with one WebSocket. It answers pings while the test's runtime runs, and disconnects when dropped.
 ///
@@ -149,7 +150,16 @@ impl Client {
         namespace: &str,
         auth: impl Serialize,
     ) -> Result<Self, Value> {
-        let answer = Self::try_connect(addr, namespace, auth).await;
+        Self::connect_at(addr, DEFAULT_PATH, namespace, auth).await
+    }
+
+    pub(crate) async fn connect_at(
+        addr: SocketAddr,
+        path: &str,
+        namespace: &str,
+        auth: impl Serialize,
+    ) -> Result<Self, Value> {
+        let answer = Self::try_connect(addr, path, namespace, auth).await;
         answer.unwrap_or_else(|problem| panic!("the server at {addr} {problem}"))
     }
 
@@ -157,10 +167,11 @@ impl Client {
     /// behaviour.
     pub(crate) async fn try_connect(
         addr: SocketAddr,
+        path: &str,
         namespace: &str,
         auth: impl Serialize,
     ) -> Result<Result<Self, Value>, String> {
-        let answer = timeout(DEADLINE, Self::open(addr, namespace, auth)).await;
+        let answer = timeout(DEADLINE, Self::open(addr, path, namespace, auth)).await;
         answer.unwrap_or_else(|_| {
             Err(format!("does not answer a client that connects to {namespace:?} within {DEADLINE:?}"))
         })
@@ -168,14 +179,15 @@ impl Client {
 
     async fn open(
         addr: SocketAddr,
+        path: &str,
         namespace: &str,
         auth: impl Serialize,
     ) -> Result<Result<Self, Value>, String> {
         let stream = TcpStream::connect(addr).await;
         let stream = stream.map_err(|error| format!("does not accept connections: {error}"))?;
-        let url = format!("ws://{addr}/socket.io/?EIO=4&transport=websocket");
+        let url = format!("ws://{addr}{path}/?EIO=4&transport=websocket");
         let opened = client_async(url, stream).await;
-        let (socket, _) = opened.map_err(|error| format!("opens no WebSocket at /socket.io/: {error}"))?;
+        let (socket, _) = opened.map_err(|error| format!("opens no WebSocket at {path}/: {error}"))?;
         let (connected, answer) = oneshot::channel();
         let client =
             Self::spawn(|mailbox| run(socket, Codec::new(namespace), json!(auth), mailbox, connected));
@@ -380,7 +392,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connecting_to_a_silent_server_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let answer = Client::try_connect(listener.local_addr().unwrap(), "/", ()).await;
+        let answer = Client::try_connect(listener.local_addr().unwrap(), DEFAULT_PATH, "/", ()).await;
         assert_eq!(answer.err().unwrap(), "does not answer a client that connects to \"/\" within 20s");
     }
 }

@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -22,7 +20,7 @@ use super::{DEADLINE, Mailbox};
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where the running servers accept clients.
-pub(crate) type Addresses = Arc<Mutex<BTreeMap<usize, SocketAddr>>>;
+pub(crate) type Addresses = watch::Sender<BTreeMap<usize, SocketAddr>>;
 
 /// What the test can see of the current connection.
 #[derive(Clone, Default)]
@@ -34,6 +32,8 @@ pub(super) struct Status {
     pub(super) is_upgraded: Option<bool>,
     pub(super) verdicts: BTreeMap<Room, String>,
     has_replay: bool,
+    /// The server of its session, and the one at which it upgrades.
+    route: Vec<(usize, SocketAddr)>,
     /// The rooms of its earlier connections.
     earlier_rooms: BTreeSet<Room>,
 }
@@ -52,6 +52,7 @@ pub(super) enum Phase {
 
 pub(super) struct Driver {
     addresses: Addresses,
+    path: String,
     namespace: String,
     auth: Value,
     mailbox: Mailbox,
@@ -62,12 +63,21 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         addresses: Addresses,
+        path: &str,
         namespace: &str,
         auth: Value,
         mailbox: Mailbox,
         status: watch::Sender<Status>,
     ) -> Self {
-        Self { addresses, namespace: namespace.to_owned(), auth, mailbox, status, page: Page::default() }
+        Self {
+            addresses,
+            path: path.to_owned(),
+            namespace: namespace.to_owned(),
+            auth,
+            mailbox,
+            status,
+            page: Page::default(),
+        }
     }
 
     pub(super) async fn run(mut self, mut target: watch::Receiver<Option<usize>>) {
@@ -89,13 +99,21 @@ impl Driver {
 
     async fn stay_connected(&mut self, mut next: usize) {
         loop {
-            let running = self.addresses.lock().clone();
-            let (servers, addresses): (Vec<usize>, _) =
+            let running = self.addresses.borrow().clone();
+            let (servers, addresses): (Vec<usize>, Vec<SocketAddr>) =
                 running.range(next..).chain(running.range(..next)).unzip();
             let end = match servers.first() {
                 Some(&server) => {
                     next = server + 1;
-                    self.connect(server, addresses).await
+                    let route = servers.into_iter().zip(addresses.clone()).take(2).collect();
+                    self.status.send_modify(|status| status.route = route);
+                    let (mut running, status) = (self.addresses.subscribe(), self.status.subscribe());
+                    // A forwarding server would take seconds to notice that the owner was killed.
+                    tokio::select! {
+                        biased;
+                        _ = running.wait_for(|running| status.borrow().is_outdated(running)) => Phase::Reconnecting("its server has ended".to_owned()),
+                        end = self.connect(server, addresses) => end,
+                    }
                 }
                 None => Phase::Reconnecting("no server runs".to_owned()),
             };
@@ -122,7 +140,8 @@ impl Driver {
         let send = |message| _ = sender.send(message);
         let status = self.status.clone();
         let on_upgrade = |is_upgraded| status.send_modify(|status| status.is_upgraded = Some(is_upgraded));
-        let mut session = pin!(Session { servers, incoming }.run(outgoing, on_upgrade));
+        let mut session =
+            pin!(Session { servers, path: self.path.clone(), incoming }.run(outgoing, on_upgrade));
         let (mut codec, mut is_connected, mut error) = (Codec::new(&self.namespace), false, None);
         let (mut heard, mut patience) = (Instant::now(), DEADLINE / 2);
         let lost = |reason: &str| Phase::Reconnecting(format!("s{server}: {reason}"));
@@ -192,10 +211,20 @@ impl Driver {
 }
 
 impl Status {
+    /// Whether a server that the connection needs has ended.
+    pub(super) fn is_outdated(&self, running: &BTreeMap<usize, SocketAddr>) -> bool {
+        let needed = if self.is_upgraded == Some(true) { 2 } else { 1 };
+        self.route.iter().take(needed).any(|(server, addr)| running.get(server) != Some(addr))
+    }
+
     pub(super) fn why_no_verdict(&self, room: &Room) -> String {
         match room {
             _ if !matches!(self.phase, Phase::Connected(_)) => self.phase.to_string(),
             _ if !self.has_replay => "the server has no replay: call `keep_missed()` on `RoomcastAdapterCtr`, and take roomcast's `SocketRef` in the connect handler or a middleware".to_owned(),
+            Some(name) if !self.earlier_rooms.contains(room) => {
+                let route: Vec<_> = self.route.iter().map(|(server, _)| format!("s{server}")).collect();
+                format!("the server has not called `socket.rejoin({name:?})`, or a fault holds up the connection through {}", route.join(" and "))
+            }
             Some(name) if self.verdicts.contains_key(&None) => format!("the server has not called `socket.rejoin({name:?})`; `join` replays nothing"),
             _ => "the replay still waits for a server that is cut off or silent".to_owned(),
         }

@@ -93,6 +93,44 @@ async fn a_browser_is_forwarded_follows_a_shutdown_and_gets_binary_data_replayed
 }
 
 #[tokio::test]
+async fn a_browser_finds_its_path_beside_an_admin_port_and_leaves_a_killed_server_at_once() {
+    let run = async |node: Node, listener| {
+        let (layer, io) = RoomcastAdapterCtr::new(&node).into_builder().req_path("/ws").build_layer();
+        io.ns("/", (async || ()).with(prepare)).await.unwrap();
+        let admin = serve(&node, TcpListener::bind("127.0.0.1:0").await?, Router::new()).into_future();
+        tokio::try_join!(admin, serve(&node, listener, Router::new().layer(layer)).into_future()).map(drop)
+    };
+    let mut cluster = Cluster::serve(2, run).await;
+    cluster.socketio_path("/ws/");
+    let (ann, bob) = (cluster.browser(0).await, cluster.client(1).await);
+    assert!(ann.is_upgraded());
+    cluster.kill(0).await;
+    assert_eq!(ann.server(), None);
+    ann.emit("count", false).await;
+    assert_eq!(bob.next("number").await, 0);
+}
+
+#[tokio::test]
+async fn a_shutdown_lets_a_download_finish() {
+    const BYTES: usize = 20 << 20;
+    let mut config = roomcast::Config::default();
+    config.drain_timeout = crate::processes::DEADLINE;
+    let node = Node::builder().listen("127.0.0.1:0").config(config).start().await.unwrap();
+    let (listener, (running, stopped)) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), oneshot::channel::<()>());
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let app = Router::new().route("/", get(async || vec![0u8; BYTES]));
+    let serving =
+        tokio::spawn(serve(&node, listener, app).with_graceful_shutdown(stopped.map(drop)).into_future());
+    client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    client.read_u8().await.unwrap();
+    drop(running);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!serving.is_finished() && client.read_to_end(&mut Vec::new()).await.unwrap() > BYTES);
+    serving.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 #[should_panic(expected = "the function of server 0 has failed")]
 async fn an_error_after_the_shutdown_fails_the_test() {
     let run = async |node, listener| chat(node, listener).await.and(Err::<(), _>("no database".into()));

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 pub struct AnyServer {
     forwarder: Arc<Forwarder>,
     sessions: Arc<Sessions>,
+    /// Whether the app inside this layer has begun a session.
+    pub(crate) has_sessions: Arc<AtomicBool>,
     is_displaced: watch::Receiver<bool>,
 }
 
@@ -75,6 +78,7 @@ impl AnyServer {
         Self {
             forwarder: Arc::clone(forwarder),
             sessions: Sessions::new(Arc::clone(backlogs), forwarder),
+            has_sessions: Arc::default(),
             is_displaced,
         }
     }
@@ -141,13 +145,16 @@ impl AnyServer {
     /// Serves a request that is not for Engine.IO. During a drain, the client has to send its next request over another connection.
     async fn serve_application(&self, request: Request, next: Next) -> Response {
         let handlers = &self.forwarder.handlers;
-        let _running = handlers.enter();
+        let running = handlers.enter();
         let is_http1 = request.version() <= Version::HTTP_11;
         let mut response = next.run(request).await;
         if is_http1 && handlers.is_in_grace() {
             response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
         }
-        response
+        match running {
+            Some(running) if is_http1 => running.until_written(response),
+            _ => response,
+        }
     }
 
     /// Begins a session. The adapter finds its backlog in the extensions of the request.
@@ -171,6 +178,7 @@ impl AnyServer {
         request.extensions_mut().insert(Arc::clone(&session));
         let response = session.handshake(request, next.clone()).await;
         let begin = |id: &str, settings: &str| {
+            self.has_sessions.store(true, Ordering::Relaxed);
             session.set_max_payload(setting(settings, "maxPayload").unwrap_or(usize::MAX));
             let query = head.uri.query().unwrap_or_default();
             if parameter(query, "EIO") == Some("4")

@@ -91,7 +91,12 @@ pub(crate) enum ForwardError {
 }
 
 /// Receives incoming streams, each with the client's address or, if that is unknown, the forwarding server's.
-type Acceptor = mpsc::Sender<(Stream, SocketAddr)>;
+#[derive(Clone)]
+struct Acceptor {
+    streams: mpsc::Sender<(Stream, SocketAddr)>,
+    /// Whether the listener's app is known to serve Socket.IO. Another listener may have only an admin page.
+    has_sessions: Arc<AtomicBool>,
+}
 
 /// Opens and accepts this server's forwarding streams.
 pub(crate) struct Forwarder {
@@ -108,7 +113,7 @@ pub(crate) struct Forwarder {
     pub(crate) polls: Arc<DuplicatePollDetector>,
     pub(crate) flushes: Arc<Flushes>,
     #[cfg(feature = "status")]
-    pub(crate) handlers: running::RunningHandlers,
+    pub(crate) handlers: Arc<running::RunningHandlers>,
     #[cfg(feature = "status")]
     pub(crate) pool: Arc<ConnectionPool>,
     /// Whether the warning about a missing listener was logged.
@@ -135,7 +140,7 @@ impl Forwarder {
             identity,
             acceptors,
             #[cfg(feature = "status")]
-            handlers: running::RunningHandlers::default(),
+            handlers: Arc::default(),
             has_left,
             upgrades: Upgrades::default(),
             polls: Arc::default(),
@@ -320,10 +325,15 @@ impl Forwarder {
 
     /// Registers a listener for incoming streams, until the receiver is dropped.
     pub(crate) fn listen(&self) -> mpsc::Receiver<(Stream, SocketAddr)> {
+        self.listen_for(Arc::default())
+    }
+
+    /// Like [`listen`](Self::listen). The listener is preferred once the flag is set.
+    pub(crate) fn listen_for(&self, has_sessions: Arc<AtomicBool>) -> mpsc::Receiver<(Stream, SocketAddr)> {
         let (acceptor, streams) = mpsc::channel(ACCEPT_QUEUE);
         let mut acceptors = self.acceptors.lock();
-        acceptors.retain(|acceptor| !acceptor.is_closed());
-        acceptors.push(acceptor);
+        acceptors.retain(|acceptor| !acceptor.streams.is_closed());
+        acceptors.push(Acceptor { streams: acceptor, has_sessions });
         streams
     }
 
@@ -414,7 +424,7 @@ async fn run_trunk(
     }
 }
 
-/// Hands a stream to the first open listener. A server that has never had a listener refuses the stream. One whose listeners have closed
+/// Hands a stream to the first open listener, preferably one with sessions. A server that has never had a listener refuses the stream. One whose listeners have closed
 /// is shutting down, and only resets it.
 async fn dispatch(
     carrier: Carrier,
@@ -426,11 +436,12 @@ async fn dispatch(
     let Ok((stream, Preamble { client, is_flush, .. })) = Stream::accept(carrier, &polls).await else {
         return;
     };
+    let open = acceptors.iter().filter(|it| !it.streams.is_closed());
     if is_flush {
         flushes.serve(stream).await;
     } else if acceptors.is_empty() {
         stream.refuse();
-    } else if let Some(acceptor) = acceptors.iter().find(|acceptor| !acceptor.is_closed()) {
-        let _ = acceptor.send((stream, client.unwrap_or(server))).await;
+    } else if let Some(acceptor) = open.min_by_key(|it| !it.has_sessions.load(Ordering::Relaxed)) {
+        let _ = acceptor.streams.send((stream, client.unwrap_or(server))).await;
     }
 }

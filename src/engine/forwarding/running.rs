@@ -3,8 +3,14 @@
 //!
 //! An HTTP/1 handler runs in the task that reads its connection, so the task id relates the two.
 
-use std::task::Waker;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::Response;
+use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::task;
 
@@ -23,17 +29,20 @@ struct State {
 }
 
 /// A handler counts as running until this is dropped.
-pub(super) struct Running<'a>(&'a RunningHandlers, task::Id);
+pub(super) struct Running(Arc<RunningHandlers>, task::Id);
+
+/// A response body or one of its chunks, whose handler counts as running until hyper has written and dropped it.
+struct Unwritten<T>(T, Arc<Running>);
 
 /// Connections with a running handler stay open until this is dropped.
 pub(crate) struct Grace<'a>(&'a RunningHandlers);
 
 impl RunningHandlers {
     /// Records a handler in the current task.
-    pub(super) fn enter(&self) -> Option<Running<'_>> {
+    pub(super) fn enter(self: &Arc<Self>) -> Option<Running> {
         let id = task::try_id()?;
         self.0.lock().tasks.entry(id).or_default();
-        Some(Running(self, id))
+        Some(Running(Arc::clone(self), id))
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -61,10 +70,50 @@ impl RunningHandlers {
     }
 }
 
-impl Drop for Running<'_> {
+impl Running {
+    /// Extends the handler to the end of its response. An event stream has no end, and its client reconnects.
+    pub(super) fn until_written(self, response: Response) -> Response {
+        let is_endless = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
+        if is_endless { response } else { response.map(|body| Body::new(Unwritten(body, Arc::new(self)))) }
+    }
+}
+
+impl HttpBody for Unwritten<Body> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self(body, running) = self.get_mut();
+        Pin::new(body)
+            .poll_frame(cx)
+            .map_ok(|frame| frame.map_data(|chunk| Bytes::from_owner(Unwritten(chunk, Arc::clone(running)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
+impl AsRef<[u8]> for Unwritten<Bytes> {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Running {
     fn drop(&mut self) {
-        let Self(RunningHandlers(state), id) = self;
-        if let Some(waker) = state.lock().tasks.remove(id).flatten() {
+        let Self(handlers, id) = self;
+        if let Some(waker) = handlers.0.lock().tasks.remove(id).flatten() {
             waker.wake();
         }
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use axum::serve::Listener;
@@ -42,6 +43,9 @@ pub struct Tracked<L> {
     queue: Option<(Instant, AcceptQueue)>,
     late: VecDeque<(TcpStream, SocketAddr)>,
     wrapped: Option<Wrapped<L>>,
+    /// The address of a Unix listener that has closed.
+    #[cfg(unix)]
+    unix_addr: Option<std::os::unix::net::SocketAddr>,
     tls: Option<Arc<ServerConfig>>,
     is_displaced: Option<watch::Receiver<bool>>,
     connections: Connections,
@@ -57,15 +61,18 @@ struct Wrapped<L> {
 }
 
 impl<L> Tracked<L> {
-    pub(super) fn new(listener: L, connections: &Connections) -> Self {
+    /// Forwarded connections prefer a listener whose app `has_sessions`.
+    pub(crate) fn new(listener: L, connections: &Connections, has_sessions: Arc<AtomicBool>) -> Self {
         Self {
             listener: Some(listener),
             guard: connections.application.upgrade().map(|application| application.add_listener()),
-            forwarded: connections.forwarder.upgrade().map(|forwarded| forwarded.listen()),
+            forwarded: connections.forwarder.upgrade().map(|forwarded| forwarded.listen_for(has_sessions)),
             closed: Some(connections.closed.subscribe()),
             queue: None,
             late: VecDeque::new(),
             wrapped: None,
+            #[cfg(unix)]
+            unix_addr: None,
             tls: None,
             is_displaced: connections.engine.upgrade().map(|engine| engine.is_displaced.subscribe()),
             connections: connections.clone(),
@@ -88,6 +95,11 @@ impl<L: Listener> Tracked<L> {
                 .map(|it| AcceptQueue::new(it.into()))
                 .map(|queue| (Instant::now() + queue.pause(), queue));
         } else {
+            #[cfg(unix)]
+            {
+                self.unix_addr =
+                    listener.local_addr().ok().and_then(cast::<tokio::net::unix::SocketAddr>).map(Into::into);
+            }
             let _filter = listener.local_addr().ok().and_then(cast).and_then(AcceptQueue::find);
             self.wrapped = Some(Wrapped { listener, _filter, until: Instant::now() + WRAPPED_TIME });
         }
@@ -112,6 +124,15 @@ impl<L: Listener> Tracked<L> {
                 .collect();
         }
         self.late.pop_front().and_then(cast)
+    }
+
+    /// Forwarded connections still arrive after the listener has closed.
+    fn own_addr(&self) -> Option<L::Addr> {
+        #[cfg(unix)]
+        if let Some(addr) = self.unix_addr.clone() {
+            return cast(tokio::net::unix::SocketAddr::from(addr));
+        }
+        self.local_addr().ok()
     }
 
     fn track_accepted(&self, io: L::Io) -> Connection<L::Io> {
@@ -160,7 +181,7 @@ impl<L: Listener> Listener for Tracked<L> {
                 Some((mut stream, client)) = async { forwarded.as_mut()?.recv().await } => {
                     stream.is_served = true;
                     // If the listener has a different address type, its local address is used.
-                    if let Some(addr) = cast(client).or_else(|| self.local_addr().ok()) {
+                    if let Some(addr) = cast(client).or_else(|| self.own_addr()) {
                         return (self.connections.track(stream), addr);
                     }
                 }

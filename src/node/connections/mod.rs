@@ -171,7 +171,7 @@ impl Connections {
     /// of them cancels and restarts the inner listener's `accept`, so a TLS listener should run its handshakes in separate tasks.
     /// `/readyz` fails while all listeners of the node are closed or dropped.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
-        Tracked::new(listener, self)
+        Tracked::new(listener, self, Arc::default())
     }
 
     /// The number of open connections.
