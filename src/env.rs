@@ -265,6 +265,43 @@ mod tests {
 
     const SECRET: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
+    #[tokio::test]
+    async fn no_error_prints_a_secret_from_the_wrong_variable() {
+        use base64::prelude::{BASE64_STANDARD, Engine};
+        let line = "MC4CAQAwBQYDK2VwBCIEIHtq0Zx3k9Lw7RfYb2NcVd8PsJe1UoAg5TmXi4hKzW6y";
+        let pem = format!("-----BEGIN PRIVATE KEY-----\n{line}\n-----END PRIVATE KEY-----\n");
+        let (one_line, encoded) = (pem.replace('\n', "\\n"), BASE64_STANDARD.encode(&pem));
+        let url = "redis://default:correct-horse@127.0.0.1:1";
+        let secrets = [
+            (SECRET, &SECRET[20..36]),
+            (&pem, &line[24..40]),
+            (&one_line, &line[24..40]),
+            (&encoded, &encoded[40..56]),
+            (url, "horse"),
+        ];
+        let words = include_str!("env.md").split(|c: char| !c.is_ascii_uppercase() && c != '_');
+        let names = std::collections::BTreeSet::from_iter(
+            words.filter(|it| it.starts_with("ROOMCAST_") || it.starts_with("POD_")),
+        );
+        let mut errors = 0;
+        for (name, (secret, part)) in names.into_iter().flat_map(|name| secrets.map(|secret| (name, secret)))
+        {
+            let mut vars =
+                vec![(name, secret), ("ROOMCAST_LISTEN", "127.0.0.1:0"), ("ROOMCAST_EMIT_TOKEN", "token")];
+            if name.starts_with("ROOMCAST_CERT") {
+                vars.extend(
+                    ["ROOMCAST_CERT_CA", "ROOMCAST_CERT", "ROOMCAST_CERT_KEY"].map(|name| (name, file!())),
+                );
+            }
+            if let Err(error) = async { from(&vars)?.start().await }.await {
+                let text = format!("{error:?} {:?}", std::error::Error::source(&error));
+                assert!(!text.contains(part), "{name}: {text}");
+                errors += 1;
+            }
+        }
+        assert!(errors > 100, "only {errors} errors");
+    }
+
     #[test]
     fn the_uid_of_a_pod_makes_its_id_unique() {
         let uid = ("ROOMCAST_POD_UID", "3f2a9c41-7b1e-4c55-9d0a-1b2c3d4e5f60");

@@ -24,7 +24,7 @@ impl NodeId {
         let name = name.as_ref();
         let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         if name.is_empty() || name.len() > Self::MAX_LEN || !name.bytes().all(is_allowed) {
-            return Err(IdError::Node(name.chars().take(80).collect()));
+            return Err(IdError::Node(super::redact::redact(name).chars().take(80).collect()));
         }
         Ok(Self(name.into()))
     }

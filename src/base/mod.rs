@@ -7,6 +7,7 @@ pub(crate) mod forks;
 pub(crate) mod hash;
 pub(crate) mod ids;
 pub mod parse;
+pub(crate) mod redact;
 pub(crate) mod tasks;
 #[cfg(feature = "status")]
 pub(crate) mod tcp_port;

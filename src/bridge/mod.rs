@@ -50,6 +50,7 @@ pub use self::reports::{
 pub use self::system::runtime;
 #[cfg(unix)]
 pub use crate::base::forks::{after_fork, before_fork, release_in_child};
+pub use crate::base::redact::redact;
 pub use crate::node::connections::hang_up::{REQUEST_TIME, hang_up_timeout};
 
 /// The error is a message for the binding's caller.

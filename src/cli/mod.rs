@@ -12,6 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
+use crate::base::redact::redact;
 use crate::ingress::command::{Action, Command, Event};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
 
@@ -156,7 +157,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(cli) => cli.command,
         Err(error) => {
             // Help goes to stdout and is not an error. A failure to print it is ignored.
-            let _ = error.print();
+            let text = redact(&error);
+            let _ = if text == error.to_string() { error.print() } else { print(io::stderr(), &text) };
             return u8::try_from(error.exit_code()).unwrap_or(2);
         }
     };
@@ -174,7 +176,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> u8 {
             1
         }
         Err(error) => {
-            eprintln!("roomcast: {}", escape(&error.to_string()));
+            eprintln!("roomcast: {}", escape(&redact(error)));
             1
         }
     }

@@ -4,6 +4,7 @@ use std::fmt;
 
 pub use crate::base::event::DropReason;
 pub use crate::base::ids::IdError;
+use crate::base::redact::redact;
 pub use crate::peers::LinkError;
 
 /// Why a server failed to start. Nothing is left running, except after [`Refused`](Self::Refused).
@@ -11,7 +12,7 @@ pub use crate::peers::LinkError;
 #[non_exhaustive]
 pub enum StartError {
     /// A setting is missing or invalid, or a file that it names cannot be used.
-    #[error("{0}")]
+    #[error("{}", redact(.0))]
     Config(String),
     /// A name in the settings is invalid.
     #[error(transparent)]

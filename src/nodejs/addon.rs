@@ -42,6 +42,12 @@ pub fn read_bytes(text: String) -> Option<f64> {
     parse::bytes(&text).map(|bytes| bytes as f64)
 }
 
+/// Hides the secrets in a text for an error message.
+#[napi]
+pub fn redact(text: String) -> String {
+    bridge::redact(text)
+}
+
 /// Suggests the known name that is closest to an unknown one.
 #[napi]
 pub fn closest_name(name: String, known: Vec<String>) -> Option<String> {

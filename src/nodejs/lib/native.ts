@@ -119,6 +119,7 @@ interface Native {
   NativeNode: { start(options: string, isEmitter: boolean, wake: () => void): NativeNode };
   NativeLog: { open(wake: () => void): NativeLog };
   closeListener?(listener: number, close: () => void): number[];
+  redact(text: string): string;
   readBytes(text: string): number | null;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;

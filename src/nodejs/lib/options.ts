@@ -261,5 +261,5 @@ function readJson(text: string): unknown {
 }
 
 function show(value: unknown): string {
-  return typeof value === "number" ? String(value) : (JSON.stringify(value) ?? String(value));
+  return typeof value === "number" ? String(value) : getNative().redact(JSON.stringify(value) ?? String(value));
 }

@@ -45,6 +45,12 @@ fn read_drain_seconds(text: &str) -> f64 {
     parse::duration(text).unwrap_or_else(|| roomcast::Config::default().drain_timeout).as_secs_f64()
 }
 
+/// Hides the secrets in a text for an error message.
+#[pyfunction]
+fn redact(text: &str) -> String {
+    bridge::redact(text)
+}
+
 /// Fails for a reserved event name.
 #[pyfunction]
 fn check_event(name: &str) -> PyResult<()> {
@@ -99,6 +105,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(read_drain_seconds, module)?)?;
+    module.add_function(wrap_pyfunction!(redact, module)?)?;
     module.add_function(wrap_pyfunction!(run_command, module)?)?;
     module.add_function(wrap_pyfunction!(sleep, module)?)?;
     #[cfg(unix)]

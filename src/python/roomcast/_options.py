@@ -4,7 +4,7 @@ import dataclasses
 import re
 from collections.abc import Sequence
 
-from ._native import read_bytes
+from ._native import read_bytes, redact
 from ._sessions.codec import Codec
 
 
@@ -54,7 +54,7 @@ def size(name: str, value: object) -> int | None:
     if parsed is None:
         raise ValueError(
             f'invalid argument {name}: expected a number of bytes, like 67108864 or "64MiB", not '
-            f"{value!r}"
+            f"{redact(repr(value))}"
         )
     return parsed
 
@@ -64,5 +64,5 @@ def seconds(name: str, value: object) -> float:
     if isinstance(value, int | float) and value > 0:
         return min(max(value, 0.001), 4_000_000)
     raise ValueError(
-        f"invalid argument {name}: expected a positive number of seconds, not {value!r}"
+        f"invalid argument {name}: expected a positive number of seconds, not {redact(repr(value))}"
     )

@@ -149,17 +149,34 @@ impl Identity {
         let chain = certificates(cert).with_context(|| unusable(&files.cert))?;
         let not_after = check_own(&chain, &authorities, &name, now)
             .with_context(|| format!("{} as {name}", unusable(&files.cert)))?;
-        let key = PrivateKeyDer::from_pem_slice(key).with_context(|| unusable(&files.key))?;
+        let key = private_key(key).with_context(|| unusable(&files.key))?;
         Tls::new(&self.cluster, chain, key, authorities, not_after).with_context(|| unusable(&files.key))
     }
 }
 
 fn unusable(path: &Path) -> String {
+    if path.to_string_lossy().contains("-----BEGIN") {
+        return "expected the path of a PEM file in ROOMCAST_CERT_CA, ROOMCAST_CERT and ROOMCAST_CERT_KEY, not its text".to_owned();
+    }
     format!("{} cannot be used", path.display())
 }
 
+/// The parser's errors quote lines of the file, so they are not passed on.
+fn private_key(contents: &[u8]) -> anyhow::Result<PrivateKeyDer<'static>> {
+    let text = String::from_utf8_lossy(contents);
+    PrivateKeyDer::from_pem_slice(contents).map_err(|_| {
+        anyhow::anyhow!(if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
+            "the key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
+        } else {
+            "expected a private key in PEM format"
+        })
+    })
+}
+
 fn certificates(contents: &[u8]) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_slice_iter(contents).collect::<Result<Vec<_>, _>>()?;
+    let found = CertificateDer::pem_slice_iter(contents).collect::<Result<Vec<_>, _>>();
+    // The parser's error may quote a key from the same file.
+    let found = found.ok().context("it is not valid PEM")?;
     anyhow::ensure!(!found.is_empty(), "there is no certificate in it");
     Ok(found)
 }

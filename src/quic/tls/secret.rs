@@ -9,6 +9,7 @@ use ring::{hkdf, hmac};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use crate::base::parse::plain;
+use crate::base::redact::redact;
 
 /// The secret that all servers of a cluster share. Anyone who has it can join the cluster, so treat it like a private key.
 ///
@@ -41,7 +42,7 @@ impl ClusterSecret {
     pub fn from_env(name: &str) -> Result<Self, SecretError> {
         let text = std::env::var_os(name).unwrap_or_default();
         match plain(&text.to_string_lossy()) {
-            "" => Err(SecretError::NotSet { name: name.into() }),
+            "" => Err(SecretError::NotSet { name: redact(name) }),
             text => Self::parse_from(text, format!("environment variable {name}")),
         }
     }
@@ -57,7 +58,8 @@ impl ClusterSecret {
             Some(text) if Self::parse(text).is_ok() => {
                 "the secret itself, which belongs in ROOMCAST_SECRET".into()
             }
-            _ => path.into(),
+            Some(text) => redact(text).into(),
+            None => path.into(),
         };
         let unreadable = |source| SecretError::Unreadable { path: shown(), source };
         let text = std::fs::read(path).map_err(unreadable)?;

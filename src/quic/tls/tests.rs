@@ -452,3 +452,15 @@ async fn invalid_pem_files_leave_the_last_valid_certificate_in_use() {
     assert!(node.renew(now()).unwrap());
     assert_eq!(node.not_after(), in_days(60));
 }
+
+#[test]
+fn the_error_for_a_key_file_names_encryption_and_quotes_nothing() {
+    let error = |label: &str, body: &str| {
+        super::private_key(format!("-----BEGIN {label}-----{body}-----END {label}").as_bytes())
+            .unwrap_err()
+            .to_string()
+    };
+    assert!(error("ENCRYPTED PRIVATE KEY", "\nAAAA\n").contains("is encrypted"));
+    assert!(error("RSA PRIVATE KEY", "\nProc-Type: 4,ENCRYPTED\n\nAAAA\n").contains("is encrypted"));
+    assert_eq!(error("PRIVATE KEY", " AAAA "), "expected a private key in PEM format");
+}
