@@ -2,7 +2,7 @@
 //! them. Every request needs the emit token.
 
 use axum::Json;
-use axum::body::to_bytes;
+use axum::body::{HttpBody, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Deserializer};
@@ -17,6 +17,8 @@ use crate::quic::wire::events::SocketIoParser;
 
 /// The maximum body size, in bytes. The frame size limit also applies.
 const MAX_BODY_BYTES: usize = 1 << 20;
+/// Larger bodies have a limit of their own, which bounds their memory.
+const SMALL_BODY_BYTES: u64 = 32 << 10;
 
 /// The request body. Unknown fields are rejected, because a misspelt `except` would reach more clients than intended.
 #[derive(Deserialize)]
@@ -53,30 +55,39 @@ struct Body<'a> {
 pub(crate) async fn emit(
     State(node): State<Node>,
     request: Request,
-) -> Result<Json<serde_json::Value>, (StatusCode, String)> {
+) -> axum::response::Result<Json<serde_json::Value>> {
     let Some(token) = &node.inner.emit_token else {
         let reason = "emitting over HTTP is disabled: set ROOMCAST_EMIT_TOKEN for this server";
-        return Err((StatusCode::NOT_FOUND, reason.to_owned()));
+        return Err((StatusCode::NOT_FOUND, reason).into());
     };
     // Checked before the body is read, so that unauthenticated callers cannot exhaust memory.
     if !has_token(request.headers(), token) {
         let reason = "the token is missing or wrong: send the header `Authorization: Bearer TOKEN`";
-        return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
+        return Err((StatusCode::UNAUTHORIZED, reason).into());
     }
     wait_for_bootstrap(&node).await.map_err(|reason| (StatusCode::SERVICE_UNAVAILABLE, reason))?;
+    let limits = &node.inner.request_limits;
+    let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
+    let upload = if is_small { None } else { Some(limits.uploads.enter().await?) };
     let limit = MAX_BODY_BYTES.min(node.config().link.max_frame_bytes);
     let body = to_bytes(request.into_body(), limit).await;
     let body =
         body.map_err(|_| (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {limit} bytes")))?;
-    let (bytes, server) = (body.len(), node.clone());
-    let execute = move || {
+    let (lane, server) = (Lane::enter(&node, body.len()).await, node.clone());
+    let decode = move || {
+        // .NET and PowerShell write a byte-order mark.
+        let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
         let body: Body<'_> =
-            serde_json::from_slice(&body).map_err(|error| format!("invalid JSON: {error}"))?;
-        Ok((body.flush, body.into_command(&server)?.execute_on(&server)?))
+            serde_json::from_slice(json).map_err(|error| format!("invalid JSON: {error}"))?;
+        Ok((body.flush, body.into_command(&server)?, server))
     };
-    let done = Lane::enter(&node, bytes).await.run(execute).await;
-    let (flushes, Receipt { queued, dropped, .. }) =
-        done.map_err(|error| (StatusCode::BAD_REQUEST, error))?;
+    let invalid = |error| (StatusCode::BAD_REQUEST, error);
+    let (flushes, command, server) = lane.run(decode).await.map_err(invalid)?;
+    // Before the emit, so that a refused request can be repeated.
+    let _flush = if flushes { Some(limits.flushes.enter().await?) } else { None };
+    let Receipt { queued, dropped, .. } =
+        lane.run(move || command.execute_on(&server)).await.map_err(invalid)?;
+    drop((lane, upload));
     if flushes {
         node.flush().await.map_err(|error| (StatusCode::GATEWAY_TIMEOUT, error.to_string()))?;
     }

@@ -1,6 +1,8 @@
 //! Starts, health-checks and stops a server's actors. They run on a dedicated thread, because applications have no actix `System`.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Addr, System};
@@ -15,6 +17,7 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Actors {
     pub(crate) membership: Addr<Membership>,
     registry: Addr<RoomRegistry>,
+    has_dead_peer: Arc<AtomicBool>,
     /// The dedicated thread's system. `None` if the actors run in the caller's system.
     system: Option<System>,
 }
@@ -41,13 +44,22 @@ impl Actors {
 
     fn launch(deps: Deps, system: Option<System>) -> Self {
         let registry = RoomRegistry::new(deps.engine.router.clone()).start();
-        Self { membership: Membership::new(deps).start(), registry, system }
+        let membership = Membership::new(deps);
+        Self {
+            has_dead_peer: Arc::clone(&membership.has_dead_actor),
+            membership: membership.start(),
+            registry,
+            system,
+        }
     }
 
     /// The name of an actor that has terminated, if any.
     pub(crate) fn ended(&self) -> Option<&'static str> {
-        let actors =
-            [("membership", self.membership.connected()), ("room registry", self.registry.connected())];
+        let actors = [
+            ("membership", self.membership.connected()),
+            ("room registry", self.registry.connected()),
+            ("actor of a peer", !self.has_dead_peer.load(Ordering::Relaxed)),
+        ];
         actors.into_iter().find(|(_, is_running)| !is_running).map(|(name, _)| name)
     }
 

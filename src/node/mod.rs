@@ -16,6 +16,8 @@ pub(crate) mod error;
 pub(crate) mod files;
 mod flush;
 #[cfg(feature = "status")]
+pub(crate) mod request_limits;
+#[cfg(feature = "status")]
 pub(crate) mod serve;
 mod start;
 #[cfg(feature = "status")]
@@ -23,6 +25,7 @@ pub(crate) mod survey;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::{Mutex, watch};
@@ -81,6 +84,8 @@ pub(crate) struct Inner {
     /// The turn to convert a large command from an emit port.
     #[cfg(feature = "status")]
     pub(crate) large_commands: Arc<tokio::sync::Semaphore>,
+    #[cfg(feature = "status")]
+    pub(crate) request_limits: Arc<request_limits::RequestLimits>,
     pub(crate) application: Arc<application::Application>,
     #[cfg(feature = "status")]
     pub(crate) surveys: survey::Surveys,
@@ -90,6 +95,8 @@ pub(crate) struct Inner {
     stage: watch::Sender<Stage>,
     /// Each task of [`Node::run_until_stopped`] has a receiver.
     running_tasks: watch::Sender<()>,
+    /// Whether one of these has panicked, such as the listener for Redis emitters.
+    has_panicked_task: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -196,7 +203,8 @@ impl Node {
 
     /// The name of a component that has terminated. While the server runs, that only happens after an error.
     fn ended(&self) -> Option<&'static str> {
-        let has_lost_task = self.inner.tasks.iter().any(JoinHandle::is_finished);
+        let has_lost_task = self.inner.tasks.iter().any(JoinHandle::is_finished)
+            || self.inner.has_panicked_task.load(Ordering::Relaxed);
         self.inner.actors.ended().or_else(|| has_lost_task.then_some("background task"))
     }
 
@@ -332,8 +340,9 @@ impl Node {
     pub(crate) fn run_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stage = self.inner.stage.subscribe();
         let running = self.inner.running_tasks.subscribe();
+        let has_panicked = Arc::clone(&self.inner.has_panicked_task);
         tasks::spawn(async move {
-            let _running = running;
+            let _running = (running, tasks::PanicFlag(has_panicked));
             tokio::select! {
                 () = task => {}
                 _ = stage.wait_for(|stage| *stage == Stage::Stopped) => {}
@@ -415,14 +424,29 @@ impl Drop for Inner {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use super::*;
     use crate::gossip::discovery::Resolver;
     use crate::quic::fake_network::addr;
     use crate::quic::tls::ClusterSecret;
     use crate::tests::reserve_ports;
     use crate::tests::simulation::{server, server_since, simulate};
+
+    #[test]
+    fn a_server_is_not_live_after_the_end_of_a_listener_or_of_a_peer_actor() {
+        simulate(async |network, []| {
+            let a = server(&network, 1).start().await.unwrap();
+            let b = server(&network, 2).seeds([a.local_addr()]).start().await.unwrap();
+            b.ready().await;
+            a.run_until_stopped(async {});
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!((a.check_live().await, b.check_live().await), (Ok(()), Ok(())));
+            a.run_until_stopped(async { panic!("a fault in a listener") });
+            b.inner.actors.membership.send(crate::peers::actor::Panic).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(a.check_live().await.unwrap_err(), "the background task has ended");
+            assert_eq!(b.check_live().await.unwrap_err(), "the actor of a peer has ended");
+        });
+    }
 
     #[tokio::test]
     async fn a_stop_waits_until_its_tasks_have_released_what_they_hold() {

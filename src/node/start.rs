@@ -210,6 +210,8 @@ impl NodeBuilder {
             emit_token: self.emit_token,
             #[cfg(feature = "status")]
             large_commands: Arc::new(tokio::sync::Semaphore::new(1)),
+            #[cfg(feature = "status")]
+            request_limits: Arc::default(),
             application: Default::default(),
             #[cfg(feature = "status")]
             surveys: Default::default(),
@@ -217,6 +219,7 @@ impl NodeBuilder {
             local,
             stage,
             running_tasks: watch::Sender::default(),
+            has_panicked_task: Arc::default(),
             tasks: running,
         };
         let node = Node { inner: Arc::new(inner) };

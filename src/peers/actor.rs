@@ -193,3 +193,21 @@ impl Handler<Retire> for PeerActor {
         }
     }
 }
+
+/// Stands for a bug in the actor.
+#[cfg(test)]
+pub(crate) struct Panic;
+
+#[cfg(test)]
+impl Message for Panic {
+    type Result = ();
+}
+
+#[cfg(test)]
+impl Handler<Panic> for PeerActor {
+    type Result = ();
+
+    fn handle(&mut self, _: Panic, _: &mut Self::Context) {
+        panic!("a fault in a peer's actor");
+    }
+}

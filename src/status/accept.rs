@@ -1,26 +1,38 @@
 //! The accept loop of the status port. Probes are served even when other connections fill the port, or when the process has run out of
 //! file descriptors. Otherwise a server that still serves its clients would be restarted.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
+use axum::response::IntoResponse;
+use hyper::Request;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use socket2::Socket;
+use tokio::io::{copy, sink};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::base::tcp_port::{Connections, GRACE, Proof};
 use crate::node::files::spare_file;
+use crate::node::request_limits::{Limit, RequestLimits};
 
-/// The connection limit. At the limit, the oldest connection without a request is evicted. If all have a request, the new one waits.
+/// The limit for probes and connections without a request. At the limit, the oldest of the latter is evicted, or else the new one waits.
+/// Other requests have [`RequestLimits`].
 const MAX_CONNECTIONS: usize = 64;
+/// The limit for connections whose refused body is being discarded. Further ones are closed at once.
+const MAX_LINGERING: usize = 64;
 /// The deadline for a connection, from its start to the end of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the request headers, in bytes.
@@ -33,18 +45,21 @@ const DEFERRAL: Duration = Duration::from_millis(250);
 /// Serves connections until `router` returns `None`.
 pub(super) async fn accept(
     listener: TcpListener,
+    limits: Arc<RequestLimits>,
     router: impl Fn() -> Option<Router>,
     defers: impl Fn() -> bool + Sync,
 ) {
-    accept_into(&mut Connections::default(), listener, router, defers).await;
+    accept_into(&mut Connections::default(), listener, limits, router, defers).await;
 }
 
 async fn accept_into(
     connections: &mut Connections,
     listener: TcpListener,
+    limits: Arc<RequestLimits>,
     router: impl Fn() -> Option<Router>,
     defers: impl Fn() -> bool + Sync,
 ) {
+    let port = Arc::new(Port { limits, exempt: Arc::default(), lingering: Semaphore::new(MAX_LINGERING) });
     let mut spares = Vec::new();
     let refill = |spares: &mut Vec<Socket>| {
         while spares.len() < SPARE_FILES
@@ -58,11 +73,11 @@ async fn accept_into(
         tokio::select! {
             accepted = next(&listener, &defers) => match accepted {
                 Ok((stream, _)) => {
-                    while connections.len() >= MAX_CONNECTIONS {
+                    while connections.len() >= MAX_CONNECTIONS + Arc::strong_count(&port.exempt) - 1 {
                         connections.make_room().await;
                     }
                     let Some(router) = router() else { return };
-                    connections.spawn(|proof| serve(stream, router, proof));
+                    connections.spawn(|proof| Arc::clone(&port).serve(stream, router, proof));
                 }
                 Err(error) if is_of_one_connection(&error) => {}
                 // Closing a spare descriptor lets the next attempt succeed.
@@ -101,16 +116,55 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-async fn serve(stream: TcpStream, router: Router, proof: Proof) {
-    let service = TowerToHyperService::new(router);
-    let service = service_fn(move |request| {
-        proof.give();
-        service.call(request)
-    });
-    let mut server = http1::Builder::new();
-    // With one request per connection, a single deadline covers every kind of slow client.
-    server.keep_alive(false).half_close(true).max_buf_size(MAX_HEADER_BYTES);
-    let _ = timeout(CONNECTION_TIMEOUT, server.serve_connection(TokioIo::new(stream), service)).await;
+/// What the connections of a listener share.
+struct Port {
+    limits: Arc<RequestLimits>,
+    /// Each connection that another limit than [`MAX_CONNECTIONS`] covers holds a clone.
+    exempt: Arc<()>,
+    lingering: Semaphore,
+}
+
+impl Port {
+    async fn serve(self: Arc<Self>, mut stream: TcpStream, router: Router, proof: Proof) {
+        let service = TowerToHyperService::new(router);
+        // Held until the response is written, which takes long for a client that does not read.
+        let (admission, has_unread_body) = (OnceLock::new(), AtomicBool::new(false));
+        let respond = async |request: Request<Incoming>| {
+            proof.give();
+            has_unread_body.store(!request.body().is_end_stream(), Ordering::Relaxed);
+            if let Some(limit) = self.limit(request.uri().path()) {
+                match limit.enter().await {
+                    Ok(permit) => _ = admission.set((permit, Arc::clone(&self.exempt))),
+                    Err(busy) => return Ok(busy.into_response()),
+                }
+            }
+            let response = service.call(request).await?;
+            has_unread_body.fetch_and(!response.status().is_success(), Ordering::Relaxed);
+            Ok::<_, Infallible>(response)
+        };
+        let mut server = http1::Builder::new();
+        // With one request per connection, a single deadline covers every kind of slow client.
+        server.keep_alive(false).half_close(true).max_buf_size(MAX_HEADER_BYTES);
+        let connection = server.serve_connection(TokioIo::new(&mut stream), service_fn(&respond));
+        let _ = timeout(CONNECTION_TIMEOUT, connection).await;
+        drop(admission);
+        // A close with unread data resets the connection, and a client that is still sending would never read the error.
+        if has_unread_body.into_inner()
+            && let Ok(_permit) = self.lingering.try_acquire()
+        {
+            let _exempt = Arc::clone(&self.exempt);
+            let _ = timeout(CONNECTION_TIMEOUT, copy(&mut stream, &mut sink())).await;
+        }
+    }
+
+    fn limit(&self, path: &str) -> Option<&Limit> {
+        match path {
+            "/startupz" | "/livez" | "/readyz" => None,
+            "/emit" => Some(&self.limits.emits),
+            "/cluster" => Some(&self.limits.surveys),
+            _ => Some(&self.limits.reports),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -135,7 +189,7 @@ mod tests {
             }
         };
         tokio::select! {
-            () = accept_into(&mut connections, listener, || Some(router.clone()), || false) => unreachable!(),
+            () = accept_into(&mut connections, listener, Arc::default(), || Some(router.clone()), || false) => unreachable!(),
             () = probes => {}
         }
         assert!(connections.handles() < 10, "{}", connections.handles());

@@ -38,8 +38,8 @@ pub use self::report::{LinkReport, MemberReport, MemoryReport, Report, SeedRepor
 use crate::base::tasks;
 use crate::node::Node;
 pub use crate::node::survey::{
-    BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem, ServerMetrics,
-    ServerReport,
+    Assessment, BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem,
+    ServerMetrics, ServerReport,
 };
 
 const HTML: &str = include_str!("page/page.html");
@@ -92,7 +92,7 @@ impl Drop for StatusServer {
 /// Serves a server's status on a dedicated address, until the returned value is dropped.
 ///
 /// Anyone who can reach the address can read the ids, addresses and statistics of all servers, so bind it to loopback or to a private
-/// network. At most 64 connections are served at a time, each for at most 10 s. The endpoint keeps responding when clients have used up
+/// network. Each kind of request has its own limit, and a connection has 10 s. The endpoint keeps responding when clients have used up
 /// the process's file descriptors.
 ///
 /// # Errors
@@ -109,7 +109,15 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
     let addr = listener.local_addr()?;
     tracing::info!(node = %node.id(), %addr, "the status endpoint listens");
     let router = router(node);
-    Ok(StatusServer { addr, task: tasks::spawn(accept(listener, move || Some(router.clone()), || false)) })
+    Ok(StatusServer {
+        addr,
+        task: tasks::spawn(accept(
+            listener,
+            node.inner.request_limits.clone(),
+            move || Some(router.clone()),
+            || false,
+        )),
+    })
 }
 
 /// Like [`serve`], until the server stops. Does not keep the server running.
@@ -131,6 +139,7 @@ pub(crate) fn serve_with(
     let for_deferral = node.downgrade();
     node.run_until_stopped(accept(
         listener,
+        node.inner.request_limits.clone(),
         move || for_routes().as_ref().map(&routes),
         move || for_deferral().as_ref().is_some_and(&defers),
     ));

@@ -113,6 +113,48 @@ async fn probes_follow_the_server() {
     assert!(headers.starts_with("http/1.0 503") && body.contains("stopped"), "{headers} {body}");
 }
 
+#[cfg(feature = "events")]
+#[tokio::test]
+#[ignore = "real time"]
+async fn each_kind_of_request_has_its_own_limit_and_an_oversized_body_gets_its_status() {
+    let node = Node::builder().listen("127.0.0.1:0").emit_token("token").start().await.unwrap();
+    let server = serve(&node, "127.0.0.1:0").await.unwrap();
+    let begin = async |length: usize| {
+        let mut stream = TcpStream::connect(server.addr).await.unwrap();
+        let head =
+            format!("POST /emit HTTP/1.0\r\nauthorization: Bearer token\r\ncontent-length: {length}\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream
+    };
+    let post = async |body: &str| {
+        let (mut stream, mut response) = (begin(body.len()).await, String::new());
+        stream.write_all(body.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
+    };
+    let is_busy = |response: &str| response.contains(" 503 ") && response.contains("retry-after: 1");
+    assert!(post(&" ".repeat(30 << 20)).await.contains(" 413 "));
+
+    // More emits than the probes have connections wait for their bodies.
+    let mut waiting = Vec::new();
+    for _ in 0..100 {
+        waiting.push(begin(1).await);
+    }
+    assert_eq!(get(server.addr, "/readyz").await.1, "ok");
+    assert!(waiting.iter().all(|stream| stream.try_read(&mut [0]).is_err()), "none has ended");
+    let (limits, mut permits) = (&node.inner.request_limits, Vec::new());
+    for limit in [&limits.flushes, &limits.uploads, &limits.surveys] {
+        while let Ok(permit) = limit.enter().await {
+            permits.push(permit);
+        }
+    }
+    assert!(is_busy(&post(r#"{"event": "a", "flush": true}"#).await));
+    assert!(is_busy(&post(&" ".repeat(100_000)).await) && is_busy(&get(server.addr, "/cluster").await.0));
+    assert!(post("\u{feff}{\"event\": \"a\"}").await.contains(" 200 "));
+    let counters = report(&server, |_| true).await.counters;
+    assert_eq!((counters["emits"], counters["status_refusals"]), (1, 6));
+}
+
 #[tokio::test]
 async fn the_page_runs_its_own_script_only() {
     let (headers, html) = {
@@ -144,7 +186,7 @@ async fn connections_without_a_request_make_room_for_others() {
         "slow"
     };
     let router = Router::new().route("/", axum::routing::get("ok")).route("/slow", axum::routing::get(slow));
-    let server = tokio::spawn(accept(listener, move || Some(router.clone()), || false));
+    let server = tokio::spawn(accept(listener, Arc::default(), move || Some(router.clone()), || false));
     let slow = tokio::spawn(get(addr, "/slow"));
     requested.notified().await;
     let mut silent = Vec::new();

@@ -257,3 +257,12 @@ impl Handler<Ping> for Membership {
 
     fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
 }
+
+#[cfg(test)]
+impl Handler<crate::peers::actor::Panic> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, panic: crate::peers::actor::Panic, _: &mut Self::Context) {
+        self.peers.servers.values().next().unwrap().actor.try_send(panic).unwrap();
+    }
+}

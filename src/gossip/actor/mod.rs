@@ -89,6 +89,8 @@ pub(crate) struct Membership {
     deps: Deps,
     servers: MemberTable,
     peers: Peers,
+    /// Whether the actor of a server or an emitter has panicked, and has not been replaced.
+    pub(crate) has_dead_actor: Arc<std::sync::atomic::AtomicBool>,
     departures: Departures,
     /// Unused on a server.
     emitter: EmitterView,
@@ -140,6 +142,7 @@ impl Membership {
             misses_hosts: false,
             probes: Arc::new(Semaphore::new(MAX_PROBES)),
             warn_ms: ALONE_MS,
+            has_dead_actor: Arc::default(),
             ticks: 0,
             in_rooms: [false; 3],
             exchanges: None,

@@ -80,6 +80,11 @@ impl Membership {
         } else {
             self.follow_listing();
         }
+        let dead =
+            self.peers.servers.values().chain(self.peers.emitters.values()).find(|it| !it.actor.connected());
+        if let (Some(entry), false) = (dead, self.has_dead_actor.swap(dead.is_some(), Ordering::Relaxed)) {
+            tracing::error!(node = %self.router().id, peer = %entry.peer.id, "the actor of a peer has ended, so its link cannot be replaced: restart this server");
+        }
         self.note_seeded();
         self.expire(now_ms);
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
