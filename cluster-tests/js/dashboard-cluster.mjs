@@ -97,11 +97,18 @@ async function markupIsShownAsText(page) {
   await serve(page, [
     {
       ...report,
+      assessment: {
+        headline: MARKUP,
+        failures: [MARKUP],
+        clients: [MARKUP],
+        actions: [MARKUP],
+        queued_for_absent: 0,
+      },
       incidents: [incident("refused", MARKUP)],
       outcomes: outcomesWith({ replays: { [MARKUP]: 1 } }),
     },
   ]);
-  for (const part of ["#incidents", "#replays"]) await shows(page, part, MARKUP);
+  for (const part of ["#incidents", "#replays", "#banner-title", "#answers"]) await shows(page, part, MARKUP);
   await banner(page, "bad", `n1 has no link to ${MARKUP}`);
   await page.getByTestId("members").getByRole("rowheader", { name: MARKUP }).waitFor();
   await drawn(page.locator("#picture title").filter({ hasText: MARKUP }));
@@ -211,7 +218,7 @@ async function lossesCountOnceBesideVerdicts(page) {
   for (const { metrics } of report.servers) metrics.lost = 10;
   await serve(page, [{ ...report, outcomes: outcomesWith({ lost: 10 }) }]);
   await shows(page, "#tiles > div", /^Lost in gaps10\D/);
-  await shows(page, "#replays:not(.good)", "No replay has finished");
+  await shows(page, "#replays:not(.good)", "No returning client has got a verdict");
   await serve(page, [
     { ...report, outcomes: outcomesWith({ lost: 10, replays: { complete: 4, pending: 2 } }) },
   ]);

@@ -764,3 +764,37 @@ tests:
               verdict: expired
             exp_annotations:
               summary: 'Clients were told to reload, with the reason expired'
+  - name: replay has two domains for longer than a node's restart
+    interval: 1m
+    input_series:
+      - series: 'roomcast_build_info{namespace="default", pod="a", instance="a", cluster="chat", node="a", version="1"}'
+        values: '1x60'
+      - series: 'roomcast_replay_domains{namespace="default", pod="a", instance="a"}'
+        values: '3x4 2x30 3x24'
+      # A server that is cut off sees only its own domain.
+      - series: 'roomcast_build_info{namespace="default", pod="b", instance="b", cluster="chat", node="b", version="1"}'
+        values: '1x60'
+      - series: 'roomcast_replay_domains{namespace="default", pod="b", instance="b"}'
+        values: '1x60'
+      # A cluster without replay, or without names.
+      - series: 'roomcast_build_info{namespace="default", pod="c", instance="c", cluster="plain", node="c", version="1"}'
+        values: '1x60'
+      - series: 'roomcast_replay_domains{namespace="default", pod="c", instance="c"}'
+        values: '0x60'
+    alert_rule_test:
+      - alertname: RoomcastFewDomains
+        eval_time: 19m
+        exp_alerts: []
+      - alertname: RoomcastFewDomains
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: default
+              cluster: chat
+            exp_annotations:
+              summary: 'Cluster chat has 2 of the 3 failure domains that replay needs'
+              description: 'If a domain fails now, clients have to reload.'
+      - alertname: RoomcastFewDomains
+        eval_time: 40m
+        exp_alerts: []

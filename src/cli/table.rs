@@ -1,7 +1,7 @@
 //! Formats status reports as tables for the terminal (pure).
 
 use super::escape;
-use crate::status::{ClusterReport, LinkReport, Outcomes, Report, ServerMetrics, ServerReport};
+use crate::status::{Assessment, ClusterReport, LinkReport, Outcomes, Report, ServerMetrics, ServerReport};
 
 const COLUMNS: [&str; 11] = [
     "SERVER",
@@ -93,15 +93,16 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
         let cells = row.iter().enumerate().map(align).chain(has_domains.then(|| domain.to_owned()));
         lines.push(cells.collect::<Vec<_>>().join("  "));
     }
-    if has_domains {
-        lines.extend(cluster.notes.iter().flat_map(|note| [String::new(), format!("note: {note}")]));
-    }
+    lines.extend(cluster.notes.iter().flat_map(|note| [String::new(), format!("note: {note}")]));
     let age = |unix_ms: u64| cluster.time_unix_ms.saturating_sub(unix_ms) / 1000;
     let Outcomes { lost, replays, .. } = &cluster.outcomes;
     if *lost > 0 || !replays.is_empty() {
         let verdicts: Vec<_> = replays.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
         let verdicts = if verdicts.is_empty() { "none".to_owned() } else { verdicts.join(", ") };
         lines.extend([String::new(), format!("messages lost between servers: {lost}; replays: {verdicts}")]);
+    }
+    if let Some(queued @ 1..) = cluster.assessment.as_ref().map(|it| it.queued_for_absent) {
+        lines.push(format!("  queued for servers that are gone or cut off: {queued}; clients with replay get these on another server, or are told to reload"));
     }
     if !cluster.incidents.is_empty() {
         lines.extend([String::new(), "in the last 10 minutes:".to_owned()]);
@@ -115,6 +116,8 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
             lines.push(format!("{:>5} s ago: {}", age(cause.time_unix_ms), cause.message));
         }
     }
+    // Scripts read the first and the last lines, and a terminal shows the end.
+    lines.extend(cluster.assessment.iter().flat_map(answers));
     lines.extend([
         String::new(),
         format!("the cluster is {}", if cluster.healthy { "healthy" } else { "not healthy:" }),
@@ -123,6 +126,22 @@ pub(super) fn cluster_table(cluster: &ClusterReport) -> String {
         lines.push(format!("- {} (for {} s)", problem.message, age(problem.since_unix_ms)));
     }
     printable(&lines)
+}
+
+/// The sentences are indented behind a bullet, so that a script takes none for a server's row or for a problem.
+fn answers(Assessment { headline, failures, clients, actions, .. }: &Assessment) -> Vec<String> {
+    let failures: Vec<String> =
+        std::iter::once(format!("{headline}.")).chain(failures.iter().cloned()).collect();
+    let mut lines = vec![String::new()];
+    for (question, sentences) in [
+        ("what has failed?", &failures),
+        ("are clients affected?", clients),
+        ("what is there to do?", actions),
+    ] {
+        lines.push(question.to_owned());
+        lines.extend(sentences.iter().map(|sentence| format!("  * {sentence}")));
+    }
+    lines
 }
 
 fn domain<'a>(cluster: &'a ClusterReport, server: &'a ServerReport) -> &'a str {
@@ -189,7 +208,18 @@ mod tests {
         assert_eq!(ends, [("SERVER", "DOMAIN"), ("a", "one"), ("c", "one"), ("b", "two\\u001b")]);
         assert!(named.ends_with("note: a risk\n\nthe cluster is healthy\n"), "{named}");
         let unnamed = table([None; 3]);
-        assert!(unnamed.contains("NO LINK TO\n") && !unnamed.contains("note"), "{unnamed}");
+        assert!(unnamed.contains("NO LINK TO\n") && unnamed.contains("note: a risk"), "{unnamed}");
+    }
+
+    #[test]
+    fn the_three_answers_precede_the_last_line() {
+        let report = json!({
+            "cluster": "chat", "node": "a", "time_unix_ms": 0, "healthy": true, "problems": [], "servers": [],
+            "assessment": { "headline": "A", "failures": ["B."], "clients": ["C."], "actions": ["D\x1b"] },
+        });
+        let text = cluster_table(&serde_json::from_value(report).unwrap());
+        let answers = "what has failed?\n  * A.\n  * B.\nare clients affected?\n  * C.\nwhat is there to do?\n  * D\\u001b\n";
+        assert!(text.ends_with(&format!("{answers}\nthe cluster is healthy\n")), "{text}");
     }
 
     #[test]

@@ -20,6 +20,7 @@ const SERVER: &[Plain<Report>] = &[
     ("conflict", "1 while a newer process uses this server's id", |r| flag(r.conflict)),
     ("fenced", "1 while this server's failure domain is cut off from all others, so that its flushes fail", |r| flag(r.fenced)),
     ("failure_domains", "Failure domains among this server and its linked peers", |r| r.failure_domains as f64),
+    ("replay_domains", "Named failure domains with a reachable member, of which replay needs three; 0 without replay", |r| r.replay_domains as f64),
     ("certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in seconds since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
     ("clients", "Clients connected to this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
     ("forwarded_clients", "Clients whose WebSocket this server forwards to the owner of their session", |r| r.forwarded_clients as f64),
@@ -62,6 +63,8 @@ pub(super) fn text(report: &Report, is_live: bool) -> String {
     for (name, help, _) in COUNTERS {
         page.add(&format!("{name}_total"), help, [], [([], report.counter(name))]);
     }
+    let help = "Requests to the status port that were refused with 503 at a limit";
+    page.add("status_refusals_total", help, [], [([], report.counter("status_refusals"))]);
     page.labelled(report);
     for (name, help, value) in LINK {
         page.add(name, help, ["peer"], report.links.iter().map(|link| ([&*link.peer], value(link))));

@@ -13,7 +13,7 @@ use crate::gossip::actor::own_facts;
 use crate::gossip::discovery::Seed;
 use crate::gossip::member::Member;
 use crate::node::Node;
-use crate::node::survey::{DomainReport, Placement, group_by_domain};
+use crate::node::survey::{DomainReport, Domains, Placement, group_by_domain};
 use crate::peers::peer::{LinkState, Peer, counters};
 use crate::quic::wire::Kind;
 
@@ -45,6 +45,9 @@ pub struct Report {
     /// The number of failure domains among this server and its linked peers.
     #[serde(default)]
     pub failure_domains: u64,
+    /// The number of named failure domains with a reachable member, of which replay needs three. 0 without replay.
+    #[serde(default)]
+    pub replay_domains: u64,
     /// The members that are not dead, by failure domain.
     #[serde(default)]
     pub domains: Vec<DomainReport>,
@@ -231,6 +234,7 @@ impl Report {
         let (outgoing, incoming) = node.engine().rpc.counts();
         let named = COUNTERS.iter().map(|(name, _, value)| (*name, value(counters)));
         let by_label = [
+            ("status_refusals", node.inner.request_limits.refusals()),
             ("links_up", get(&counters.links_up)),
             ("links_down", get(&counters.links_down)),
             ("client_deliveries_batched", get(&counters.client_deliveries[0])),
@@ -250,8 +254,14 @@ impl Report {
             id: &it.id,
             address: &it.address,
             domain: it.failure_domain.as_deref(),
+            is_reachable: it.state != MemberState::Unreachable.name(),
         });
-        let (domains, note) = group_by_domain(&placements.collect::<Vec<_>>());
+        #[cfg(feature = "events")]
+        let has_replay = node.engine().replay.is_enabled();
+        #[cfg(not(feature = "events"))]
+        let has_replay = false;
+        let Domains { groups, for_replay, notes } =
+            group_by_domain(&placements.collect::<Vec<_>>(), has_replay);
         Self {
             cluster: node.cluster().to_owned(),
             node: router.id.to_string(),
@@ -264,8 +274,9 @@ impl Report {
             conflict: members.iter().any(|member| member.conflict.is_some()),
             fenced: router.is_fenced(),
             failure_domains: router.failure_domains() as u64,
-            domains,
-            notes: note
+            replay_domains: for_replay as u64,
+            domains: groups,
+            notes: notes
                 .into_iter()
                 .chain(counters.slow_paths.lock().current(router.clock.now_ms()))
                 .collect(),

@@ -103,3 +103,25 @@ async fn the_dashboard_shows_partitions_splits_and_rollouts() {
     let status = script.end().await;
     assert!(status.success(), "{status}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_first_screen_explains_a_bad_release_a_failed_node_and_a_split() {
+    let tools = || {
+        processes::tool("nft")?;
+        support::prepare::npm_package()?;
+        Some((processes::node()?, processes::chromium()?))
+    };
+    let Some((node, chromium)) = tools() else { return };
+    let Some(mut script) = crate::cli::in_own_network(Path::new(&node)).await else { return };
+    let options = json!({ "chromium": chromium, "screenshots": env!("CARGO_TARGET_TMPDIR") });
+    script.arg(Path::new(JS).join("dashboard-situations.mjs")).arg(options.to_string());
+    let _browser = BROWSER.lock().await;
+    let mut script = Process::spawn("dashboard-situations.mjs", script);
+    for step in 0..11 {
+        script.line(&format!("passed {step}")).await;
+    }
+    let status = script.end().await;
+    assert!(status.success(), "{status}");
+}

@@ -263,18 +263,24 @@ fn commands_name_examples_and_variables_that_exist() {
 /// The README's first command; `None` if the test must be skipped. Its ports are fixed, so it runs in its own network namespace.
 #[cfg(target_os = "linux")]
 pub(crate) async fn first_command() -> Option<Command> {
+    assert!(block("README.md", "sh", "cargo test").starts_with("cargo run --example chat "));
+    in_own_network(processes::chat()).await
+}
+
+/// A command that runs a program in a new network namespace; `None` if the test must be skipped.
+#[cfg(target_os = "linux")]
+pub(crate) async fn in_own_network(program: &Path) -> Option<Command> {
     let run = |program: &Path| {
         let mut command = Command::new("unshare");
         command
-            .args(["--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && exec "$0""#])
+            .args(["--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && exec "$0" "$@""#])
             .arg(program);
         command
     };
     let has_own_network = run(Path::new("true")).output().await.is_ok_and(|output| output.status.success());
     let install = "install `unshare` and `ip`, or run it as root";
     processes::require("a network of its own", install, has_own_network.then_some(()))?;
-    assert!(block("README.md", "sh", "cargo test").starts_with("cargo run --example chat "));
-    Some(run(processes::chat()))
+    Some(run(program))
 }
 
 #[cfg(target_os = "linux")]

@@ -59,6 +59,7 @@ impl Router {
             self.counters.peer_losses.lock().add(
                 &peer.id,
                 peer.incarnation,
+                frames - received,
                 received,
                 self.clock.uptime_ms(),
             );

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::domains::{Placement, group_by_domain};
+use super::assessment::Findings;
+use super::domains::{Domains, Placement, are_too_few, group_by_domain};
 use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
@@ -170,9 +171,11 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
         id: &it.id,
         address: &it.address,
         domain: it.failure_domain.as_deref(),
+        is_reachable: it.state != State::Unreachable.name(),
     });
-    let (domains, note) = group_by_domain(&placements.collect::<Vec<_>>());
-    ClusterReport {
+    let has_replay = responses.by_server.values().any(|it| it.summary.has_replay());
+    let Domains { groups, for_replay, notes } = group_by_domain(&placements.collect::<Vec<_>>(), has_replay);
+    let mut report = ClusterReport {
         cluster: cluster.to_owned(),
         node: responses.requester.clone(),
         time_unix_ms: now_ms,
@@ -185,9 +188,18 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
             now_ms,
         ),
         outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
-        domains,
-        notes: note.into_iter().chain(responses.slow_paths()).collect(),
-    }
+        domains: groups,
+        notes: notes.into_iter().chain(responses.slow_paths()).collect(),
+        assessment: None,
+    };
+    let findings = Findings {
+        report: &report,
+        responses: &responses.by_server,
+        departures: &departures,
+        lacks_domains: are_too_few(for_replay),
+    };
+    report.assessment = Some(findings.assess());
+    report
 }
 
 fn outcomes(Summary { metrics, delivery, losses, drops, .. }: &Summary, now_ms: u64) -> Outcomes {

@@ -4,6 +4,7 @@
 //! without a direct link is queried through a relay that has a link to it.
 
 mod assemble;
+mod assessment;
 mod causes;
 mod domains;
 mod evidence;
@@ -25,12 +26,12 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use self::assemble::{Responses, assemble};
-pub(crate) use self::domains::{Placement, group_by_domain};
+pub(crate) use self::domains::{Domains, Placement, group_by_domain};
 use self::evidence::Response;
 use self::exchange::Exchange;
 pub use self::report::{
-    BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem, ServerMetrics,
-    ServerReport,
+    Assessment, BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, Outcomes, Problem,
+    ServerMetrics, ServerReport,
 };
 use self::summary::{Phase, Summary};
 use super::Node;

@@ -146,6 +146,7 @@ fn summary() -> Summary {
         seed_error: None,
         incomplete_causes: Vec::new(),
         slow_paths: Vec::new(),
+        impact: None,
     }
 }
 

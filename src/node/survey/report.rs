@@ -37,6 +37,26 @@ pub struct ClusterReport {
     /// Sentences about risks that are not problems, such as all servers sharing one failure domain.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// The report in a few sentences. `None` from a server that is older than 0.7.0.
+    #[serde(default)]
+    pub assessment: Option<Assessment>,
+}
+
+/// What has failed, whether clients are affected, and what there is to do. The sentences are for people, and their wording may change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// The main failure, such as "Domain node-c is unreachable (2 servers, about 8 clients)".
+    pub headline: String,
+    /// The most serious problems, and the incidents of the last 10 minutes.
+    pub failures: Vec<String>,
+    /// The known effects on clients, and the clients that the report cannot speak for.
+    pub clients: Vec<String>,
+    /// The next steps for the operator.
+    pub actions: Vec<String>,
+    /// The part of [`Outcomes::lost`] that was queued for servers that have ended or are unreachable.
+    pub queued_for_absent: u64,
 }
 
 /// A failure domain and its servers.

@@ -75,6 +75,29 @@ pub(super) struct Summary {
     /// Why its busy rooms are not batched.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) slow_paths: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) impact: Option<Impact>,
+}
+
+impl Summary {
+    /// Whether it is known to have a replay log.
+    pub(super) fn has_replay(&self) -> bool {
+        self.impact.is_some_and(|impact| impact.replay_clients.is_some())
+    }
+}
+
+/// The figures that show whether a failure has reached the server's clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Impact {
+    /// The clients that use replay. `None` if replay is off.
+    pub(super) replay_clients: Option<u64>,
+    /// The clients whose replay waits for an unresponsive server.
+    pub(super) waiting_clients: u64,
+    /// The lost messages for incarnations that have no link now.
+    pub(super) lost_to_unlinked: u64,
+    /// The time since the last loss of any other message.
+    pub(super) live_loss_age_ms: Option<u64>,
 }
 
 /// Details of the losses in [`ServerMetrics`], and what clients were told.
@@ -239,6 +262,26 @@ impl Node {
             seed_error,
             incomplete_causes,
             slow_paths: router.counters.slow_paths.lock().current(now_ms),
+            impact: Some(self.impact()),
+        }
+    }
+
+    fn impact(&self) -> Impact {
+        let router = &self.engine().router;
+        let mut peers = router.peers();
+        peers.retain(|peer| peer.link().is_some() && !peer.is_dead());
+        let linked = peers.iter().map(|peer| (peer.id.clone(), peer.incarnation)).collect();
+        #[cfg(feature = "events")]
+        let clients = self.engine().replay.client_counts();
+        #[cfg(not(feature = "events"))]
+        let clients: Option<(usize, usize)> = None;
+        let uptime_ms = router.clock.uptime_ms();
+        let losses = router.counters.peer_losses.lock();
+        Impact {
+            replay_clients: clients.map(|(all, _)| all as u64),
+            waiting_clients: clients.map_or(0, |(_, waiting)| waiting as u64),
+            lost_to_unlinked: losses.sent_to_unlinked(&linked),
+            live_loss_age_ms: losses.last_live_ms(&linked).map(|at_ms| uptime_ms.saturating_sub(at_ms)),
         }
     }
 

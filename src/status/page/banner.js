@@ -1,6 +1,6 @@
-// The banner: the health of the cluster in one line, and its problems.
+// The banner: the health of the cluster in one line, the three answers, and the problems.
 
-// Further problems are collapsed.
+// Further problems are collapsed. Beside the three answers, all are.
 const SHOWN_PROBLEMS = 3;
 const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "losses", "drops"];
 
@@ -17,18 +17,23 @@ function showHealth(report, topology) {
   if (healthy && !problems.length) {
     const crashes = topology.incidents.filter((incident) => incident.kind === "crashed").length;
     const past = crashes ? ` ${count(crashes, "crash", "crashes")} in the last 10 minutes.` : "";
-    showBanner("good", "Healthy", (rolloutSummary(topology.servers) || "No problems.") + past, null);
+    showBanner("good", "Healthy", (rolloutSummary(topology.servers) || "No problems.") + past, report);
     return;
   }
   const grade = problems.some((problem) => gradeOf(problem) === "bad") ? "bad" : "warn";
-  showBanner(grade, headline(problems, topology), rolloutSummary(topology.servers), report);
+  showBanner(
+    grade,
+    report.assessment?.headline ?? legacyHeadline(problems, topology),
+    rolloutSummary(topology.servers),
+    report,
+  );
 }
 
 /**
  * @param {Grade} grade
  * @param {string} title
  * @param {string} detail
- * @param {ClusterReport | null} report The source of the listed problems.
+ * @param {ClusterReport | null} report The source of the answers and the listed problems.
  */
 function showBanner(grade, title, detail, report) {
   $("banner").dataset.grade = grade;
@@ -37,19 +42,25 @@ function showBanner(grade, title, detail, report) {
   write($("banner-detail"), detail);
   const problems = report?.problems ?? [],
     now = report?.time_unix_ms ?? 0;
-  const collapsed = problems.slice(SHOWN_PROBLEMS);
+  const shown = report?.assessment ? 0 : SHOWN_PROBLEMS;
+  const collapsed = problems.slice(shown);
   const names = abbreviations(report?.servers ?? []);
-  listProblems($("problems"), problems.slice(0, SHOWN_PROBLEMS), now, names);
+  showAnswers(report?.assessment, names);
+  listProblems($("problems"), problems.slice(0, shown), now, names);
   listProblems($("more-problems"), collapsed, now, names);
-  write($("more-title"), count(collapsed.length, "more problem"));
+  write(
+    $("more-title"),
+    shown ? count(collapsed.length, "more problem") : `${count(collapsed.length, "problem")} in detail`,
+  );
   $("more").hidden = !collapsed.length;
 }
 
 /**
+ * For the report of a server before 0.7.0, which a load balancer can choose.
  * @param {Problem[]} problems
  * @param {Topology} topology
  */
-function headline(problems, { servers, links }) {
+function legacyHeadline(problems, { servers, links }) {
   const unreachable = servers.filter(isUnreachable).length;
   if (unreachable) {
     // From one side, a split cannot be told from servers that have all stalled or lost power.
@@ -98,10 +109,7 @@ function listProblems(list, problems, now, names) {
     list.append(element("li", {}, element("span"), " ", element("span", { className: "soft" })));
   problems.forEach(({ kind, message, since_unix_ms }, at) => {
     const [text, age] = list.children[at].children;
-    write(
-      text,
-      message.replace(/[\w.-]*\w/g, (word) => names.get(word) ?? word),
-    );
+    write(text, abbreviate(message, names));
     text.setAttribute("title", message);
     write(
       age,

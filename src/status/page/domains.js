@@ -7,7 +7,7 @@ function showDomains({ servers, notes }) {
   const running = servers.filter(isRunning);
   const names = [...new Set(running.map((server) => server.domain))].filter(Boolean);
   const list = $("domains");
-  $("domains-part").hidden = !names.length && !notes.length;
+  $("domains-part").hidden = !names.length;
   list.hidden = !names.length;
   while (list.children.length > names.length) list.lastElementChild?.remove();
   while (list.children.length < names.length)

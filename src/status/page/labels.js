@@ -43,3 +43,6 @@ function abbreviations(servers) {
   );
   return new Map(servers.map(({ id }, at) => [id, id.length > LONGEST_FULL_NAME ? names[at] : id]));
 }
+
+/** @type {(text: string, names: Map<string, string>) => string} */
+const abbreviate = (text, names) => text.replace(/[\w.-]*\w/g, (word) => names.get(word) ?? word);

@@ -1,18 +1,20 @@
 // Lost messages, beside the replay verdicts that clients received.
 
 /** @param {Topology} topology */
-function showOutcomes({ outcomes, now }) {
+function showOutcomes({ outcomes, queuedForAbsent, now }) {
   $("outcomes").hidden = !outcomes || !(outcomes.lost || Object.keys(outcomes.replays).length);
   if (!outcomes) return;
   const { lost, replays, last_lost_unix_ms, last_incomplete_unix_ms } = outcomes;
   /** @param {number | null} time */
   const last = (time) => (time ? `, the last ${timeAgo(time, now)}` : "");
-  write(
-    $("losses"),
-    lost
-      ? `Up to ${count(lost, "message")} lost between servers${last(last_lost_unix_ms)}.`
-      : "No losses between servers reported.",
-  );
+  const others = lost - queuedForAbsent;
+  const losses = [
+    others &&
+      `Up to ${count(others, "message")} lost between servers${queuedForAbsent ? "" : last(last_lost_unix_ms)}.`,
+    queuedForAbsent &&
+      `${count(queuedForAbsent, "message")} queued for servers that are gone or cut off. Clients with replay get these on another server, or are told to reload.`,
+  ];
+  write($("losses"), losses.filter(Boolean).join(" ") || "No losses between servers reported.");
   const { complete, incomplete, reasons } = verdictsOf(replays);
   const failures = incomplete
     ? `${number(incomplete)} incomplete (${reasons})${last(last_incomplete_unix_ms)}`
@@ -21,7 +23,7 @@ function showOutcomes({ outcomes, now }) {
     $("replays"),
     complete || incomplete
       ? `Replays: ${number(complete)} complete, ${failures}.`
-      : "No replay has finished.",
+      : "No returning client has got a verdict yet.",
   );
   $("replays").className = isRecent(last_incomplete_unix_ms, now)
     ? "bad"

@@ -1,4 +1,4 @@
-// The picture: the servers on a circle, in the order of their names, and the links between them.
+// The picture: the servers on a circle, in the order of their domains and names, and the links between them.
 const SVG = "http://www.w3.org/2000/svg";
 // From so many servers on, names stand along the radius.
 const MANY = 17;
@@ -87,7 +87,8 @@ class Picture {
     const root = svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": describe(servers, links), class: many ? "many" : undefined });
     const labelled = many ? labelledServers(servers, side) : new Set(servers);
     const r = many ? Math.max(2.5, Math.min(6, 2.6 * side / servers.length)) : 10;
-    root.append(...drawMesh({ servers, links }, places, !many && servers.length <= (narrow ? 4 : FEW)));
+    const { bands, labels } = drawGroups(servers, places, r);
+    root.append(...bands, ...drawMesh({ servers, links }, places, !many && !labels.length && servers.length <= (narrow ? 4 : FEW)), ...labels);
     servers.forEach((server, at) => root.append(this.server(server, places[at], labelled.has(server) ? names[at] : "", many, narrow, width, r, timed)));
     box.replaceChildren(root);
     if (!many) root.querySelectorAll("[data-node] text:not(.sub)").forEach(label => fit(label, width));

@@ -1,7 +1,7 @@
 // The tiles: totals of the whole cluster.
 
 /** @param {Topology} topology */
-function showTiles({ servers, links, outcomes, now }) {
+function showTiles({ servers, links, outcomes, queuedForAbsent, now }) {
   const running = servers.filter(isRunning),
     reachable = servers.filter(isReachable),
     unreachable = servers.filter(isUnreachable);
@@ -41,6 +41,8 @@ function showTiles({ servers, links, outcomes, now }) {
    */
   const outcome = (name) => {
     if (!outcomes) return [none, "not known", false];
+    if (name === "lost" && queuedForAbsent && queuedForAbsent === outcomes.lost)
+      return [number(outcomes.lost), "all for absent servers", false];
     const last = outcomes[`last_${name}_unix_ms`];
     return [
       ...measured(number(outcomes[name]), last ? `last ${timeAgo(last, now)}` : "since start"),

@@ -62,7 +62,8 @@ function topologyOf(report, status, now) {
       to.cutFrom.push(from.id);
     }
   });
-  return { servers, links, incidents, causes, outcomes, notes, now };
+  const queuedForAbsent = report.assessment?.queued_for_absent ?? 0;
+  return { servers, links, incidents, causes, outcomes, queuedForAbsent, notes, now };
 }
 
 /**

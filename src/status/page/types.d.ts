@@ -13,6 +13,15 @@ interface ClusterReport {
   outcomes?: Outcomes;
   domains?: DomainReport[];
   notes?: string[];
+  assessment?: Assessment | null;
+}
+
+interface Assessment {
+  headline: string;
+  failures: string[];
+  clients: string[];
+  actions: string[];
+  queued_for_absent: number;
 }
 
 interface DomainReport {
@@ -161,6 +170,8 @@ interface Topology extends Side {
   causes: IncompleteCause[];
   notes: string[];
   outcomes?: Outcomes;
+  /** The part of `outcomes.lost` that was queued for servers that have ended or are unreachable. */
+  queuedForAbsent: number;
   /** On the clock of the reporting server. */
   now: number;
 }

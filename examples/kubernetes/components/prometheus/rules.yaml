@@ -62,6 +62,17 @@ spec:
           annotations:
             summary: "{{ $labels.pod }} is cut off from all other failure domains"
             description: Its flushes fail, and its clients are told to reload.
+        # The metric is 0 without replay or without named domains. A node that restarts is back before the alert fires.
+        - alert: RoomcastFewDomains
+          expr: >-
+            max by (namespace, cluster) (roomcast_replay_domains * on (namespace, pod, instance, worker) group_left (cluster) roomcast_build_info)
+            > 0 < 3
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: Cluster {{ $labels.cluster }} has {{ $value }} of the 3 failure domains that replay needs
+            description: If a domain fails now, clients have to reload.
         - alert: RoomcastAlone
           expr: >-
             (sum by (namespace, pod, instance, worker) (roomcast_members{state=~"live|leaving"}) == 1)

@@ -127,6 +127,18 @@ impl Sessions {
         self.by_id.is_empty()
     }
 
+    /// The number of sessions, stand-ins included, and of the clients with an overdue replay.
+    #[cfg(feature = "status")]
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        let is_overdue = |room: &Room| {
+            room.catch_up.is_some()
+                && room.proof.progress.as_ref().is_some_and(|it| it.is_overdue && !it.is_complete)
+        };
+        let in_rounds = self.in_rounds().into_iter().filter_map(|id| self.by_id.get(&id));
+        let waiting = in_rounds.filter(|it| !it.is_stand_in && it.rooms.values().any(is_overdue));
+        (self.by_id.len(), waiting.count())
+    }
+
     pub(crate) fn has_position_before(&self, stamp: Stamp) -> bool {
         let is_behind = |it: &SessionState| {
             it.rooms.values().any(|room| it.position_in(room).max(room.range.since) < stamp)
