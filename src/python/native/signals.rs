@@ -174,6 +174,11 @@ fn install(signal: c_int, action: &sigaction) {
 
 /// The signal 0 has no effect.
 fn deliver(signal: c_int) {
+    // Linux discards a signal for which process 1 of a container has no handler. The exit code is the one that a shell would report.
+    if signal != 0 && std::process::id() == 1 && current(signal).sa_sigaction == libc::SIG_DFL {
+        // SAFETY: the call is async-signal-safe. Like the signal, it runs no exit handlers.
+        unsafe { libc::_exit(128 + signal) };
+    }
     // SAFETY: neither call accesses memory.
     unsafe { libc::kill(libc::getpid(), signal) };
 }
