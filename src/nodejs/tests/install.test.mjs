@@ -24,6 +24,9 @@ import { pathToFileURL } from "node:url";
 import { promisify } from "node:util";
 import { PACKAGE, REPOSITORY, pack, readJson, run } from "./project.mjs";
 
+// `just set-repository` changes the length of this line.
+// prettier-ignore
+const REPOSITORY_URL = "<URL of this repository>";
 /** The npm of Node.js 18.0.0, the oldest that `engines` allows. */
 const OLDEST = "8.6.0";
 const NEWEST = "12.2.3";
@@ -47,11 +50,21 @@ test("both READMEs give the same installation commands", () => {
 
 // `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
+  test("no page restricts a project that already allows URLs and git", async () => {
+    const pages = ["README.md", "docs/tutorial.md", "src/nodejs/README.md"];
+    const lines = pages.flatMap((page) => read(page).match(/^.*>> \.npmrc.*/gm));
+    // The defaults of npm 11.
+    const settings = "allow-remote=all\nallow-git=all\n";
+    const project = makeFolder({ "package.json": "{}", ".npmrc": settings });
+    await shell(lines.join("\n"), project, `${await getNpm(NEWEST)}:${process.env.PATH}`, "http://127.0.0.1");
+    assert.equal(readFileSync(join(project, ".npmrc"), "utf8"), settings);
+  });
+
   test(
     "the README's commands, a later `npm ci` and the Dockerfile each build the package",
     { concurrency: true },
     async (t) => {
-      const install = installBlock("README.md").replace("<URL of this repository>", makeRepository());
+      const install = installBlock("README.md").replace(REPOSITORY_URL, makeRepository());
       const registry = await startRegistry(t);
       await Promise.all(
         [OLDEST, NEWEST].map((version) =>
@@ -65,10 +78,7 @@ if (process.env.ROOMCAST_SLOW === "1") {
     "the README's commands, a later `npm ci` and the Dockerfile each install a release's file",
     { concurrency: true },
     async (t) => {
-      const install = installBlock("README.md", "/releases/").replace(
-        "<URL of this repository>",
-        await serveRelease(t),
-      );
+      const install = installBlock("README.md", "/releases/").replace(REPOSITORY_URL, await serveRelease(t));
       const registry = await startRegistry(t);
       await Promise.all(
         [OLDEST, NEWEST].map((version) =>

@@ -61,6 +61,13 @@ test("the repository's URL is filled in, and follows a move and a new version", 
   assert.deepEqual(read(clone, "Cargo.toml").match(/^repository.*/gm), [`repository = "${second}"`]);
 });
 
+test("the length of the repository's URL cannot change the formatting of a script", () => {
+  for (const file of grep(REPOSITORY, PLACEHOLDER).filter((file) => /\.([cm]?js|ts)$/.test(file))) {
+    const formatted = read(REPOSITORY, file).replace(/\/\/ prettier-ignore\n.*/g, "");
+    assert.ok(!formatted.includes(PLACEHOLDER), `${file} needs a constant with \`// prettier-ignore\``);
+  }
+});
+
 test("only the URL of a repository is accepted", () => {
   const clone = makeClone();
   for (const url of [

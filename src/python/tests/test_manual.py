@@ -8,6 +8,7 @@ import signal
 import pytest
 import roomcast
 from harness import REPOSITORY, cluster_name, free_port, js_clients, python, serve, stall, until
+from packaging.markers import Marker
 
 pytestmark = pytest.mark.slow
 
@@ -149,3 +150,15 @@ def test_a_timer_reaches_each_client_once_and_names_are_shared(tmp_path):
     other = 1 - pids.index(chosen)
     servers[pids.index(chosen)].kill()
     until(lambda: pids[other] in clients[other].received("report"))
+
+
+def test_the_requirements_of_the_manual_select_one_wheel_for_each_system():
+    wheels = re.findall(r"abi3-(\w+)\.whl ; (.*)", (REPOSITORY / "docs/install.md").read_text())
+    for system, prefix, machines in [
+        ("linux", "manylinux_2_17", ["x86_64", "aarch64"]),
+        ("darwin", "macosx_11_0", ["x86_64", "arm64"]),
+        ("win32", "win", ["AMD64"]),
+    ]:
+        for machine in machines:
+            environment = {"sys_platform": system, "platform_machine": machine}
+            assert [tag for tag, marker in wheels if Marker(marker).evaluate(environment)] == [f"{prefix}_{machine.lower()}"]

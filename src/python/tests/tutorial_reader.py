@@ -14,7 +14,7 @@ from harness import REPOSITORY, Process, free_port
 
 # On a busy machine, the defaults would cut a drain short, and let messages expire.
 PATIENT = {"ROOMCAST_DRAIN_TIMEOUT": "20s", "ROOMCAST_MISSED_TIME": "5m"}
-DOWNLOAD = r"(npm install|python3 -m venv|\S*pip install|git clone) .*"
+DOWNLOAD = r"(.*npm config|npm install|python3 -m venv|\S*pip install|git clone) .*"
 PORT = r"\b[379]00[123]\b"
 
 
