@@ -230,11 +230,11 @@ class WebServer(Process):
         return self
 
 
-def serve(kind, app, *args, workers=1, env=None, port=None, wait=True):
+def serve(kind, app, *args, workers=1, env=None, port=None, wait=True, wrapper=()):
     """Starts one of `WEB_SERVERS` with further arguments, and waits for its port. Some workers may still be starting then."""
     port = port or free_port()
     command = WEB_SERVERS[kind].format(app=app, port=port, workers=workers).split()
-    server = WebServer(sys.executable, "-m", *command, *args, port=port, env={"WORKERS": workers, **(env or {})})
+    server = WebServer(*wrapper, sys.executable, "-m", *command, *args, port=port, env={"WORKERS": workers, **(env or {})})
     return server.wait_until_listening() if wait else server
 
 

@@ -64,10 +64,10 @@ def slow(*names):
     return [pytest.param(name, marks=pytest.mark.slow) for name in names]
 
 
-def launch(name, *args, workers, env=None, wait=True, **options):
+def launch(name, *args, workers, env=None, wait=True, wrapper=(), **options):
     """Starts one of `SETUPS`, `UNPINNED`, `TRACED`, `EMBEDDED` or `UWSGI`. `options` are the manager's."""
     env = {"ASYNC_MODE": "gevent" if "gevent" in name else "threading", "MANAGER": json.dumps(options), **(env or {})}
-    return serve(*(SETUPS | UNPINNED | TRACED | EMBEDDED | UWSGI)[name], *args, workers=workers, env=env, wait=wait)
+    return serve(*(SETUPS | UNPINNED | TRACED | EMBEDDED | UWSGI)[name], *args, workers=workers, env=env, wait=wait, wrapper=wrapper)
 
 
 def start(name, *args, workers, **options):
