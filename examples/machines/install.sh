@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")"
 command -v curl >/dev/null || { echo "install curl on this machine first" >&2; exit 1; }
-# For a server in Node.js, instead of the next line: rm -rf /opt/chat && cp -r app /opt/chat
+# For a server in Node.js or Python, instead of the next line: rm -rf /opt/chat && cp -r app /opt/chat
 install chat /usr/local/bin/
 install -m 600 chat.env /etc/
 install -m 644 chat.service /etc/systemd/system/

@@ -115,3 +115,11 @@ def test_a_port_of_an_unrelated_process_is_an_error():
         address = f"127.0.0.1:{unrelated.getsockname()[1]}"
         server = serve("uvicorn", "status_asgi:app", workers=2, env={"ROOMCAST_STATUS": address}, wait=False)
         server.wait_for(f"cannot serve the status on ROOMCAST_STATUS={address}: Address already in use")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["granian", "hypercorn"])
+def test_a_manager_that_starts_with_the_application_is_ready_without_a_request(kind):
+    status = Status()
+    serve(kind, "status_asgi:starting_app", env={"ROOMCAST_STATUS": status.address})
+    until(lambda: status.is_open() and status.get("readyz")[0] == 200, "readiness")

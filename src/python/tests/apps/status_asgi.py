@@ -8,6 +8,7 @@ import socketio
 
 sio = socketio.AsyncServer(async_mode="asgi", client_manager=roomcast.AsyncManager())
 app = socketio.ASGIApp(sio)
+starting_app = socketio.ASGIApp(sio, on_startup=sio.manager.start)
 
 
 @sio.event
