@@ -16,9 +16,9 @@ has() {
     return 1
 }
 
-# The oldest version that has all fields that are set, and the newest. There are no schemas of custom resources.
+# The oldest version that enables all fields that are set, and the newest. There are no schemas of custom resources.
 validate() {
-    for version in 1.30 1.37; do
+    for version in 1.31 1.37; do
         "$venv/bin/kubernetes-validate" --strict -k "$version" "$1"
     done
 }
@@ -37,6 +37,9 @@ if has kubectl "the manifests"; then
 
     echo "each worker of a pod has a port that the seeds list and the network policy allows"
     "$venv/bin/python" cluster-tests/kubernetes/workers.py "$out/python.yaml"
+
+    echo "backends reach only ready pods, and Prometheus scrapes each pod once"
+    "$venv/bin/python" cluster-tests/kubernetes/backends.py "$out/all.yaml"
 
     echo "the plain YAML has what the component adds"
     validate examples/kubernetes/plain.yaml

@@ -29,7 +29,7 @@ def rendered(pod: Fields, container: Fields, patches: str = "") -> tuple[Fields,
     spec = {"template": {"spec": pod | {"containers": [{"name": "chat", "image": "chat"} | container]}}}
     (folder / "workload.yaml").write_text(yaml.dump({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec}))
     (folder / "kustomization.yaml").write_text(f"namePrefix: eu-\nresources: [workload.yaml]\ncomponents: [components/roomcast]\n{patches}")
-    defaults, _, workload = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
+    defaults, _, _, workload = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
     assert (defaults["metadata"]["name"], defaults["data"]) == ("eu-roomcast-defaults", {"ROOMCAST_MISSED_TIME": "3m"})
     assert all(isinstance(value, str) for value in workload["metadata"]["labels"].values()), workload
     made = workload["spec"]["template"]["spec"]

@@ -16,8 +16,8 @@ import yaml
 Manifest = dict[str, Any]
 
 
-def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
-    """The Service and the workload that the component makes of the bare form of a workload."""
+def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest, Manifest]:
+    """The Services and the workload that the component makes of the bare form of a workload."""
     bare = copy.deepcopy(workload)
     bare["metadata"]["labels"] = {"roomcast": "server"}
     bare["spec"].pop("strategy", None)
@@ -27,7 +27,7 @@ def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
     }
     (folder / "workload.yaml").write_text(json.dumps(bare))
     (folder / "kustomization.yaml").write_text("resources: [workload.yaml]\ncomponents: [components/roomcast]\n")
-    defaults, service, full = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
+    defaults, emit, headless, full = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
 
     # These only let Kustomize find the workload and rename the Service.
     del full["metadata"]["labels"]
@@ -38,14 +38,14 @@ def rendered(workload: Manifest, folder: Path) -> tuple[Manifest, Manifest]:
     # Plain YAML is edited in place, so it has the defaults as variables.
     assert container.pop("envFrom") == [{"configMapRef": {"name": defaults["metadata"]["name"], "optional": True}}]
     container["env"] += [{"name": name, "value": value} for name, value in defaults["data"].items()]
-    return service, full
+    return headless, emit, full
 
 
 text, scratch = Path(sys.argv[1]).read_text(), Path(sys.argv[2])
-service, deployment = yaml.safe_load_all(text)
-_, stateful = yaml.safe_load_all(re.sub(r"^( *)#(- name|  )", r"\1\2", text, flags=re.M))
+*services, deployment = yaml.safe_load_all(text)
+*_, stateful = yaml.safe_load_all(re.sub(r"^( *)#(- name|  )", r"\1\2", text, flags=re.M))
 stateful["kind"] = "StatefulSet"
 del stateful["spec"]["strategy"]
 for plain in (deployment, stateful):
     made = rendered(plain, scratch)
-    assert made == (service, plain), f"the component makes this of a {plain['kind']}:\n{yaml.dump_all(made)}"
+    assert made == (*services, plain), f"the component makes this of a {plain['kind']}:\n{yaml.dump_all(made)}"

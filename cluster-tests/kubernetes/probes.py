@@ -45,7 +45,7 @@ def workload(kind: str, name: str) -> dict[str, Any]:
 folder = Path(sys.argv[1])
 (folder / "workload.yaml").write_text(yaml.dump_all(workload(kind, name) for kind in ("Deployment", "StatefulSet") for name in CASES))
 (folder / "kustomization.yaml").write_text(KUSTOMIZATION)
-_, _, *servers = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
+_, _, _, *servers = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
 assert len(servers) == 2 * len(CASES)
 for server in servers:
     fields, expected = CASES[server["metadata"]["name"]]

@@ -1,6 +1,6 @@
-# What the component `roomcast` does, as plain YAML for a Helm chart or for manifests without Kustomize. Copy the Service, and merge the rest
+# What the component `roomcast` does, as plain YAML for a Helm chart or for manifests without Kustomize. Copy the Services, and merge the rest
 # into your Deployment. Each release needs its own secret or its own ROOMCAST_CLUSTER, because pods reuse each other's addresses. In one
-# namespace, each also needs its own name for the Service and its own value for the label `roomcast`.
+# namespace, each also needs its own names for the Services and its own value for the label `roomcast`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,6 +20,24 @@ spec:
       protocol: UDP
     - name: status
       port: 9001
+---
+# For backends that use `POST /emit` or a Redis emitter. Unlike `roomcast-peers`, it leads only to ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: roomcast-emit
+  labels:
+    # Not `peers`, or Prometheus would scrape each pod twice.
+    roomcast: emit
+spec:
+  selector:
+    roomcast: server
+  ports:
+    - name: status
+      port: 9001
+    # Refuses connections unless the servers have ROOMCAST_REDIS=0.0.0.0:6379.
+    - name: redis
+      port: 6379
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -145,8 +145,8 @@ async function giveShortNotice(site) {
 }
 
 /**
- * In turns, the node returns with its pods, or they are first replaced on the other nodes. In Node.js, an emitter on another node
- * flushes throughout.
+ * In turns, the node returns with its pods, or they are first replaced on the other nodes. In Node.js, an emitter and an HTTP
+ * backend on another node flush throughout.
  * @param {Site} site
  * @param {Options} options
  */
@@ -155,13 +155,17 @@ async function losePower(site, { round, audience, judgeSoFar }) {
   const node = (await busiest(site)).spec.nodeName;
   const [pods, others] = [await podsOn(site, node), await podsBeside(site, node)];
   const isReplaced = round % 2 === 1;
-  const emitter =
-    site.language === "nodejs" ? await EmitterPod.start(site, audience, others[0].spec.nodeName) : undefined;
+  const programs = site.language === "nodejs" ? ["backend", "emitter"] : [];
+  const emitters = await Promise.all(
+    programs.map((name) => EmitterPod.start(name, site, audience, others[0].spec.nodeName)),
+  );
+  const [backend] = emitters;
   await powerOff(node);
   if (isReplaced) await site.kubectl("cordon", node);
   if (isReplaced) await site.kubectl("delete", "pods", ...names(pods), "--force");
   await untilUnreachable(node);
-  await emitter?.settle();
+  await backend?.untilNoRetries();
+  await Promise.all(emitters.map((emitter) => emitter.settle()));
   await judgeSoFar("down");
   await untilAll(site, "fenced", 0, others);
   if (isReplaced) {
@@ -181,9 +185,11 @@ async function losePower(site, { round, audience, judgeSoFar }) {
   await powerOn(node);
   await spread(site);
   const note = `round ${round + 1}: ${node}, pods ${isReplaced ? "replaced" : "restarted"}`;
-  if (!emitter) return { note };
-  const { faults, figures } = await emitter.finish();
-  return { faults, note: `${figures}; ${note}` };
+  const results = await Promise.all(emitters.map((emitter) => emitter.finish()));
+  return {
+    faults: results.flatMap(({ faults }) => faults),
+    note: [...results.map(({ figures }) => figures), note].join("; "),
+  };
 }
 
 /**

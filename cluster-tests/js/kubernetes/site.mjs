@@ -31,6 +31,8 @@ const EXAMPLES = {
 const LATE_REQUEST = /engineio\.server: ('Session is disconnected'|Invalid session) /;
 /** The `preStop` pause in most scenes, in seconds. kube-proxy is the only load balancer here. */
 export const SHORT_PAUSE = 3;
+/** Servers on worker nodes accept `POST /emit` with this token. */
+export const EMIT_TOKEN = randomBytes(16).toString("hex");
 
 export async function run(program, args, options = {}) {
   return (
@@ -89,6 +91,10 @@ export class Site {
       changes.push({ op: "add", path: `${container}/resources/requests/cpu`, value: limits.cpu });
     if (pause !== undefined)
       changes.push({ op: "replace", path: `${container}/lifecycle/preStop/sleep/seconds`, value: pause });
+    if (NODES.length > 0) {
+      const value = { name: "ROOMCAST_EMIT_TOKEN", value: EMIT_TOKEN };
+      changes.push({ op: "add", path: `${container}/env/-`, value });
+    }
     let resources = [`../../../${EXAMPLES[this.language].manifests}`];
     if (kind === "StatefulSet") resources = [await this.#asStatefulSet(resources[0].slice(9))];
     const patches = changes.length > 0 ? [{ target: { kind }, patch: JSON.stringify(changes) }] : [];

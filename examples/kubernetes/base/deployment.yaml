@@ -41,6 +41,7 @@ spec:
             - name: http
               containerPort: 3000
           # The component makes this the startup probe, so a rollout waits until new pods listen. Remove it if yours accept no clients.
+          # Under Linkerd, a TCP probe always passes: use `httpGet`, or set ROOMCAST_APP_PROBE.
           readinessProbe:
             tcpSocket:
               port: http

@@ -3,6 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
   - defaults.yaml
+  - emit-service.yaml
   - server.yaml
   - service.yaml
 configurations:
