@@ -19,7 +19,8 @@ def test_a_drained_process_ends(name: str, ending: str) -> None:
     if not shutil.which("unshare") or Process(*CONTAINER, "true").wait() != 0:
         pytest.skip("this system cannot create a PID namespace")
     server = launch(name, workers=1, env={"ENDING": ending}, wrapper=CONTAINER)
-    [client] = js_clients(server.url)
+    # uWSGI with threads has no WebSockets.
+    [client] = js_clients(server.url, upgrade=name != "uwsgi")
     until(lambda: name == "uwsgi" or client.transport == "websocket", lambda: client)
     os.kill(int(Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text()), signal.SIGTERM)
     assert server.wait() in (0, 128 + signal.SIGTERM)
