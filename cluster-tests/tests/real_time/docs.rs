@@ -20,6 +20,7 @@ async fn a_split_is_tested_as_the_page_says() {
     std::os::unix::fs::symlink(ROOT, folder.join("roomcast")).unwrap();
     // Uses the workspace's lock file, so that no crate is downloaded.
     let make = block(page, "sh", "cargo new").replace("cd chat", "cd chat && cp ../roomcast/Cargo.lock .");
+    #[rustfmt::skip] // The repository's URL can have any length.
     let url = r#"--git "<URL of this repository>""#;
     assert_eq!(make.matches(url).count(), 2);
     let make = make.replace(&format!("--dev {url}"), "--dev --path ../roomcast/cluster-tests");

@@ -34,6 +34,8 @@ test("what fails at the start is thrown by createAdapter", { timeout }, async ()
     [{ requestsTimeout: -1 }, /invalid option requestsTimeout: expected a number that is not negative, not -1/],
     [{ requestsTimeout: NaN }, /invalid option requestsTimeout: .* not NaN/],
     [{ secret: 5555 }, /invalid option secret: expected a string, not a value of type number/],
+    [{ memoryBytes: SECRET }, /invalid option memoryBytes: .* not "\[hidden/],
+    [{ cluster: SECRET }, /\[hidden/],
     [null, /invalid options: expected an object/],
     ["127.0.0.1:7946", /invalid options: expected an object like .*, not "127.0.0.1:7946"/],
   ];

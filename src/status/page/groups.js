@@ -8,10 +8,10 @@ const LONGEST_BAND_NAME = 16;
  * @param {Server[]} servers Those of one domain are neighbours, unless a partition has reordered them.
  * @param {Point[]} places The position of each server.
  * @param {number} radius The radius of a server's symbol.
- * @returns {{ bands: SVGElement[], labels: SVGElement[] }} The parts below and above the links.
+ * @returns {Record<"bands" | "labels", SVGElement[]>} The parts below and above the links.
  */
 function drawGroups(servers, places, radius) {
-  /** @type {{ domain: string, points: Point[] }[]} */
+  /** @type {Array<{ domain: string, points: Point[] }>} */
   const runs = [];
   servers.forEach(({ domain }, at) => {
     if (!domain) return;
