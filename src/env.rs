@@ -300,6 +300,8 @@ mod tests {
             }
         }
         assert!(errors > 100, "only {errors} errors");
+        let public = from(&[("ROOMCAST_SECRET", SECRET), ("ROOMCAST_FAILURE_DOMAIN", SECRET)]).unwrap();
+        assert!(public.start().await.is_err());
     }
 
     #[test]

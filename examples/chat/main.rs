@@ -164,6 +164,9 @@ async fn one() -> Result<(), BoxError> {
         let text = variable(name).ok_or_else(|| format!("set {name}, for example to 127.0.0.1:3001"))?;
         // `docker --env-file` keeps quotes.
         let text = text.trim_matches(['"', '\'', ' ']);
+        if !text.contains(':') {
+            return Err(format!("invalid {name}: expected an address with a port, like 127.0.0.1:3001"));
+        }
         Ok::<_, String>(if text.starts_with(':') { format!("0.0.0.0{text}") } else { text.to_owned() })
     };
     let (http, admin) = (address("ROOMCAST_HTTP")?, address("ROOMCAST_ADMIN")?);

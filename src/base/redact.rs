@@ -26,26 +26,32 @@ fn pem_block(text: &str) -> Option<Range<usize>> {
     Some(start..text.len() - label.split_once("-----").map_or(label, |(_, rest)| rest).len())
 }
 
+/// `user:password@` with or without a scheme, or the parameter `password`.
 fn credentials(text: &str) -> Option<Range<usize>> {
-    text.match_indices("://").find_map(|(at, separator)| {
-        let start = at + separator.len();
-        Some(start..start + text[start..].split(char::is_whitespace).next()?.rfind('@')?)
-    })
+    let found = text.split_whitespace().find_map(|word| {
+        let user =
+            word.rsplit_once('@').and_then(|(user, _)| user.split_once("://").or(user.split_once(':')));
+        Some(user.or(word.split_once("password="))?.1)
+    });
+    Some(range_in(text, found?))
 }
 
 fn digits(text: &str) -> Option<Range<usize>> {
     let is_long = |run: &&str| run.len() >= MIN_CHARS;
-    // Paths and names have few capitals, and four in ten of random base64 digits are.
+    let is_path = |run: &&str| run.starts_with('/') && run.matches('/').count() > 3;
+    // Names have few capitals, and four in ten of random base64 digits are.
     let is_mixed = |run: &&str| {
         [char::is_uppercase, char::is_lowercase].iter().all(|case| run.matches(case).count() >= run.len() / 6)
     };
-    let mut base64 = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '+' && c != '/').filter(is_long);
-    let hexadecimal = text.split(|c: char| !c.is_ascii_hexdigit()).find(is_long);
-    let range = |run: &str| {
-        let start = run.as_ptr().addr() - text.as_ptr().addr();
-        start..start + run.len()
-    };
-    base64.find(is_mixed).into_iter().chain(hexadecimal).map(range).min_by_key(|range| range.start)
+    let base64 = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/-_".contains(c));
+    let base64 = base64.filter(is_long).filter(is_mixed).find(|run| !is_path(run));
+    let hexadecimal = text.split(|c: char| !c.is_ascii_hexdigit() && c != '-').find(is_long);
+    base64.into_iter().chain(hexadecimal).map(|run| range_in(text, run)).min_by_key(|range| range.start)
+}
+
+fn range_in(text: &str, part: &str) -> Range<usize> {
+    let start = part.as_ptr().addr() - text.as_ptr().addr();
+    start..start + part.len()
 }
 
 #[cfg(test)]
@@ -58,8 +64,15 @@ mod tests {
         assert_eq!(redact(format!("é {secret},{secret}.")), format!("é {HIDDEN},{HIDDEN}."));
         assert_eq!(redact("redis://:p@ss@cache:6379 a@b"), format!("redis://{HIDDEN}@cache:6379 a@b"));
         assert_eq!(redact("<-----BEGIN KEY-----\nab\n-----END KEY----->"), format!("<{HIDDEN}>"));
+        assert_eq!(
+            redact(":pw@a:1 redis://a?password=pw"),
+            format!(":{HIDDEN}@a:1 redis://a?password={HIDDEN}")
+        );
+        for token in ["3f2a9c41-7b1e-4c55-9d0a-1b2c3d4e5f60", "Htq0Zx3k9L-w7RfYb2NcVd8_PsJe1UoAg5TmXi4hKzW"] {
+            assert_eq!(redact(token), HIDDEN);
+        }
         for text in [
-            "/Users/ann/Library/Application/Certificates/chat2/tls.key",
+            "/Users/Me/Projects/MyChatApp/Config/TLS/server.key",
             "invalid ROOMCAST_MISSED_MEMORY_BYTES=\"much\"",
             "http://chat-7d4b9c8f65-x2x4k.chat-peers.production.svc.cluster.local:9001",
         ] {

@@ -20,7 +20,7 @@ const MAX_UPLOADS: usize = 64;
 const MAX_SURVEYS: usize = 64;
 const MAX_REPORTS: usize = 64;
 /// How long a request waits for its turn, so that a burst on a healthy server passes.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PATIENCE: Duration = Duration::from_millis(1_500);
 /// No request waits for this long after a refusal, because waiting requests occupy the connections that probes need.
 const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 

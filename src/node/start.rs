@@ -246,6 +246,15 @@ impl NodeBuilder {
     async fn network(&mut self, is_emitter: bool) -> Result<Network, StartError> {
         let (mut seeds, cluster) = self.seeds_and_cluster()?;
         let domain = self.failure_domain.as_deref().filter(|_| !is_emitter);
+        // The status port shows the name to anyone.
+        if domain
+            .zip(self.secret.as_ref())
+            .is_some_and(|(name, secret)| name.eq_ignore_ascii_case(&secret.to_text()))
+        {
+            return Err(StartError::Config(
+                "the failure domain is the cluster secret: expected the name of a machine or zone".to_owned(),
+            ));
+        }
         let domain = domain.map(Domain::new).transpose().map_err(StartError::Config)?;
         let started = wall_clock();
         let tls_identity = self.identity(&cluster, seeds.is_empty())?;

@@ -29,8 +29,8 @@ use crate::node::files::spare_file;
 use crate::node::request_limits::{Limit, RequestLimits};
 
 /// The limit for probes and connections without a request. At the limit, the oldest of the latter is evicted, or else the new one waits.
-/// Other requests have [`RequestLimits`].
-const MAX_CONNECTIONS: usize = 64;
+/// Other requests have [`RequestLimits`]. A busy backend opens all connections of a burst before it writes to the first.
+const MAX_CONNECTIONS: usize = 512;
 /// The limit for connections whose refused body is being discarded. Further ones are closed at once.
 const MAX_LINGERING: usize = 64;
 /// The deadline for a connection, from its start to the end of the response.

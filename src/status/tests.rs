@@ -135,7 +135,7 @@ async fn each_kind_of_request_has_its_own_limit_and_an_oversized_body_gets_its_s
     let is_busy = |response: &str| response.contains(" 503 ") && response.contains("retry-after: 1");
     assert!(post(&" ".repeat(30 << 20)).await.contains(" 413 "));
 
-    // More emits than the probes have connections wait for their bodies.
+    // These emits wait for their bodies.
     let mut waiting = Vec::new();
     for _ in 0..100 {
         waiting.push(begin(1).await);
@@ -189,8 +189,9 @@ async fn connections_without_a_request_make_room_for_others() {
     let server = tokio::spawn(accept(listener, Arc::default(), move || Some(router.clone()), || false));
     let slow = tokio::spawn(get(addr, "/slow"));
     requested.notified().await;
+    crate::raise_file_limit();
     let mut silent = Vec::new();
-    for _ in 0..100 {
+    for _ in 0..550 {
         silent.push(TcpStream::connect(addr).await.unwrap());
     }
     assert_eq!(get(addr, "/").await.1, "ok");

@@ -41,7 +41,7 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
         ),
         (
             findings.lacks_domains && findings.problem("fenced").is_none(),
-            "Run servers in three named failure domains, or the next failure of a domain makes clients reload.",
+            "Restore or add a domain: until three named failure domains are reachable, the failure of one makes clients reload.",
         ),
     ];
     actions.extend(advice.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()));

@@ -13,6 +13,7 @@ import engineio.json
 import engineio.packet
 from socketio import packet
 
+from .._native import redact
 from .batch import PING, Message
 
 # The encoded arguments, and the lengths of the attachments at their end.
@@ -187,7 +188,8 @@ def codec_for(serializer: Any, json_module: Any = None) -> Codec:
         return Codec(type("Packet", (packet.Packet,), {"json": json_module} if json_module else {}))
     if not isinstance(serializer, type):
         raise ValueError(
-            f'invalid serializer {serializer!r}: expected "default", "msgpack" or a packet class'
+            f"invalid serializer {redact(repr(serializer))}: "
+            'expected "default", "msgpack" or a packet class'
         )
     owner = next(base for base in serializer.__mro__ if "encode" in vars(base))
     codecs = {"socketio.packet": Codec, "socketio.msgpack_packet": MessagePackCodec}
