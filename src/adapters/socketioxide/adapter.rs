@@ -14,8 +14,8 @@ use ::socketioxide::socket::Socket;
 use parking_lot::Mutex;
 use socketioxide_core::adapter::errors::{AdapterError, BroadcastError};
 use socketioxide_core::adapter::{
-    BroadcastFlags, BroadcastOptions, CoreAdapter, CoreLocalAdapter, DefinedAdapter, RemoteSocketData, Room,
-    RoomParam, SocketEmitter,
+    BroadcastOptions, CoreAdapter, CoreLocalAdapter, DefinedAdapter, RemoteSocketData, Room, RoomParam,
+    SocketEmitter,
 };
 use socketioxide_core::packet::Packet;
 use socketioxide_core::parser::Parse;
@@ -44,13 +44,6 @@ const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
 const RECONCILE_PAUSE_PER_SOCKET: Duration = Duration::from_micros(20);
 /// The number of sockets to check before yielding to other tasks.
 const SOCKETS_PER_TURN: usize = 64;
-
-/// Selects all sockets of the namespace.
-pub(super) fn everyone() -> BroadcastOptions {
-    let mut everyone = BroadcastOptions::default();
-    everyone.add_flag(BroadcastFlags::Broadcast);
-    everyone
-}
 
 thread_local! {
     /// Set while [`adapter_behind`] runs, so that `get_local` stores its adapter here.

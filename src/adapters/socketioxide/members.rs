@@ -10,7 +10,7 @@ use socketioxide_core::{Sid, Uid};
 use tokio::task::AbortHandle;
 
 use super::connection::Connection;
-use super::replay::Sessions;
+use super::sessions::Sessions;
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::AdapterHandle;
 use crate::engine::presence::PushedRoom;

@@ -46,6 +46,7 @@ mod replay;
 mod selection;
 mod send;
 mod serve;
+mod sessions;
 mod shared;
 mod socket;
 #[cfg(test)]

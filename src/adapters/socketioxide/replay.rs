@@ -11,55 +11,19 @@ use socketioxide_core::parser::Parse;
 use socketioxide_core::{Sid, Value};
 
 use super::RoomcastAdapter;
-use super::shared::Selected;
+use super::shared::{EXCEPT_COST, Selected};
 use super::workarounds::overflow::{Recipient, payload_bytes};
 use super::workarounds::unguarded::{Decision, Unguarded};
-use crate::base::hash::{HashMap, HashSet};
+use crate::base::hash::HashSet;
 use crate::base::tasks;
-use crate::engine::replay::offset::{Encoded, Offset};
-use crate::engine::replay::{
-    Admission, Gate, ReplayTarget, ResumeRequest, RoomName, Session, SessionId, Version,
-};
+use crate::engine::replay::offset::Encoded;
+use crate::engine::replay::{Admission, Gate, ReplayTarget, ResumeRequest, RoomName, Session};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::encode_value;
 use crate::rooms::late_join::JOIN_GRACE_US;
 
-/// The maximum number of offsets per socket in [`Sessions::early`].
+/// The maximum number of offsets per socket in [`Sessions::early`](super::sessions::Sessions::early).
 const MAX_EARLY: usize = 64;
-/// Excepting a socket from a broadcast costs about as much as this many individual deliveries.
-pub(super) const EXCEPT_COST: usize = 3;
-
-/// The replay sessions of a namespace.
-#[derive(Default)]
-pub(super) struct Sessions {
-    /// A socket owns its session.
-    by_socket: HashMap<Sid, (SessionId, Version, Weak<Session>)>,
-    /// The number of [`Version::Legacy`] sessions, including any that have ended since the last cleanup.
-    legacy: usize,
-    /// Whether a middleware shows this adapter each handshake before the socket can get a broadcast.
-    pub(super) has_middleware: bool,
-    /// Without such a middleware: the offsets of the broadcasts that a socket received before its connect handler ran. Its replay skips
-    /// them.
-    early: HashMap<Sid, Vec<Offset>>,
-}
-
-impl Sessions {
-    pub(super) fn has(&self, sid: Sid) -> bool {
-        self.by_socket.contains_key(&sid)
-    }
-
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_socket.is_empty() && self.early.is_empty()
-    }
-
-    /// Removes the entries of disconnected sockets.
-    pub(super) fn clean_up(&mut self, is_local: impl Fn(Sid) -> bool) {
-        self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
-        self.legacy = self.by_socket.values().filter(|(_, version, _)| version.needs_escape()).count();
-        self.early.retain(|sid, _| is_local(*sid));
-    }
-}
 
 #[derive(Deserialize)]
 struct Auth<T> {

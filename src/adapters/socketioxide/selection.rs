@@ -9,6 +9,13 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketE
 use super::RoomcastAdapter;
 use super::members::RoomMembers;
 
+/// Selects all sockets of the namespace.
+pub(super) fn everyone() -> BroadcastOptions {
+    let mut everyone = BroadcastOptions::default();
+    everyone.add_flag(BroadcastFlags::Broadcast);
+    everyone
+}
+
 /// The prefix of a temporary room.
 const TEMPORARY: &str = "\0aside ";
 

@@ -13,8 +13,7 @@ use socketioxide_core::packet::Packet;
 
 use super::RoomcastAdapter;
 use super::acks::{StallTolerantAcks, respond_with_acks};
-use super::adapter::everyone;
-use super::selection::is_listed;
+use super::selection::{everyone, is_listed};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
 use crate::engine::room_names::RoomNames;

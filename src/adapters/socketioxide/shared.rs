@@ -9,12 +9,13 @@ use socketioxide_core::adapter::{BroadcastOptions, SocketEmitter};
 use socketioxide_core::packet::Packet;
 
 use super::RoomcastAdapter;
-use super::replay::EXCEPT_COST;
 use super::workarounds::overflow::payload_bytes;
 use crate::engine::replay::{Gate, SessionId};
 
 /// For fewer clients, the checks cost more than the encoding.
 const MIN_CLIENTS: usize = 4;
+/// Excepting a socket from a broadcast costs about as much as this many individual deliveries.
+pub(super) const EXCEPT_COST: usize = 3;
 
 /// A selected socket, and its replay session.
 pub(super) type Selected = (Sid, Option<SessionId>);

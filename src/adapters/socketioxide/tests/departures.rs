@@ -8,8 +8,8 @@ use ::socketioxide::handler::ConnectHandler;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::super::adapter::everyone;
 use super::super::connection::Connection;
+use super::super::selection::everyone;
 use super::super::workarounds::departures::HANDLER_TIME;
 use super::super::{Adapter, SocketRef};
 use super::server::{Client, Server};

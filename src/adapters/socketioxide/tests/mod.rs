@@ -14,7 +14,7 @@ use socketioxide_core::packet::{Packet, PacketData};
 use socketioxide_core::{Sid, Uid, Value};
 
 use self::fake::{Behavior, FakeAdapter, FakeParser, FakeSockets, adapter, text};
-use super::adapter::everyone;
+use super::selection::everyone;
 use super::{RoomcastAdapter, RoomcastAdapterCtr};
 use crate::base::event::{DropReason, RoomEvent, RoomEvents};
 use crate::base::ids::{IdError, NamespaceId};

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use crate::adapters::socketioxide::RoomcastAdapter;
-use crate::adapters::socketioxide::adapter::everyone;
+use crate::adapters::socketioxide::selection::everyone;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::engine::{Adapter, AdapterHandle};
