@@ -226,7 +226,11 @@ fn a_report_has_a_linear_size_and_serves_all_callers() {
         assert_eq!((states(&reports[0]), reports[0].healthy), (vec!["ready"; servers], true));
         let bytes = serde_json::to_vec(&*reports[0]).unwrap().len();
         println!("{bytes} bytes for {servers} servers");
-        assert!(bytes < 500 * servers, "{bytes} bytes");
+        // The assessment does not grow with the cluster.
+        let assessment =
+            serde_json::to_vec(&reports[0].assessment).unwrap().len() + r#","assessment":"#.len();
+        assert!(assessment < 300, "{assessment} bytes");
+        assert!(bytes - assessment < 500 * servers, "{bytes} bytes, {assessment} of them in the assessment");
 
         // Only server 1 can relay.
         let far: Vec<usize> = (2..servers).collect();
