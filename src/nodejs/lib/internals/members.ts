@@ -30,7 +30,6 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     encoder: ["adapter"],
     opts: ["adapter"],
     parentNsps: ["alongside"],
-    _eventBuffer: [],
   },
   Namespace: {
     _ids: ["adapter"],

@@ -22,8 +22,6 @@ export interface Private {
       pingTimeout?: number;
     };
     parentNsps: Map<unknown, unknown>;
-    /** The counters of `@socket.io/admin-ui`. */
-    _eventBuffer?: { push(type: string, subType: undefined, count: number): void };
   };
   Namespace: {
     _ids: number;

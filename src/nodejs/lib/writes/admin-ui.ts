@@ -5,6 +5,11 @@ import type { Server } from "../internals/types";
 import { nextTick } from "../timers";
 import type { Message } from "./batch";
 
+/** A server to which the Admin UI may have added its counters. */
+type Instrumented = Server & {
+  _eventBuffer?: { push(type: string, subType: undefined, count: number): void };
+};
+
 /** The whole listener without white space, also when minified. A version that does anything more is an unknown observer. */
 const LISTENER = new RegExp(
   String.raw`^\(\{data(:[\w$]+)?\}\)=>\{(if\([\w$]+\)\{|[\w$]+&&\()` +
@@ -15,7 +20,7 @@ const LISTENER = new RegExp(
 const verdicts = new WeakMap<object, boolean>();
 const counters = new WeakMap<Server, AdminCounters>();
 
-export function isAdminListener(server: Server | undefined, listener: object): boolean {
+export function isAdminListener(server: Instrumented | undefined, listener: object): boolean {
   if (!verdicts.has(listener)) {
     verdicts.set(listener, LISTENER.test(Function.prototype.toString.call(listener).replace(/\s/g, "")));
   }
@@ -26,7 +31,7 @@ export class AdminCounters {
   private packets = 0;
   private bytes = 0;
 
-  private constructor(private readonly server: Server) {}
+  private constructor(private readonly server: Instrumented) {}
 
   static of(server: Server): AdminCounters {
     if (!counters.has(server)) {
