@@ -268,3 +268,8 @@ interface Handle {
   /** With TLS, the handle of the TCP connection. */
   _parent?: Handle;
 }
+
+/** A server to which the Admin UI may have added its counters. They are no member of Socket.IO, and are checked where they are used. */
+export type Instrumented = Server & {
+  _eventBuffer?: { push(type: string, subType: undefined, count: number): void };
+};

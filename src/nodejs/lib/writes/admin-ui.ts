@@ -1,14 +1,9 @@
 // Keeps the figures of `@socket.io/admin-ui` right. Its `packetCreate` listener only counts packets and bytes, so shared frames bypass the
 // listener, and their sums go to the same counters.
 
-import type { Server } from "../internals/types";
+import type { Instrumented, Server } from "../internals/types";
 import { nextTick } from "../timers";
 import type { Message } from "./batch";
-
-/** A server to which the Admin UI may have added its counters. */
-type Instrumented = Server & {
-  _eventBuffer?: { push(type: string, subType: undefined, count: number): void };
-};
 
 /** The whole listener without white space, also when minified. A version that does anything more is an unknown observer. */
 const LISTENER = new RegExp(
