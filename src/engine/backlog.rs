@@ -77,7 +77,7 @@ struct Queue {
     bytes: usize,
     /// Since when the transport waits for messages. `None` while it is behind.
     ready_since: Option<Instant>,
-    /// Measures the delay of the backlog: when a volatile message found it, and how many of those bytes are still unwritten.
+    /// The time at which a volatile message found a backlog, and the bytes of that backlog that are still unwritten.
     lag: Option<(Instant, usize)>,
     /// Whether the transport credits what it writes. Otherwise nothing is charged.
     is_observed: bool,

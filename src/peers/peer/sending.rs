@@ -60,7 +60,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Takes the next frames to send. There is no gap between them.
+    /// Takes the next run of consecutive frames to send.
     pub(crate) fn take(
         &self,
         limits: WriteLimits,
