@@ -384,6 +384,17 @@ test("a batch waits for the compression of earlier messages, also before a close
   assert.ok(streamOf(socket).bytesWritten - bytesWritten < 1000, "the large ones are compressed");
 });
 
+test("with compression, a write that the kernel does not take at once adds no frame", async () => {
+  const { room, socket, got } = await startRoom(await startServer([], { perMessageDeflate: true }));
+  await until("the connection is idle", () => socket.conn.transport.writable);
+  streamOf(socket).cork();
+  room.compress(false).emit("said", 0);
+  assert.equal(streamOf(socket).writableLength, 2 + '42["said",0]'.length);
+  streamOf(socket).uncork();
+  room.emit("said", 1);
+  await receives(got, range(2));
+});
+
 test("broadcasts from another server are batched, and the metric counts both paths", async (t) => {
   const [here, there] = await startCluster(2);
   servers.push(there);

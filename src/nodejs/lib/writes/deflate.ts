@@ -42,7 +42,8 @@ function admit({ data, options }: Packet): boolean {
 
 /** Frames wait in the queue as the payload of a binary message. When their turn comes, the header of that message is left out. */
 function sendInOrder(this: Sender, list: Buffer[], onWritten?: unknown): void {
-  if (framed.has(list[0])) {
+  // The empty barrier of a direct write needs no queue, and `ws` would turn it into an empty message.
+  if (framed.has(list[0]) && list[0].length > 0) {
     return this.send(list[0], UNCOMPRESSED, onWritten);
   }
   (Object.getPrototypeOf(this) as Sender).sendFrame.call(
