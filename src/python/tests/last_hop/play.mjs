@@ -21,6 +21,7 @@ const DEADLINE_MS = 60_000;
 /** How long a client that lacks a message may wait to be told. */
 const GRACE_MS = 5000;
 const BURST_SLICES = 20;
+const MISSED_PER_TURN = 20;
 
 const { addresses, forwarders, scenes } = JSON.parse(process.argv[2]);
 const author = new Emitter({ keepMissed: true });
@@ -103,11 +104,11 @@ function bodyOf(number, { meanBytes, binaryEvery }) {
   return binaryEvery > 0 && number % binaryEvery === 0 ? body : body.toString();
 }
 
-async function publish(room, plan, first, end, durationMs = 0) {
-  const slice = durationMs > 0 ? Math.ceil((end - first) / BURST_SLICES) : Infinity;
+async function publish(room, plan, first, end, durationMs = 0, slices = BURST_SLICES) {
+  const slice = durationMs > 0 ? Math.ceil((end - first) / slices) : Infinity;
   for (let number = first; number < end; number += 1) {
     author.to(room).emit("numbered", number, bodyOf(number, plan));
-    if ((number - first + 1) % slice === 0) await sleep(durationMs / BURST_SLICES);
+    if ((number - first + 1) % slice === 0) await sleep(durationMs / slices);
   }
   await author.flush();
 }
@@ -119,8 +120,9 @@ async function act(room, plan, network, reader) {
     reader.socket.connect();
     await reader.until("the first visit", () => reader.isSettled && reader.transport === transport);
     reader.socket.disconnect();
-    // In slices, because the clients of the other scenes have to answer pings meanwhile.
-    await publish(room, plan, 0, missed, BURST_SLICES);
+    // The clients of the other scenes share this event loop, and one upgrade takes many of its turns.
+    const slices = Math.ceil(missed / MISSED_PER_TURN);
+    await publish(room, plan, 0, missed, slices, slices);
   }
   let isOver = false;
   const beforeUpgrade = async () => {
