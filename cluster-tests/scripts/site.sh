@@ -41,7 +41,7 @@ find "$pages" -name index.html -delete
 [ -z "${REPOSITORY_URL:-}" ] || echo "  - Repository: $REPOSITORY_URL" >>target/zensical.yml
 
 # The links to the generated pages are comments in the repository.
-sed -i '/^<!-- site$/d; /^-->$/d' "$pages/docs/api.md"
+sed -i '/^<!-- site$/d; /^-->$/d' "$pages/docs/reference.md"
 "$modules/.bin/typedoc" --options docs/site/typedoc.mjs --out "$pages/docs/api/nodejs" --logLevel Warn
 for module in roomcast roomcast.client roomcast.testing roomcast.testing.plugin; do
     echo "::: $module" >"$pages/docs/api/python/$module.md"

@@ -76,7 +76,6 @@ nav:
       - Failure domains: docs/failure-domains.md
       - Presence: docs/presence.md
       - Clients: docs/clients.md
-      - Java and Android: docs/java.md
       - Share state: docs/share-state.md
       - Emit from elsewhere: docs/emit-from-elsewhere.md
       - Test a split: docs/test-a-split.md
@@ -94,9 +93,7 @@ nav:
       - Contract: docs/contract.md
       - Rare exceptions: docs/rare-exceptions.md
       - Languages and parsers: docs/languages.md
-      - Migration guarantees: docs/migration-guarantees.md
       - Reference: docs/reference.md
-      - API references: docs/api.md
       - Node.js API:
           - roomcast: docs/api/nodejs/index.md
           - roomcast/client: docs/api/nodejs/client.md

@@ -1,4 +1,4 @@
-// Part of roomcast, under the MIT licence. Copy this file into your project; docs/java.md explains its use.
+// Part of roomcast, under the MIT licence. Copy this file into your project; docs/clients.md explains its use.
 package roomcast;
 
 import io.socket.client.IO;
