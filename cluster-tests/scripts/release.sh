@@ -29,8 +29,8 @@ url=file://$PWD
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
 server=$(block docs/test-a-split.md 'pub async fn run')
 test=$(block docs/test-a-split.md '#[tokio::test]')
-install=$(block README.md allow-git | sed "s#<URL of this repository>#$url#")
-pip_install=$(block README.md subdirectory= | sed "s#<URL of this repository>#$url#")
+install=$(block README.md allow-git | sed "s#[$]repo#$url#")
+pip_install=$(block README.md subdirectory= | sed "s#[$]repo#$url#")
 cp src/python/tests/apps/installed.py "$folder"
 python3 -m venv "$folder/venv"
 # shellcheck disable=SC1091 # The line above creates the file.

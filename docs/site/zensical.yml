@@ -76,6 +76,7 @@ nav:
       - Failure domains: docs/failure-domains.md
       - Presence: docs/presence.md
       - Clients: docs/clients.md
+      - Recipes: docs/recipes.md
       - Share state: docs/share-state.md
       - Emit from elsewhere: docs/emit-from-elsewhere.md
       - Test a split: docs/test-a-split.md
@@ -83,6 +84,7 @@ nav:
       - Networks: docs/networks.md
       - Load balancers: docs/load-balancers.md
       - Shutdown: docs/shutdown.md
+      - Python web servers: docs/python-servers.md
       - Your own machines: docs/machines.md
       - Kubernetes: docs/kubernetes.md
   - Operate:

@@ -64,7 +64,7 @@ if (process.env.ROOMCAST_SLOW === "1") {
     "the README's commands, a later `npm ci` and the Dockerfile each build the package",
     { concurrency: true },
     async (t) => {
-      const install = installBlock("README.md").replace(REPOSITORY_URL, makeRepository());
+      const install = `repo=${makeRepository()}\n${installBlock("README.md")}`;
       const registry = await startRegistry(t);
       await Promise.all(
         [OLDEST, NEWEST].map((version) =>
