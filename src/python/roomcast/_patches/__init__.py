@@ -75,5 +75,5 @@ def _warn_of_missing(path: str, purpose: str) -> None:
     warn_once(
         f"{path} is missing in the installed version, and roomcast patches it to {purpose}. "
         "Update roomcast and the web server, or call manager.start() and manager.stop() yourself: "
-        "see docs/shutdown.md"
+        "see docs/python-servers.md"
     )
