@@ -111,31 +111,6 @@ async fn a_browser_finds_its_path_beside_an_admin_port_and_leaves_a_killed_serve
 }
 
 #[tokio::test]
-async fn a_message_to_two_rooms_waits_for_the_replay_of_one() {
-    let connect = async |socket: SocketRef, io: SocketIo| {
-        let new = format!("new {}", socket.id);
-        let announce = async { io.to(["old".to_owned(), new.clone()]).emit("said", "joined").await.unwrap() };
-        futures_util::future::join3(socket.rejoin("old"), socket.rejoin(new.clone()), announce).await;
-        io.to("old").emit("said", "replayed").await.unwrap();
-    };
-    let run = move |node: Node, listener| async move {
-        let (layer, io) = RoomcastAdapterCtr::new(&node).keep_missed().into_builder().build_layer();
-        io.ns("/", connect).await?;
-        Ok::<_, Box<dyn Error>>(serve(&node, listener, Router::new().layer(layer)).await?)
-    };
-    let mut cluster = Cluster::serve(2, run).await;
-    let bob = cluster.browser(0).await;
-    assert_eq!([bob.next("said").await, bob.next("said").await], ["joined", "replayed"]);
-    bob.go_offline().await;
-    let ann = cluster.client(0).await;
-    assert_eq!([ann.next("said").await, ann.next("said").await], ["joined", "replayed"]);
-    bob.reconnect(0).await;
-    for expected in ["joined", "replayed", "joined", "replayed"] {
-        assert_eq!(bob.next("said").await, expected);
-    }
-}
-
-#[tokio::test]
 async fn a_shutdown_lets_a_download_finish() {
     const BYTES: usize = 20 << 20;
     let mut config = roomcast::Config::default();

@@ -1,9 +1,7 @@
-// Broadcasts to the whole namespace or to several rooms keep their place among a sender's messages when a page reconnects.
+// Broadcasts to the whole namespace keep their place among a sender's messages when a page reconnects.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
-import { rejoin } from "../dist/index.js";
 import { until } from "./cluster.mjs";
 import { Page, startReplayCluster } from "./page.mjs";
 
@@ -50,30 +48,3 @@ test(
     assert.deepEqual(await page.receives(1), ["direct"]);
   },
 );
-
-for (const source of ["its own", "another"]) {
-  test(
-    `a message of ${source} server to two rejoined rooms waits for the replay of one`,
-    { timeout: 120_000 },
-    async (t) => {
-      const [server, other] = await startReplayCluster(t, 2);
-      const { io } = source === "another" ? other : server;
-      server.io.on("connection", (socket) => rejoin(socket, "old"));
-      const page = await Page.open(t, server, ["old"]);
-      await page.drop(server);
-      const sent = [];
-      const emit = (rooms) => io.to(rooms).emit("said", sent.push(sent.length) - 1, "x".repeat(2000));
-      // More than the window of a replay, so that it lasts for several turns.
-      while (sent.length < 300) emit(["old", "new"]);
-      server.io.on("connection", async (socket) => {
-        void rejoin(socket, "new");
-        while (sent.length < 450) {
-          [["old", "new"], ["new"], ["old"]].forEach(emit);
-          await nextTurn();
-        }
-      });
-      assert.deepEqual(await page.connect(server, ["old", "new"]), [true, true]);
-      assert.deepEqual(await page.receives(450), sent);
-    },
-  );
-}

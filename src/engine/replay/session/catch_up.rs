@@ -52,22 +52,11 @@ impl SessionState {
             return Next::Idle;
         }
         self.expire_claims(cx.now_ms, cx);
-        let mut ready = self.judge(cx);
-        // The rooms of overlapping calls of `rejoin` catch up together, so that a message to several of them is in order in each.
-        let awaits_backfill = |room: &Room| room.proof.is_closed() && room.proof.progress.is_none();
-        if self.rooms.values().any(awaits_backfill) && ready.iter().any(|key| is_replaying(&self.rooms[key]))
-        {
-            ready.retain(|key| !self.rooms[key].proof.is_closed());
-        }
+        let ready = self.judge(cx);
         self.judge_connected(cx);
         let next = if self.connected_ms.is_some() { self.advance(&ready, cx) } else { Next::Idle };
         self.wake_waiters(cx);
         next
-    }
-
-    /// Whether a connected client is still getting the messages that it has missed in some room.
-    pub(super) fn is_replaying(&self) -> bool {
-        self.connected_ms.is_some() && self.rooms.values().any(is_replaying)
     }
 
     /// Replays the broadcasts to the whole namespace from this server's log as the client connects, and opens their gate. Otherwise every
@@ -478,12 +467,6 @@ pub(crate) fn form(message: &Message, version: Version) -> Option<Value> {
         encoded.wrapped(message.offset)
     };
     encoded.value_of(&payload?)
-}
-
-fn is_replaying(room: &Room) -> bool {
-    room.name.is_some()
-        && room.proof.is_closed()
-        && room.catch_up.as_ref().is_some_and(|it| it.issuer.is_some())
 }
 
 fn awaits_local(room: &Room) -> bool {

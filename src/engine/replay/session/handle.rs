@@ -127,9 +127,8 @@ impl Session {
             });
             let (mut gated, mut reason) = (Vec::new(), None);
             let has_replay = rooms.iter().any(|room| session.claims.contains_key(&session.key(room)));
-            let follows_replay = has_replay || session.is_replaying();
             for room in rooms {
-                match session.rejoin(room, earliest, follows_replay, cx) {
+                match session.rejoin(room, earliest, has_replay, cx) {
                     Ok(is_gated) => gated.extend(is_gated.then(|| room.clone())),
                     Err(why) => {
                         cx.count(Some(why));
@@ -139,7 +138,7 @@ impl Session {
             }
             is_loop = gated.iter().any(Option::is_some) && session.note_rejoin(cx.now_ms);
             let mut rooms: HashSet<_> = rooms.iter().map(|room| session.key(room)).collect();
-            if is_loop && !follows_replay {
+            if is_loop && !has_replay {
                 // These are first joins in a middleware, which have missed nothing.
                 for room in &gated {
                     rooms.remove(&session.key(room));

@@ -395,7 +395,7 @@ impl SessionState {
     }
 
     /// The client joins a room and requests a replay from the stamp `earliest` on. Returns whether the room is gated now, or the reason why
-    /// there is no replay. `has_replay` is whether this call or an unfinished earlier one replays any room.
+    /// there is no replay. `has_replay` is whether the same call replays any room.
     fn rejoin(
         &mut self,
         name: &RoomName,
@@ -437,8 +437,8 @@ impl SessionState {
             && !is_member
             && reason.is_none()
         {
-            // A client in a middleware gets no broadcasts, so it catches up when it is connected. The room also waits for the replays of
-            // other rooms, which a message to both rooms would otherwise overtake.
+            // A client in a middleware gets no broadcasts, so it catches up when it is connected. The room also waits for the replays of the
+            // same call, which a message to both rooms would otherwise overtake.
             room.catch_up = Some(Box::new(CatchUp { report: Report::Verdict, ..CatchUp::default() }));
             room.proof.close();
             room.is_resumed = true;
