@@ -67,8 +67,9 @@ def test_tenants_of_a_dispatcher_never_mix(build):
         server.wait_for("give it a `cluster` name", 2)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def lazy():
+    """Not shared: the applications of all layouts would be 42 servers, whose idle work starves a debug build on a busy machine."""
     server = serve("gunicorn", "layouts.lazy:app", *GUNICORN, "--threads=20", workers=2)
     server.pids = sorted(find_workers(server, 2))
     return server
@@ -78,9 +79,8 @@ def visit(server, pid, layout, tenant):
     return PinnedClient(server, pid, pid, "polling", {"X-Layout": layout, "X-Tenant": tenant})
 
 
-@pytest.mark.parametrize("layout", ["global", "thread", "started", "flask", "slot", "class", "closure", "bounded", "unbounded"])
+@pytest.mark.parametrize("layout", ["global", "flask", *slow("thread", "started", "slot", "class", "closure", "bounded", "unbounded")])
 def test_the_only_application_of_a_lazy_factory_joins_its_siblings_and_says_so(lazy, layout):
-    lazy.lines.clear()
     clients = [visit(lazy, pid, layout, "shop") for pid in lazy.pids]
     assert clients[1].call("members") == 2
     clients[1].send('42["say","across"]')
@@ -89,7 +89,7 @@ def test_the_only_application_of_a_lazy_factory_joins_its_siblings_and_says_so(l
     assert "WARNING" not in lazy.output
 
 
-@pytest.mark.parametrize("layout", ["dict", "class_dict", "hidden", "by_name", "late", "variables"])
+@pytest.mark.parametrize("layout", ["dict", "variables", *slow("class_dict", "hidden", "by_name", "late")])
 def test_tenants_stay_apart_although_a_variable_holds_each(lazy, layout):
     one, other = lazy.pids
     clients = [visit(lazy, pid, layout, tenant) for pid, tenant in [(one, "shop"), (other, "blog"), (one, "blog"), (other, "shop")]]
