@@ -5,9 +5,10 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
 # The files that need `ROOMCAST_SLOW=1`, unless they are named: long variants of what other files test, and those that pack or install.
-SLOW_FILES=" alongside-start alongside-timeouts build-tools costs crash emitters-differential forwarding-load-balancer \
-forwarding-pipes-all forwarding-stalled-client frameworks frameworks-next frameworks-nuxt install kicks-stalled manual pack pages replaced \
-internals-uses release-scripts replay-guarantees rolling testing-domains two-clusters-workers "
+SLOW_FILES=" alongside-start alongside-timeouts batches-differential build-tools client-backlog costs crash emitters-differential \
+forwarding-frameworks forwarding-load-balancer forwarding-pipes-all forwarding-stalled-client frameworks frameworks-next \
+frameworks-nuxt hang-up install internals-uses kicks-stalled manual pack pages release-scripts replaced replay-guarantees \
+replay-storm rolling socket-ids testing-domains two-clusters-workers "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
 options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")

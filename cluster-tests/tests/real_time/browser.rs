@@ -44,6 +44,7 @@ async fn the_demo_replays_a_message_that_was_sent_while_its_server_was_stopped()
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_demo_warns_after_an_absence_longer_than_the_replay_log() {
     follow_the_readme(Some("2s")).await;
 }
