@@ -5,7 +5,7 @@
 # Only `TEST_NIGHTLY=1` plays all seeds of the release, and its mixed clusters with still older ones.
 set -euo pipefail
 export ROOMCAST_SLOW=1
-source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
 
 COMMITS=("${PYTHON_RELEASES[@]#*=}")
@@ -26,6 +26,8 @@ make_tree() {
     git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
     # Tests compare this page with the package, and so would fail for every addition.
     cp docs/reference.md "$2/docs"
+    # The release's commands have to download today's files.
+    sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
     cp src/python/tests/report.py "$2/src/python/tests"
     for folder in target cluster-tests/{js,frameworks}/node_modules; do
         ln -s "$ROOT/$folder" "$2/$folder"
