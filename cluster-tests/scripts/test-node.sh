@@ -7,8 +7,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 # The files that need `ROOMCAST_SLOW=1`, unless they are named: long variants of what other files test, and those that pack or install.
 SLOW_FILES=" alongside-start alongside-timeouts batches-differential build-tools client-backlog costs crash emitters-differential \
 forwarding-frameworks forwarding-load-balancer forwarding-pipes-all forwarding-stalled-client frameworks frameworks-next \
-frameworks-nuxt hang-up install internals-uses kicks-stalled manual pack pages release-scripts replaced replay-guarantees \
-replay-storm rolling socket-ids testing-domains two-clusters-workers "
+frameworks-nuxt hang-up install internals-uses kicks-stalled manual pack pages production-libraries release-scripts replaced \
+replay-guarantees replay-storm rolling socket-ids testing-domains two-clusters-workers "
 
 # Most tests wait, so several files run at a time. The timeout ends a file that hangs, and the reporter names its test.
 options=(--test-concurrency=4 "--test-reporter=$ROOT/src/nodejs/tests/reporter.mjs")
@@ -46,6 +46,7 @@ if [ ${#files[@]} -eq 0 ]; then
 fi
 
 # From version 24 on, the timeout ends only the test, and its servers would keep the file running. Before, this option can lose failures.
+# With the option, version 26 never ends a file that has a hook but no test, so a file without quick tests belongs in `SLOW_FILES`.
 [ "$(node -p 'parseInt(process.versions.node)')" -lt 24 ] || options+=(--test-force-exit)
 
 # With extra certificates, Node.js takes four times as long to start.

@@ -50,14 +50,12 @@ admin.emit = (event, ...args) => {
 console.log("started");
 `;
 
-const slowTest = process.env.ROOMCAST_SLOW === "1" ? test : () => {};
-
 for (const [mode, perMessageDeflate] of [
   ["production", true],
   ["development", false],
 ]) {
   const name = `batches stay on with Sentry, OpenTelemetry, the Admin UI in ${mode} mode, and perMessageDeflate: ${perMessageDeflate}`;
-  slowTest(name, needsFrameworks, async (t) => {
+  test(name, needsFrameworks, async (t) => {
     const [, example] = /^```js\n(.*?)^```/ms.exec(readFileSync(join(PACKAGE, "README.md"), "utf8"));
     const folder = makeApplication(PACKAGES, {
       "tracing.cjs": TRACING,
