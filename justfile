@@ -165,10 +165,16 @@ alongside POSTGRES MONGO:
 picture:
     node cluster-tests/js/picture.mjs '{"chromium":"/usr/bin/chromium"}'
 
-# Draws the README's chart from `docs/chart/busy-rooms.jsonl`, the output of `bench-busy-rooms --record`; needs Python 3.11.
-chart:
-    cluster-tests/scripts/prepare.sh venv chart-tools --no-deps --requirement docs/chart/requirements.txt
-    target/chart-tools/bin/python docs/chart/draw.py docs/chart/busy-rooms.jsonl docs/chart/busy-rooms.svg
+# Measures all that `docs/performance.md` shows, and writes its tables and the chart; `just bench-figures 5` for five rounds.
+bench-figures *ROUNDS: && figures
+    cluster-tests/scripts/measure-figures.sh "$@"
+
+# Writes the tables of measurements and the README's chart from the records in `docs/figures`; needs Python 3.11.
+figures:
+    python3 docs/figures/tables.py
+    cluster-tests/scripts/prepare.sh venv chart-tools --no-deps --requirement docs/figures/requirements.txt
+    target/chart-tools/bin/python docs/figures/draw.py
+alias chart := figures
 
 # Validates the Kubernetes manifests and tests the alert rules; needs kubectl, promtool and Python.
 kubernetes:

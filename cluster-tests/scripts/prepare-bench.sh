@@ -2,8 +2,8 @@
 # Builds a program for the benchmarks, and prints its path. The packages have the profile that users install.
 #
 #   prepare-bench.sh worker FEATURES   `cluster-tests/bench-worker`
-#   prepare-bench.sh nodejs            the npm package
-#   prepare-bench.sh python            an environment with the Python package, the web servers and the Redis client
+#   prepare-bench.sh nodejs            the npm package, with the addon in the file `ADDON` if that is set
+#   prepare-bench.sh python            an environment with the Python package or the file `WHEEL`, the web servers and the Redis client
 #   prepare-bench.sh returns           the Rust server of the replay tests
 #   prepare-bench.sh bun               Bun, from its npm package
 set -euo pipefail
@@ -19,14 +19,16 @@ worker)
     ;;
 nodejs)
     "$SCRIPTS/prepare.sh" packages src/nodejs >&2
-    (cd src/nodejs && npm run --silent build && npm run --silent addon published) >&2
+    (cd src/nodejs && npm run --silent build) >&2
+    if [ -n "${ADDON:-}" ]; then install "$ADDON" src/nodejs/roomcast.node; else (cd src/nodejs && npm run --silent addon published) >&2; fi
     echo "$ROOT/src/nodejs"
     ;;
 python)
-    python3 -m venv target/python-bench
+    # pip would keep an older wheel of the same version.
+    python3 -m venv --clear target/python-bench
     target/python-bench/bin/pip install --quiet --disable-pip-version-check \
         --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt \
-        ./src/python uvicorn websockets fastapi gunicorn gevent packaging redis hiredis >&2
+        "${WHEEL:-./src/python}" uvicorn websockets fastapi gunicorn gevent packaging redis hiredis >&2
     echo "$ROOT/target/python-bench/bin/python"
     ;;
 returns)

@@ -12,6 +12,8 @@ modules=cluster-tests/js/node_modules
 "$SCRIPTS/prepare.sh" packages src/nodejs
 "$SCRIPTS/prepare.sh" site-tools
 
+python3 docs/figures/tables.py --check
+
 rm -rf "$pages" target/site
 mkdir -p "$pages"/{assets,docs/api/python}
 cp docs/site/zensical.yml target

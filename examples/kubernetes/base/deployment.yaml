@@ -52,7 +52,7 @@ spec:
             # No CPU limit: it delays the messages of all clients once it is reached.
             limits:
               # For 1,000 clients, by the formula in docs/kubernetes.md.
-              memory: 320Mi
+              memory: 336Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
