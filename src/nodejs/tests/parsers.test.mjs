@@ -70,6 +70,7 @@ test("a server that cannot read a format says so, and its own events arrive", OP
   const custom = await startServer([], { parser });
   const standard = await startServer([custom.node.address]);
   t.after(() => Promise.all([custom.io.close(), standard.io.close()]));
+  await standard.node.ready();
   const clients = await Promise.all([startClient(custom, "/", { parser }), startClient(standard)]);
   clients.forEach(({ client }) => client.on("echo", (data, ack) => ack(data)));
   custom.io.emit("said", 1);
@@ -102,8 +103,9 @@ test(
     const rust = await startChat(t);
     const client = startConnecting(rust.url);
     await once(client, "connect");
-    const { io } = await startServer([rust.address], { parser: PARSERS.JSON.parser });
+    const { io, node } = await startServer([rust.address], { parser: PARSERS.JSON.parser });
     t.after(() => io.close());
+    await node.ready();
     io.emit("said", 1);
     await until("it warns", () => rust.log.some((line) => line.includes("another Socket.IO parser")));
     await io.close();

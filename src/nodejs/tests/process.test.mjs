@@ -5,7 +5,7 @@ import { execFile, execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, openSync } from "node:fs";
 import { after, before, describe, test } from "node:test";
-import { setImmediate, setTimeout as sleep } from "node:timers/promises";
+import { setImmediate } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { Server } from "socket.io";
@@ -13,6 +13,7 @@ import { Emitter, Node, createAdapter } from "../dist/index.js";
 import { getPlatform } from "../dist/native.js";
 import { SECRET, listen, metrics, silentAddress, startClient, startCluster, startServer, until } from "./cluster.mjs";
 import { begin, poll } from "./polling.mjs";
+import { stablePort } from "./ports.mjs";
 
 const timeout = 250_000;
 
@@ -55,8 +56,9 @@ test("an option takes the place of its variable in the environment", { timeout }
   Object.assign(process.env, variables);
   t.after(() => Object.keys(variables).forEach((name) => delete process.env[name]));
   const options = { id: "new", listen: "127.0.0.1:0", seeds: [wanted.address], secret: SECRET, memoryBytes: 1 << 20, alsoAccept: [] };
-  // It has met all that its seeds lead to.
   const node = new Node(options);
+  // Once ready, it has met all that its seeds lead to.
+  await node.ready();
   assert.deepEqual(node.members().map(({ id }) => id), ["new", "wanted"]);
   await Promise.all([wanted, other, node].map((node) => node.drain()));
 });
@@ -73,6 +75,7 @@ test("options may be typed as the variables are, and a larger configuration is n
     ...config, id: "new", cluster: "Shop", listen: "localhost:0", seeds: `"${servers[0].address}";\n${servers[1].address},`,
     secret: `0x${SECRET.toUpperCase()}\n`, alsoAccept: `${"5e".repeat(32)} ${"5d".repeat(32)}`, memoryBytes: "64 MiB", recoveryBytes: "1g", requestsTimeout: "100",
   });
+  await until("it has met both seeds", () => node.members().length >= 3);
   assert.deepEqual(node.members().map(({ id }) => id).toSorted(), ["a", "b", "new"]);
   assert.match(await metrics(node.serveStatus("localhost:0")), /roomcast_outbox_limit_bytes 67108864/);
   await new Emitter({ ...config, seeds: [servers[0].address], secret: SECRET, cluster: "shop" }).close();
@@ -202,7 +205,7 @@ describe("a cluster", { timeout }, () => {
   });
 
   test("an emitter waits for the servers, and this process goes on", async () => {
-    const { io, node } = await startServer();
+    const { io, node } = await startServer([], { roomcast: { listen: `127.0.0.1:${await stablePort()}` } });
     const { address } = node;
     await io.close();
     const emitter = new Emitter({ seeds: [address], secret: SECRET });
@@ -270,20 +273,21 @@ test("time in which a process stood still is nobody's silence", { timeout }, asy
     const end = (what) => (console.log(what), process.exit());
     process.stdin.on("data", () => (cancel(), end("answer")));
     console.log("ready");`;
-  const ask = async (answer) => {
-    const child = spawn(process.execPath, ["-e", program], { cwd: new URL("..", import.meta.url), stdio: ["pipe", "pipe", "inherit"] });
+  const ask = async (more, answer) => {
+    const child = spawn(process.execPath, ["-e", program + more], { cwd: new URL("..", import.meta.url), stdio: ["pipe", "pipe", "inherit"] });
     t.after(() => child.kill("SIGKILL"));
-    await once(child.stdout, "data");
-    await answer(child);
-    return String(await once(child.stdout, "data"));
+    let output = "";
+    child.stdout.on("data", (text) => (output += text)).once("data", () => answer(child));
+    await once(child, "close");
+    return output;
   };
-  assert.equal(await ask(() => {}), "silence\n");
-  assert.equal(await ask(async (child) => {
-    child.kill("SIGSTOP");
+  assert.equal(await ask("", () => {}), "ready\nsilence\n");
+  // It stops itself, because a signal from here could come after its timeout. The first SIGCONT can precede the stop.
+  assert.equal(await ask(`process.kill(process.pid, "SIGSTOP");`, (child) => {
     child.stdin.write("x");
-    await sleep(1500);
-    child.kill("SIGCONT");
-  }), "answer\n");
+    const timer = setInterval(() => child.kill("SIGCONT"), 1500);
+    t.after(() => clearInterval(timer));
+  }), "ready\nanswer\n");
 });
 
 test("a blocked event loop is logged", { timeout }, () => {

@@ -128,6 +128,9 @@ for (const [name, options] of Object.entries(parsers)) {
 
     test("a client comes back after a volatile text", async () => {
       const left = await start(servers[0], "typing");
+      // A volatile message needs a known route, which the arrival of this one proves.
+      servers[1].io.to("typing").emit("n", 1);
+      await until("the sender knows the client", () => left.got.length === 2);
       const seen = once(left.client, "typing");
       servers[1].io.volatile.emit("typing", "Ann");
       await seen;
@@ -139,6 +142,7 @@ for (const [name, options] of Object.entries(parsers)) {
 
     test("a server that closes hands over more than fits into a message", async () => {
       const closes = await startServer([servers[0].node.address], { ...options, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } });
+      await closes.node.ready();
       const { adapter } = closes.io.of("/");
       const names = Array.from({ length: 20 }, (_, number) => `large-${number}`);
       names.forEach((pid) => adapter.persistSession({ sid: pid, pid, rooms: [], data: "x".repeat(1 << 20) }));
@@ -262,6 +266,7 @@ describe("a client that is back before its server knows that it was gone", { tim
 
   test("is handed over, although the timeout for requests is shorter than that takes", async (t) => {
     const closes = await startServer([servers[0].node.address], { connectionStateRecovery: {}, roomcast: { requestsTimeout: 50 } });
+    await closes.node.ready();
     for (const { io } of servers) {
       const { recovery } = io.of("/").adapter;
       const serve = recovery.serve.bind(recovery);

@@ -14,6 +14,7 @@ const FORMATS = { MessagePack: msgpack, "a custom format": PARSERS.JSON.parser }
 async function startSender(t, parser, seed) {
   const sender = await startServer([seed], { parser, roomcast: { keepMissed: true } });
   t.after(() => sender.io.close());
+  await sender.node.ready();
   return sender;
 }
 

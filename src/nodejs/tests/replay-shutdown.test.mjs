@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { flush } from "../dist/index.js";
 import { SECRET, until } from "./cluster.mjs";
@@ -64,6 +65,11 @@ test(
 
     server.io.to("news").emit("said", "other");
     slow.kill("SIGSTOP");
+    // The engine's thread still responds until the main thread has taken the signal.
+    if (process.platform === "linux")
+      await until("it has stopped", () =>
+        /^State:\s+T/m.test(readFileSync(`/proc/${slow.pid}/status`, "utf8")),
+      );
     const verdicts = page.connect(server, ["news"]);
     await until("the partial replay has arrived", () => page.texts.includes("other"));
     slow.kill("SIGCONT");

@@ -16,6 +16,7 @@ test("servers with the oldest and the newest Socket.IO form one cluster", { time
     String(await warning),
     /connectionStateRecovery has no effect, because it needs socket.io 4.6 or newer/,
   );
+  await oldest.node.ready();
   const servers = [oldest, newest];
   const started = await Promise.all(
     servers.flatMap((server) => ["/", "/shop"].map((path) => startClient(server, path))),
