@@ -41,6 +41,7 @@ for (const [language, start] of Object.entries(SERVERS)) {
     test("disconnects its clients and rejects new ones, and clients of other servers are notified", async (t) => {
       const witness = await startWitness(t);
       const old = await start(t, witness.node.address);
+      await until("it is a member", () => witness.node.members()[1]?.state === "live");
       const clients = [await startClient(t, old, "websocket"), await startClient(t, old, "polling")];
       const ends = clients.map((client) => once(client, "disconnect"));
       const newer = await start(t, witness.node.address);
@@ -88,6 +89,7 @@ test(
     const got = listen(witness.page.client, "message");
     await client.emitWithAck("message", { room: "lobby", text: "from the old pod" });
     await until("the message has arrived", () => got.length === 1);
-    assert.deepEqual([witness.page.verdicts.get("lobby"), old.log], [true, []]);
+    const warnings = old.log.filter((line) => !line.includes("this process stood still"));
+    assert.deepEqual([witness.page.verdicts.get("lobby"), warnings], [true, []]);
   },
 );

@@ -17,6 +17,7 @@ for (const parser of [undefined, msgpack]) {
       const options = parser && { parser };
       const first = await startWithRedisPort(options);
       const servers = [first, await startServer([first.node.address], options)];
+      await servers[1].node.ready();
       const heard = servers.map(({ io }) => {
         const events = [];
         io.on("prices", (...args) => events.push(args));

@@ -149,6 +149,7 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
     });
     const { node } = io.of("/").adapter;
     await once(http.listen(0, "127.0.0.1"), "listening");
+    await node.ready();
     get({ port: http.address().port, agent: false }, (response) => response.resume());
     const [, response] = await once(http, "request");
     const closed = io.close();

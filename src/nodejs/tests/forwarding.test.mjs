@@ -36,6 +36,13 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   after(() => Promise.all([home, other].map(({ io }) => io.close())));
 
+  /** Starts a further server. On a busy machine, `startServer` can return before the first link. */
+  async function startPeer() {
+    const server = await startServer([home.node.address]);
+    await server.node.ready();
+    return server;
+  }
+
   /** Opens a long-polling session, connects it to the main namespace, and returns the session id. */
   async function start({ url }) {
     const id = await begin(url);
@@ -221,7 +228,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("a closing server does not wait for the rest of a request", async () => {
-    const closing = await startServer([home.node.address]);
+    const closing = await startPeer();
     const id = await start(home);
     const client = send(closing, `POST ${path(id)} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n4`);
     await until("the request is there", () => [...forwardsOf(closing.io.engine)].length === 1);
@@ -299,6 +306,7 @@ describe("two servers", { timeout: 250_000 }, () => {
       ...options,
     });
     await once(https.listen(0, "127.0.0.1"), "listening");
+    await io.of("/").adapter.node.ready();
     const secure = [];
     [io, home.io].forEach((io) => io.on("connection", ({ handshake }) => secure.push(handshake.secure)));
     const urls = [`https://127.0.0.1:${https.address().port}`, home.url];
@@ -309,6 +317,7 @@ describe("two servers", { timeout: 250_000 }, () => {
       client.disconnect();
     }
     assert.deepEqual(secure, [true, false]);
+    await ended();
 
     // Messages that a client sends right before closing its connection are delivered.
     const id = await start(home);
@@ -336,6 +345,7 @@ describe("two servers", { timeout: 250_000 }, () => {
     const { generateId } = io.engine;
     io.engine.generateId = (req) => "eu-" + generateId(req);
     await once(http.listen(0, "127.0.0.1"), "listening");
+    await io.of("/").adapter.node.ready();
     const client = startConnecting(await balance([`http://127.0.0.1:${http.address().port}`, home.url]), {
       transports: ["polling"],
     });
@@ -348,7 +358,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("a WebSocket stays open next to another engine.io server, for the lifetime of its socket", async () => {
-    const shared = await startServer([home.node.address]);
+    const shared = await startPeer();
     const admin = new Server(shared.io.httpServer, { path: "/admin", destroyUpgradeTimeout: 1 });
     const sockets = [];
     shared.io.httpServer.on("connection", (socket) => sockets.push(socket));
@@ -375,7 +385,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   });
 
   test("closeInSlices also disconnects forwarded clients", async () => {
-    const closing = await startServer([home.node.address]);
+    const closing = await startPeer();
     const sockets = [];
     for (let number = 0; number < 3; number++) {
       sockets.push(await upgrade(closing.url, await start(home)));
@@ -389,7 +399,7 @@ describe("two servers", { timeout: 250_000 }, () => {
 
   test("a closing HTTP server moves long-polling clients to other servers", async () => {
     for (const isUpgrading of [false, true]) {
-      const closing = await startServer([home.node.address]);
+      const closing = await startPeer();
       const id = await start(home);
       if (isUpgrading) {
         // With a recent upgrade, the server keeps serving requests for one more second.
@@ -439,7 +449,7 @@ describe("two servers", { timeout: 250_000 }, () => {
   test("a client with a newly opened WebSocket is notified of the server's shutdown", async () => {
     // Some frameworks close the HTTP server first.
     for (const close of [closeInSlices, (io) => io.close(), (io) => once(io.httpServer.close(), "close")]) {
-      const closing = await startServer([home.node.address]);
+      const closing = await startPeer();
       const transportOptions = { websocket: { port: new URL(closing.url).port } };
       const client = startConnecting(home.url, { transports: ["polling", "websocket"], transportOptions });
       // Either event can come first.
