@@ -178,6 +178,8 @@ describe("two servers", { timeout: 200_000 }, () => {
   });
 
   test("a connection keeps the process alive only during a request", async () => {
+    // The clients of earlier tests may still be closing.
+    await ended();
     const { pipes, server } = home.node.anyServer;
     const id = await begin(home.url);
     const opened = once(server, "connection");
