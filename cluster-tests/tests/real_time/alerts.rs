@@ -50,6 +50,8 @@ async fn client_drops_are_counted_only_for_clients_that_resume_reading() {
             main.all().emit_event("said", &number).unwrap();
             if number % (BUFFER / 2) == 0 {
                 reads.gets("it", "said", [number]).await;
+                // Its buffer must not fill up before it is stopped.
+                slow.gets("it", "said", [number.min(4 * BUFFER)]).await;
             }
         }
     };
@@ -57,7 +59,6 @@ async fn client_drops_are_counted_only_for_clients_that_resume_reading() {
     say(0..4 * BUFFER + 1).await;
     assert_eq!(drops(), 0, "everyone who is there got everything");
 
-    slow.gets("it", "said", [4 * BUFFER]).await;
     slow.0.signal("STOP").await;
     say(4 * BUFFER + 1..9 * BUFFER + 1).await;
     // Two clients have full buffers, and this is for one of them.
@@ -77,6 +78,7 @@ async fn client_drops_are_counted_only_for_clients_that_resume_reading() {
     let verdicts = |clients: &Clients| {
         clients.got("it", "rejoined").iter().map(|event| event[2] == true).collect::<Vec<_>>()
     };
+    until("the slow client is told", || verdicts(&slow).contains(&false)).await;
     assert_eq!(
         [verdicts(&reads), verdicts(&slow)],
         [vec![true], vec![true, false]],

@@ -362,7 +362,9 @@ async fn the_tutorial_works() {
     }
     c.signal("CONT").await;
     bob.line("> three").await;
-    let received = bob.lines_from(0);
+    let mut received = bob.lines_from(0);
+    // Carl's last repetition can arrive among Ann's lines.
+    received.retain(|line| line != "> before");
     assert!(received.ends_with(&lines.map(|line| format!("> {line}"))), "{received:?}");
 
     // With `keepUp`, a client gets the lines that were typed while its server was stopped.

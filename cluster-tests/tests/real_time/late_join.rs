@@ -105,7 +105,13 @@ async fn a_client_gets_nothing_that_was_emitted_before_it_connected() {
     let ann = cluster.client(0).await;
     cluster.partition([0], [1]).await;
     ann.emit("say", "too early").await;
+    ann.next("heard").await;
+    // A local member shows when the server has dismissed the room.
+    let eve = cluster.client(0).await;
+    eve.emit("enter", "hall").await;
+    eve.next("entered").await;
     ann.emit("dismiss", "hall").await;
+    eve.next("heard").await;
     // Makes these messages clearly older than the next connection.
     cluster.sleep(Duration::from_millis(500)).await;
     let bob = cluster.client(1).await;
