@@ -73,7 +73,7 @@ def test_a_bad_variable_is_named_and_an_argument_replaces_it(monkeypatch):
 
 def test_a_start_can_be_repeated_once_the_port_is_free():
     with socket.socket(type=socket.SOCK_DGRAM) as holder:
-        holder.bind(("127.0.0.1", 0))
+        holder.bind(("127.0.0.1", free_port()))
         listen = f"127.0.0.1:{holder.getsockname()[1]}"
         manager = roomcast.Manager(secret=SECRET, listen=listen)
         at_end(manager.stop)

@@ -36,6 +36,11 @@ def add_mark(original, server, port):
     return [*original(server, port), "wrapped"]
 
 
+def own_messages(caplog):
+    """The clients of earlier tests can still log from their threads."""
+    return [record.getMessage() for record in caplog.records if record.name == "roomcast"]
+
+
 def test_the_readme_lists_the_table():
     text = (TESTS.parent / "README.md").read_text().partition("| class or module |")[2].partition("\n\n")[0]
     rows = [[cell.strip() for cell in line.replace("`", "").split("|")[1:-1]] for line in text.splitlines()[2:]]
@@ -85,7 +90,7 @@ def test_a_coroutine_function_stays_one(library):
 def test_a_missing_member_is_reported_once_and_the_others_are_wrapped(library, caplog):
     for _ in range(2):
         patch("library.Server", gone=add_mark, new=add_mark, start=add_mark)
-    [warning] = caplog.messages
+    [warning] = own_messages(caplog)
     assert warning.startswith("library.Server.gone is missing")
     assert not hasattr(library.Server, "gone")
     assert library.Server().start(80) == [80, "wrapped"]
@@ -95,8 +100,8 @@ def test_a_missing_class_is_reported_only_after_the_import_of_its_module(library
     del library.Server
     library.__spec__ = SimpleNamespace(_initializing=True)
     assert not patch("library.Server", start=add_mark)
-    assert caplog.messages == []
+    assert own_messages(caplog) == []
     library.__spec__._initializing = False
     assert not patch("library.Server", start=add_mark)
-    [warning] = caplog.messages
+    [warning] = own_messages(caplog)
     assert warning.startswith("library.Server is missing")

@@ -370,7 +370,7 @@ RECYCLED = {
 @pytest.mark.parametrize("name", ["threads", *slow("gevent", "uvicorn-worker", "uvicorn")])
 def test_workers_that_reach_their_limit_together_take_turns(name):
     mode, kind, *args = RECYCLED[name]
-    server = serve(kind, "features:app", *args, workers=2, env={"MODE": mode, "LOAD_SECONDS": 1})
+    server = serve(kind, "features:app", *args, workers=2, env={"MODE": mode, "LOAD_SECONDS": 1, "TEST_ROOMCAST_VERDICT_MS": 60_000})
 
     def request(_):
         with contextlib.suppress(OSError, http.client.HTTPException):

@@ -78,6 +78,7 @@ def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witne
     until(lambda: not any(client.connected for client in clients), lambda: clients)
     # After any other reason, clients do not reconnect.
     assert {reason for client in clients for reason in client.disconnects} <= {"transport close", "transport error"}
+    server.wait_for("batch of", 2)
     batches = [(int(size), int(closed)) for size, closed in re.findall(r"batch of (\d+) after (\d+)", server.output)]
     assert [size for size, _ in batches] == [50, 10]
     assert batches[0][1] == 0
