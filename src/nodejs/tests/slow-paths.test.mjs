@@ -123,6 +123,10 @@ for (const [name, { options, client, prepare, length, count }] of Object.entries
     client: POLLING,
     prepare: each(({ handshake }) => (handshake.issued = Date.now())),
   },
+  "two clients that stay on long-polling": {
+    client: POLLING,
+    prepare: each(({ handshake }, index) => (handshake.issued = Date.now() - (index < 2 ? 31_000 : 0))),
+  },
   "a quiet room": { prepare: wrapWrites, count: 8 },
   "batchWrites: false": { options: { roomcast: { batchWrites: false } }, prepare: wrapWrites },
   "one observed client": { prepare: ({ sockets }) => wrap(sockets[0].conn, "write"), count: 200 },

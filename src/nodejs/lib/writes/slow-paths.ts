@@ -9,6 +9,8 @@ import type { Outlet } from "./outlet";
 
 /** A client that still polls after this long has not upgraded: engine.io gives an upgrade 10 s. */
 const UPGRADE_MS = 30_000;
+/** Most deployments have a few clients that poll or are old, and one of them can be a quarter of a small room. */
+const MANY_CLIENTS = 5;
 /** The engine shows no more reasons than this. */
 const MAX_OBSERVERS = 8;
 
@@ -55,7 +57,8 @@ export class SlowPaths {
       if (cause) {
         const key = "reason" in cause ? cause.reason : cause.action;
         counts.set(key, (counts.get(key) ?? 0) + 1);
-        if (counts.get(key) === many) {
+        const isClientCause = cause === POLLING || cause === OLD_CLIENTS;
+        if (counts.get(key) === (isClientCause ? Math.max(many, MANY_CLIENTS) : many)) {
           this.blame(cause);
         }
       }
