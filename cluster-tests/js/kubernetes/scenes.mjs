@@ -263,6 +263,17 @@ export const SCENES = {
       await site.settled();
     },
   },
+  "cpu-limit": {
+    warnings: [/this process stood still/, /the event loop was blocked/],
+    async play(site) {
+      await site.apply({ pause: SHORT_PAUSE, limits: { cpu: "200m" } });
+      await site.settled();
+      await sleep(10_000);
+      await site.apply({ pause: SHORT_PAUSE });
+      await site.settled();
+    },
+  },
+  // After `cpu-limit`, because it fills the replay log. With 200m, an unoptimised build cannot take that over within the drain timeout.
   "paused-client": {
     languages: ["rust"],
     warnings: [/disconnected the client with the longest backlog/],
@@ -285,16 +296,6 @@ export const SCENES = {
       sender.disconnect();
       assert.deepEqual(evicted.toSorted(), [0, 0, 1]);
       return { note: `360 MB sent, at most ${peak} MiB resident` };
-    },
-  },
-  "cpu-limit": {
-    warnings: [/this process stood still/, /the event loop was blocked/],
-    async play(site) {
-      await site.apply({ pause: SHORT_PAUSE, limits: { cpu: "200m" } });
-      await site.settled();
-      await sleep(10_000);
-      await site.apply({ pause: SHORT_PAUSE });
-      await site.settled();
     },
   },
   // The clients move from the Deployment to a StatefulSet, which stays for the scenes after this one.
