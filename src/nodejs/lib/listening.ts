@@ -21,7 +21,7 @@ export function onAttached(
 ): void {
   const watch = ({ httpServer }: Server, engine: Engine | undefined): void => {
     if (typeof httpServer?.listening === "boolean") {
-      listener(httpServer, engine);
+      withoutLeakWarning(httpServer, () => listener(httpServer, engine));
     }
   };
   // `attach` calls this once it has set the HTTP server.
@@ -30,6 +30,18 @@ export function onAttached(
     return bind(engine);
   });
   watch(io, io.engine);
+}
+
+/** roomcast's `connection` listeners do not count towards the limit at which Node.js warns of a leak. */
+function withoutLeakWarning(httpServer: HttpServer, addListeners: () => void): void {
+  const limit = httpServer.getMaxListeners();
+  const before = httpServer.listenerCount("connection");
+  httpServer.setMaxListeners(0);
+  try {
+    addListeners();
+  } finally {
+    httpServer.setMaxListeners(limit && limit + httpServer.listenerCount("connection") - before);
+  }
 }
 
 function watchServer(httpServer: HttpServer, native: Native): void {

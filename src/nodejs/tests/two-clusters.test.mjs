@@ -1,8 +1,12 @@
 // Two Socket.IO servers of one process, with and without a cluster name for each.
 
 import assert from "node:assert/strict";
+import { EventEmitter } from "node:events";
+import { createServer } from "node:http";
 import { beforeEach, test } from "node:test";
-import { Emitter, Node } from "../dist/index.js";
+import { setImmediate } from "node:timers/promises";
+import { Server } from "socket.io";
+import { Emitter, Node, createAdapter } from "../dist/index.js";
 import { SECRET, listen, startClient, startServer, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
 
@@ -97,4 +101,20 @@ test("servers with different paths in one cluster warn once, and so does a key",
   );
   assert.equal(warningsOf(/on the paths "\/\w+" and "\/\w+" are in one cluster.*cluster:/).length, 1);
   assert.equal(warningsOf(/ignores unknown options: key .*the option cluster/).length, 1);
+});
+
+test("the listeners of several servers on one HTTP server cause no warning of a leak", async (t) => {
+  const http = createServer();
+  const leaks = [];
+  const onWarning = ({ name }) => name === "MaxListenersExceededWarning" && leaks.push(name);
+  process.on("warning", onWarning);
+  t.after(() => process.off("warning", onWarning));
+  const shared = await settings(3);
+  for (const cluster of ["public", "staff", "admin"]) {
+    const io = new Server(http, { path: `/${cluster}`, adapter: createAdapter({ ...shared, cluster }) });
+    t.after(() => io.close().catch(() => {}));
+  }
+  await setImmediate();
+  assert.ok(http.listenerCount("connection") > EventEmitter.defaultMaxListeners);
+  assert.deepEqual(leaks, []);
 });
