@@ -111,12 +111,26 @@ describe("workers that share a port", { skip: process.platform !== "linux" && "n
     await until("it has closed", () => owner.run(({ http }) => http.hasClosed));
   });
 
-  test("an HTTP server whose application tracks upgrades does not wait for a passed client", async (t) => {
+  const ownListeners = {
+    tracks: ({ http }) => void http.on("upgrade", () => {}),
+    routes: ({ http, io }) =>
+      void http.removeAllListeners("upgrade").on("upgrade", (...args) => io.engine.handleUpgrade(...args)),
+  };
+  for (const [does, addListener] of Object.entries(ownListeners)) {
+    test(`an HTTP server whose application ${does} upgrades does not wait for a passed client`, async (t) => {
+      const site = await startWorkers(t);
+      await site.owner.run(addListener);
+      await probe((await reachSender(site))());
+      await site.owner.run(({ http }) => void http.close(() => (http.hasClosed = true)));
+      await until("it has closed", () => site.owner.run(({ http }) => http.hasClosed));
+    });
+  }
+
+  test("an HTTP server with two Socket.IO servers counts a passed client", async (t) => {
     const site = await startWorkers(t);
-    await site.owner.run(({ http }) => void http.on("upgrade", () => {}));
+    await site.owner.run(({ http, io }) => void new io.constructor(http, { path: "/admin" }));
     await probe((await reachSender(site))());
-    await site.owner.run(({ http }) => void http.close(() => (http.hasClosed = true)));
-    await until("it has closed", () => site.owner.run(({ http }) => http.hasClosed));
+    assert.equal(await site.owner.run(countConnections), 1);
   });
 
   // In a stopped owner, the descriptor waits in the kernel. With a blocked event loop, it waits in the engine.

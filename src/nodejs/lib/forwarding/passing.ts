@@ -2,6 +2,7 @@
 
 import { IncomingMessage, createServer } from "node:http";
 import { Socket } from "node:net";
+import { isEngineUpgradeListener } from "../internals/batching";
 import type { NodeRequest, NodeSocket } from "../internals/types";
 import type { NativePassing } from "../native";
 import type { Connection } from "./engine-io";
@@ -108,7 +109,7 @@ function attach(socket: Socket, servers: Servers, isProxied: boolean): void {
     return;
   }
   // An application may end the sockets that its own `upgrade` listener has seen, and `close` would then wait for this one in vain.
-  const hasOwnUpgrades = (server?.listenerCount("upgrade") ?? 0) > 1;
+  const hasOwnUpgrades = !server?.listeners("upgrade").every(isEngineUpgradeListener);
   if (_server && (_server.listening || _server._connections) && !hasOwnUpgrades) {
     Object.assign(socket, { _server });
     _server._connections!++;

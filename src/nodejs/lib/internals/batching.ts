@@ -29,6 +29,7 @@ const isOriginalFlush = recognizer("this.sentCallbackFn.push");
 const isOriginalSend = recognizer("this._canSendPreEncodedFrame(");
 const isOriginalSendFrame = recognizer("this._socket.write(");
 export const isOriginalWebSocketSend = recognizer("this._sender.send(");
+export const isEngineUpgradeListener = recognizer(".destroyUpgrade");
 
 /** Adds a `flush` listener that accepts batches to an engine.io server. */
 export function onFlush<P>(engine: EventEmitter, listener: (conn: Connection, packets: P[]) => void): void {
