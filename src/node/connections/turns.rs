@@ -4,6 +4,9 @@
 //! passes through about ten tasks on its way between servers. So a connection that writes batches waits here instead of in the runtime's
 //! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once. Nor does it wait
 //! while its queue may fill up, because `socket.emit` would then fail.
+//!
+//! Beside a room of 900 in `just bench-busy-rooms`, a quiet room has a median latency of 16 ms instead of 80 ms at half load, and of 61 ms
+//! instead of 136 ms at saturation. The busy room's own rate and latency are no worse.
 
 use std::pin::Pin;
 use std::sync::Arc;
