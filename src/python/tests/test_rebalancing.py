@@ -64,6 +64,7 @@ def port_of(server):
 
 
 @needs_rust
+@pytest.mark.slow
 def test_each_language_moves_its_oldest_clients_except_exempt_ones():
     pool = Pool(["Rust", "Node.js", "asyncio"])
     until(lambda: "in the pool web waits until" in notes(pool.new[0]))

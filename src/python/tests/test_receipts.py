@@ -61,7 +61,7 @@ class Session:
         assert self.fetch(self.owner, body=packet).status == 200
 
 
-@pytest.mark.parametrize("middleware", ["plain", "collecting", "streaming", "indexing"])
+@pytest.mark.parametrize("middleware", ["plain", "streaming", *slow("collecting", "indexing")])
 def test_a_session_lasts_through_forwarded_polls(owner, forwarder, middleware):
     session = Session(owner)
     for number in range(3):
