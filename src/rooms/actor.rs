@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::fut::wrap_future;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
+use tokio::time::{Instant, sleep};
 
 use super::budget::UpdateBudget;
 use super::state::Rooms;
@@ -75,7 +76,7 @@ impl Actor for RoomRegistry {
                 host.rooms().changed.notified().await;
                 if host.rooms().flush() {
                     host.wake_links();
-                    tokio::time::sleep(budget.spend(host.peer_count(), host.clock().now_ms())).await;
+                    sleep(budget.spend(host.peer_count(), host.clock(), Instant::now())).await;
                 }
             }
         }));
