@@ -165,11 +165,11 @@ alongside POSTGRES MONGO:
 picture:
     node cluster-tests/js/picture.mjs '{"chromium":"/usr/bin/chromium"}'
 
-# Measures all that `docs/performance.md` shows, and writes its tables and the chart; `just bench-figures 5` for five rounds, `5 busy-rooms` for one part.
+# Measures all that `docs/performance.md` shows, and writes its tables and the charts; `just bench-figures 5` for five rounds, `5 busy-rooms` for one part.
 bench-figures *ARGUMENTS: && figures
     cluster-tests/scripts/measure-figures.sh "$@"
 
-# Writes the tables of measurements and the README's chart from the records in `docs/figures`; needs Python 3.11.
+# Writes the tables of measurements and the charts from the records in `docs/figures`; needs Python 3.11.
 figures:
     python3 docs/figures/tables.py
     cluster-tests/scripts/prepare.sh venv chart-tools --no-deps --requirement docs/figures/requirements.txt

@@ -3,13 +3,14 @@
 # defaults are three rounds and all parts.
 #
 # Measurements stay in `target/figures`, in a folder for the commit and its uncommitted changes, and a later run repeats none of them.
-# Once all parts are complete, they replace the records in `docs/figures`.
+# A complete part replaces its records and its conditions in `docs/figures`.
 # shellcheck disable=SC2329 # The parts are called by their names.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
 
-PARTS=(busy-rooms many-clients clients server-to-server)
+PARTS=(busy-rooms busy-variants many-clients cluster-size clients server-to-server)
+ALL_WAYS=roomcast-sticky,roomcast-shared,roomcast
 
 # `measure BENCHMARK SECONDS SYSTEMS OPTION...`. A benchmark only starts the measured processes, so it needs no optimised build.
 measure() {
@@ -18,14 +19,24 @@ measure() {
 }
 
 part_busy-rooms() {
-    measure busy_rooms 2 roomcast,roomcast-sticky,redis-sharded --no-search --case Node.js --case '900, plain'
+    measure busy_rooms 2 $ALL_WAYS,redis-sharded --no-search --case Node.js --case 'one room' --case plain
+    measure busy_rooms 2 $ALL_WAYS,redis --no-search --case 'uvicorn|Rust' --case 'one room' --case plain
+}
+
+part_busy-variants() {
     measure busy_rooms 2 roomcast,redis-sharded --no-search --case Node.js --case '30 rooms|replay|stalled'
-    measure busy_rooms 2 roomcast,roomcast-sticky,redis --no-search --case 'uvicorn|gevent|Rust' --case 'one room' --case plain
+    measure busy_rooms 2 roomcast,redis --no-search --case gevent --case plain
     measure busy_rooms 2 roomcast,redis --no-search --case 'uvicorn|Rust' --case replay
 }
 
 part_many-clients() {
-    measure many_clients 1 roomcast,redis,redis-sharded
+    measure many_clients 1.5 $ALL_WAYS,redis-sharded --case Node.js --clients 2000
+    measure many_clients 1.5 $ALL_WAYS,redis --case Rust --clients 2000
+    measure many_clients 1.5 $ALL_WAYS,redis --case uvicorn
+}
+
+part_cluster-size() {
+    measure many_clients 2 roomcast-sticky,redis,redis-sharded --servers 3,12,24 --case 'Node.js|Rust'
 }
 
 part_clients() {
@@ -59,7 +70,9 @@ nats=$(nats-server --version | sed 's/.* v//')
 
 "$SCRIPTS/build-binaries.sh" target/tried/binaries
 "$SCRIPTS/assemble-release.sh" target/tried/binaries target/tried
-worker=$("$SCRIPTS/prepare-bench.sh" worker clients,redis,nats)
+features=clients,redis
+[[ " $* " != *" server-to-server "* ]] || features+=,nats
+worker=$("$SCRIPTS/prepare-bench.sh" worker $features)
 nodejs=$(ADDON=target/tried/binaries/$(host_platform)/roomcast.node "$SCRIPTS/prepare-bench.sh" nodejs)
 python=$(WHEEL=$(echo target/tried/files/*.whl) "$SCRIPTS/prepare-bench.sh" python)
 
@@ -68,36 +81,21 @@ python_version() {
 }
 
 # A name and a value on each line.
-printf '%s\t%s\n' \
-    roomcast "$(python_version roomcast)" \
+conditions=$(printf '%s\t%s\n' \
+    roomcast "$(python_version roomcast), commit $(git rev-parse --short=8 HEAD)" \
     machine "$(nproc) cores, $(lscpu | sed -n 's/^Model name: *//p' | head -1)" \
     Node.js "$(node -p process.versions.node), with Socket.IO $(node -p 'require("./src/nodejs/node_modules/socket.io/package.json").version')" \
     Python "$("$python" --version | cut -d ' ' -f 2), with python-socketio $(python_version python-socketio)" \
     brokers "Redis $redis, NATS $nats" \
-    rounds "$rounds" >"$records/conditions.tsv"
+    rounds "$rounds")
 
 for part; do
-    rm -f "$records/$part.rounds"
     "part_$part"
     if grep -q '"error":' "$records/$part.jsonl"; then
         echo "some measurements of $part have failed: run this command again to repeat them" >&2
         exit 1
     fi
-    echo "$rounds" >"$records/$part.rounds"
-done
-
-missing=()
-for part in "${PARTS[@]}"; do
-    finished=$(cat "$records/$part.rounds" 2>/dev/null || echo 0)
-    [ "$finished" -ge "$rounds" ] || missing+=("$part")
-done
-if [ ${#missing[@]} -gt 0 ]; then
-    echo "The measurements are in $records. docs/figures is unchanged until these parts have $rounds rounds too: ${missing[*]}"
-    exit
-fi
-
-cp "$records/conditions.tsv" docs/figures
-for part in "${PARTS[@]}"; do
     # An earlier run may have had more rounds.
     grep -E "\"round\":($(seq -s '|' "$rounds"))[,}]" "$records/$part.jsonl" >"docs/figures/$part.jsonl"
+    echo "$conditions" >"docs/figures/$part.tsv"
 done
