@@ -8,8 +8,12 @@ from statistics import median
 from typing import Any, NamedTuple
 
 FOLDER = Path(__file__).parent
-# Only Node.js has the sharded adapter.
 REDIS_SYSTEMS = ("redis", "redis-sharded")
+CLUSTER_SIZES = (3, 12, 24)
+CLUSTERS = ("Node.js", "Rust")
+CLUSTER_CLIENTS = 720
+PACED_CONNECT = "paced connect: CPU time per client (µs)"
+PACED_MESSAGE = "paced message to a user: CPU time per delivery (µs)"
 
 
 class Quantity(NamedTuple):
@@ -24,11 +28,22 @@ class Quantity(NamedTuple):
         """Whether more is better. All other results are costs."""
         return self.result.removesuffix(")").endswith("/s")
 
+    @property
+    def main_system(self) -> str:
+        """The system that is compared with Redis. Where default clients meet a load balancer, both have sticky sessions."""
+        return "roomcast-sticky" if self.benchmark in ("busy-rooms", "many-clients", "cluster-size") else "roomcast"
+
+    def applies_to(self, system: str) -> bool:
+        """Only Node.js has the sharded adapter, and Rust has no workers that share a port."""
+        if system == "redis-sharded":
+            return self.case.startswith("Node.js")
+        return system != "roomcast-shared" or not self.case.startswith("Rust")
+
     def rounds(self, system: str) -> list[float]:
         """The value in each round. A missing or failed round is an error, because the other rounds would flatter the system."""
         records = self._records(system)
         values = [record["results"][self.result] for record in records if self.result in record.get("results", {})]
-        expected = int(conditions()["rounds"])
+        expected = int(conditions(self.benchmark)["rounds"])
         if not len(values) == len(records) == expected:
             raise SystemExit(f"{self}: {system} has {len(values)} results in {len(records)} rounds, instead of {expected}")
         return values
@@ -44,12 +59,16 @@ class Quantity(NamedTuple):
         return [record for record in _read(self.benchmark) if (record["case"], record["system"]) == (self.case, system)]
 
 
-def busy_room(case: str) -> Quantity:
-    return Quantity("busy-rooms", case, "saturation: rate (messages/s)")
+def busy_room(case: str, benchmark: str = "busy-rooms") -> Quantity:
+    return Quantity(benchmark, case, "saturation: rate (messages/s)")
 
 
-def conditions() -> dict[str, str]:
-    return dict(line.split("\t") for line in _lines("conditions.tsv"))
+def cluster_size(language: str, servers: int, result: str) -> Quantity:
+    return Quantity("cluster-size", f"{language}, {servers} servers with {CLUSTER_CLIENTS // servers} clients each", result)
+
+
+def conditions(benchmark: str) -> dict[str, str]:
+    return dict(line.split("\t") for line in _lines(f"{benchmark}.tsv"))
 
 
 def summary(rounds: list[float]) -> str:

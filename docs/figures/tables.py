@@ -4,7 +4,20 @@ import argparse
 import re
 from statistics import median
 
-from records import FOLDER, Quantity, busy_room, conditions, rounded, summary
+from records import (
+    CLUSTER_SIZES,
+    CLUSTERS,
+    FOLDER,
+    PACED_CONNECT,
+    PACED_MESSAGE,
+    REDIS_SYSTEMS,
+    Quantity,
+    busy_room,
+    cluster_size,
+    conditions,
+    rounded,
+    summary,
+)
 
 PAGES = [FOLDER.parent / "performance.md", FOLDER.parent.parent / "README.md"]
 TABLE = re.compile(r"^(<!-- just figures: (.+) -->\n\n)(?:\|.*\n)*", re.MULTILINE)
@@ -14,23 +27,31 @@ Rows = dict[str, Quantity]
 # The first row is the header.
 Table = list[list[str]]
 
+SECTIONS = {
+    "busy-rooms": "busy rooms",
+    "busy-variants": "other busy rooms",
+    "many-clients": "many clients",
+    "cluster-size": "cluster size",
+    "clients": "small rooms",
+    "server-to-server": "server to server",
+}
 BUSY_ROOMS = {
     "Node.js, one room of 900": busy_room("Node.js, one room of 900, plain"),
-    "Node.js, one room of 900, with replay": busy_room("Node.js, one room of 900, replay clients"),
-    "Node.js, one room of 900, with a stalled client": busy_room("Node.js, one room of 900, one stalled client"),
-    "Node.js, 30 rooms of 30": busy_room("Node.js, 30 rooms of 30, plain"),
     "Python with uvicorn, one room of 300": busy_room("Python, uvicorn, one room of 300, plain"),
-    "Python with uvicorn, one room of 300, with replay": busy_room("Python, uvicorn, one room of 300, replay clients"),
-    "Python with gevent, one room of 300": busy_room("Python, gunicorn with gevent, one room of 300, plain"),
     "Rust, one room of 900": busy_room("Rust, one room of 900, plain"),
-    "Rust, one room of 900, with replay": busy_room("Rust, one room of 900, replay clients"),
 }
-PLAIN_ROOMS = {label: room for label, room in BUSY_ROOMS.items() if re.search(r"one room of \d+, plain", room.case)}
+BUSY_VARIANTS = {
+    "Node.js, one room of 900, with replay": "Node.js, one room of 900, replay clients",
+    "Node.js, one room of 900, with a stalled client": "Node.js, one room of 900, one stalled client",
+    "Node.js, 30 rooms of 30": "Node.js, 30 rooms of 30, plain",
+    "Python with uvicorn, one room of 300, with replay": "Python, uvicorn, one room of 300, replay clients",
+    "Python with gevent, one room of 300": "Python, gunicorn with gevent, one room of 300, plain",
+    "Rust, one room of 900, with replay": "Rust, one room of 900, replay clients",
+}
 MANY_CLIENTS = {
-    "Node.js": "Node.js, 5000 clients per server",
+    "Node.js": "Node.js, 2000 clients per server",
     "Python with uvicorn": "Python, uvicorn, 500 clients per server",
-    "Python with gevent": "Python, gunicorn with gevent, 500 clients per server",
-    "Rust": "Rust, 5000 clients per server",
+    "Rust": "Rust, 2000 clients per server",
 }
 # The case, the prefix of its results, its low rate, and what it counts.
 SMALL_ROOMS = {
@@ -41,6 +62,7 @@ SMALL_ROOMS = {
     "Rust, members on all 10 servers": ("Rust, 10 servers, members on 10, WebSocket", "", 700, "publish"),
 }
 FORWARDING = {"roomcast, all forwarded": "roomcast-detour"}
+NOT_STICKY = {"roomcast, shared port": "roomcast-shared", "roomcast, forwarded": "roomcast"}
 
 
 def main() -> None:
@@ -61,34 +83,54 @@ def main() -> None:
 
 def tables() -> dict[str, Table]:
     connects = many_clients("connect: CPU time per client (µs)")
-    memory = many_clients("resident memory per client (KiB)")
+    memory = many_clients("retained memory per client (KiB)")
+    resident_memory = many_clients("resident memory per client (KiB)")
+    to_a_user = many_clients(PACED_MESSAGE)
+    to_a_user_latency = many_clients("paced message to a user: median latency (ms)")
+    quiet_broadcast = many_clients("quiet broadcast: CPU time per delivery (µs)")
     to_users = many_clients("message to a user: throughput (deliveries/s)")
     to_all = many_clients("broadcast: time until the last client has it (ms)")
     low_rate = small_rooms("{rate} messages/s: CPU time per {unit} (µs)")
     overview = {
-        "Node.js, 30 busy rooms of 30 (messages/s)": BUSY_ROOMS["Node.js, 30 rooms of 30"],
-        "Node.js, messages to single users (messages/s)": to_users["Node.js"],
-        "Python, messages to single users (messages/s)": to_users["Python with uvicorn"],
-        "Node.js, CPU time for a delivery in a quiet room (µs)": low_rate["Node.js"],
-        "Node.js, CPU time for a connect (µs)": connects["Node.js"],
-        "Node.js, memory for each client (KiB)": memory["Node.js"],
+        "Node.js, a busy room of 900 (messages/s)": BUSY_ROOMS["Node.js, one room of 900"],
+        "Node.js, CPU time for a message to one user (µs)": to_a_user["Node.js"],
+        "Python, CPU time for a message to one user (µs)": to_a_user["Python with uvicorn"],
+        "Node.js, CPU time for a connect with 3 servers (µs)": cluster_size("Node.js", 3, PACED_CONNECT),
+        "Node.js, the same with 24 servers (µs)": cluster_size("Node.js", 24, PACED_CONNECT),
+        "Node.js, retained memory for each client (KiB)": memory["Node.js"],
+        "Node.js, resident memory for each client (KiB)": resident_memory["Node.js"],
     }
     return {
         "overview": medians(overview),
-        "conditions": [["condition", "value"], *map(list, conditions().items())],
-        "busy rooms": against_redis("messages/s", BUSY_ROOMS),
-        "latency": latencies(PLAIN_ROOMS),
-        "sticky sessions": against_redis("messages/s", PLAIN_ROOMS, {"roomcast, sticky sessions": "roomcast-sticky"}),
-        "to users": against_redis("messages/s to single users", to_users),
-        "to all": against_redis("time until all clients have a broadcast (ms)", to_all),
-        "connects": against_redis("CPU time for a connect (µs)", connects),
-        "memory": against_redis("memory for each client (KiB)", memory),
+        "conditions": conditions_by_section(),
+        "busy rooms": against_redis("messages/s", BUSY_ROOMS, NOT_STICKY),
+        "latency": latencies(BUSY_ROOMS),
+        "busy variants": against_redis("messages/s", {label: busy_room(case, "busy-variants") for label, case in BUSY_VARIANTS.items()}),
+        "to a user": against_redis("CPU time for a message to one user (µs)", to_a_user, NOT_STICKY),
+        "to a user latency": against_redis("its median latency (ms)", to_a_user_latency, NOT_STICKY),
+        "to users": against_redis("messages/s to single users", to_users, NOT_STICKY),
+        "quiet broadcast": against_redis("CPU time for a quiet broadcast, for each client (µs)", quiet_broadcast, NOT_STICKY),
+        "to all": against_redis("time until all clients have a broadcast (ms)", to_all, NOT_STICKY),
+        "connects": against_redis("CPU time for a connect (µs)", connects, NOT_STICKY),
+        "connects by size": by_cluster_size("CPU time for a connect (µs)", PACED_CONNECT),
+        "messages by size": by_cluster_size("CPU time for a message to one user (µs)", PACED_MESSAGE),
+        "memory": against_redis("retained memory for each client (KiB)", memory, NOT_STICKY),
+        "resident memory": against_redis("resident memory for each client (KiB)", resident_memory, NOT_STICKY),
         "full load": against_redis("CPU time at full load (µs)", small_rooms("full load: CPU time per {unit} (µs)"), FORWARDING),
         "low rate": against_redis("CPU time at a low rate (µs)", low_rate, FORWARDING),
         "low rate latency": against_redis("median latency (ms)", small_rooms("{rate} messages/s: median latency (ms)"), FORWARDING),
         "servers": against_redis("one server", servers()),
         "server to server": server_to_server(),
     }
+
+
+def conditions_by_section() -> Table:
+    """Sections with the same conditions share a column."""
+    columns: dict[tuple[tuple[str, str], ...], list[str]] = {}
+    for benchmark, section in SECTIONS.items():
+        columns.setdefault(tuple(conditions(benchmark).items()), []).append(section)
+    rows = [[row[0][0], *(value for _, value in row)] for row in zip(*columns, strict=True)]
+    return [["sections", *(", ".join(sections) for sections in columns.values())], *rows]
 
 
 def many_clients(result: str) -> Rows:
@@ -117,15 +159,25 @@ def against_redis(title: str, rows: Rows, more_systems: dict[str, str] | None = 
     more = more_systems or {}
     table = [[title, "roomcast", "Redis", "better", *more]]
     for label, quantity in rows.items():
-        roomcast, redis, *others = (cell(quantity, system) for system in ["roomcast", quantity.best_redis(), *more.values()])
+        roomcast, redis, *others = (cell(quantity, system) for system in [quantity.main_system, quantity.best_redis(), *more.values()])
         table.append([label, roomcast, redis, winner(quantity), *others])
+    return table
+
+
+def by_cluster_size(title: str, result: str) -> Table:
+    table = [[title, "roomcast", "Redis", "sharded Redis", "better"]]
+    for language in CLUSTERS:
+        for size in CLUSTER_SIZES:
+            quantity = cluster_size(language, size, result)
+            cells = [cell(quantity, system) for system in [quantity.main_system, *REDIS_SYSTEMS]]
+            table.append([f"{language}, {size} servers", *cells, winner(quantity)])
     return table
 
 
 def medians(rows: Rows) -> Table:
     table = [["", "roomcast", "Redis", "better"]]
     for label, quantity in rows.items():
-        values = [rounded(median(quantity.rounds(system))) for system in ["roomcast", quantity.best_redis()]]
+        values = [rounded(median(quantity.rounds(system))) for system in [quantity.main_system, quantity.best_redis()]]
         table.append([label, *values, winner(quantity)])
     return table
 
@@ -136,7 +188,7 @@ def latencies(rooms: Rows) -> Table:
         middle, tail, rate = (rounded(median(room._replace(result=f"half load: {it}").rounds(system))) for it in results)
         return f"{middle} and {tail}, at {rate} messages/s"
 
-    rows = [[label, latency(room, "roomcast"), latency(room, room.best_redis())] for label, room in rooms.items()]
+    rows = [[label, latency(room, room.main_system), latency(room, room.best_redis())] for label, room in rooms.items()]
     return [["median and 99th percentile (ms)", "roomcast", "Redis"], *rows]
 
 
@@ -150,12 +202,14 @@ def server_to_server() -> Table:
 
 
 def cell(quantity: Quantity, system: str) -> str:
+    if not quantity.applies_to(system):
+        return "n/a"
     return summary(quantity.rounds(system)) + (", with lost deliveries" if quantity.has_loss(system) else "")
 
 
 def winner(quantity: Quantity) -> str:
     """A system wins if its worst round is better than the other system's best round."""
-    roomcast, redis = quantity.rounds("roomcast"), quantity.rounds(quantity.best_redis())
+    roomcast, redis = quantity.rounds(quantity.main_system), quantity.rounds(quantity.best_redis())
     low, high = sorted([roomcast, redis], key=median)
     if max(low) >= min(high):
         return "unclear"
