@@ -29,7 +29,7 @@ from ._private import (
     unsupported,
 )
 from ._runtime import call, run
-from ._sessions.codec import Frame
+from ._writes.frame import Frame
 
 # After this time, a poll gives up on a packet that should have been queued.
 POLL_SECONDS = 2

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from default_clients import DefaultClients
 from harness import DEADLINE_SECONDS, free_port, scope, serve, until
-from roomcast._pacing import STEP_BYTES
-from roomcast._sessions.batch import PLAIN_BYTES, PLAIN_MESSAGES, Batch, Deflate, Encoder
 from roomcast._writes import BUSY_FLUSHES, COLLECT_SECONDS, EMPTY_TURNS, Load
+from roomcast._writes.batch import PLAIN_BYTES, PLAIN_MESSAGES, Batch, Deflate, Encoder
+from roomcast._writes.read_pings import STEP_BYTES
 from seeds import long_count
 from sizes import SMALL_THRESHOLDS, THRESHOLDS
 from write_plans import RawClient, Site, emit, play, play_sizes

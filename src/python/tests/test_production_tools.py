@@ -6,7 +6,7 @@ import time
 import pytest
 from harness import JsClient, js_clients, until
 from linked import Worker, cluster_variables
-from roomcast._sessions.slow_paths import WINDOW_SECONDS
+from roomcast._writes.slow_paths import WINDOW_SECONDS
 
 pytestmark = pytest.mark.slow
 WARNING = "busy rooms are not batched"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from harness import JsClient, js_clients, until
 from linked import Worker, cluster_variables
-from roomcast._sessions.quiet import BUDGET_SECONDS, BUDGET_SHARE, BURST_EMITS, Budget, Rates
+from roomcast._writes.quiet import BUDGET_SECONDS, BUDGET_SHARE, BURST_EMITS, Budget, Rates
 
 COMMANDS = {
     "uvicorn": ("uvicorn", "tokens:app"),

@@ -18,12 +18,12 @@ from .. import _messages
 from .._node import Node
 from .._private import FORWARDED, Environ, Function, Headers, Internals
 from .._runtime import Condition, Task, call, current_task, enter_context
-from .._sessions.batch import Batch, Message, framed, is_event, unframed
 from .._sessions.connection import Connection
 from .._sessions.sessions import Sessions
 from .._web import client_address
 from .._web.wires import Wire
 from .._writes import BATCH_BYTES, Writes
+from .._writes.batch import Batch, Message, framed, is_event, unframed
 from .environ import environ_of, is_header
 from .passing import Passing
 from .receipts import PollBody

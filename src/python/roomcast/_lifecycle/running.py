@@ -18,8 +18,8 @@ from .._runtime import Condition, Runtime
 from .._sessions.codec import Codec
 from .._sessions.connection import STEP_SECONDS
 from .._sessions.namespace import Namespaces
-from .._sessions.quiet import QuietRooms
 from .._writes import Writes
+from .._writes.quiet import QuietRooms
 from . import process
 
 # How long a worker with state waits for its successor. gunicorn kills it after 30 s.

@@ -17,8 +17,8 @@ from .._private import Internals, behind_admin_ui, module_of
 from .._runtime import call, current_task
 from .._web import abort_of, outlet_of
 from .._web.wires import Wire, wire_of
-from .batch import Batch
-from .slow_paths import WEB_SERVER, Obstacle, wrapped_by
+from .._writes.batch import Batch
+from .._writes.slow_paths import WEB_SERVER, Obstacle, wrapped_by
 
 STEP_SECONDS = 0.02
 # How long a web server may take to report a closed connection, or to write its last message.

@@ -15,7 +15,8 @@ from .._private import Internals
 from .._rooms import name_of, room_of
 from .._runtime import call
 from .._writes import Writes
-from .codec import Codec, Frame
+from .._writes.frame import Frame
+from .codec import Codec
 from .sessions import Session
 
 

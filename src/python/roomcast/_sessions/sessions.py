@@ -14,15 +14,15 @@ from engineio.packet import NOOP, Packet
 from .. import _disconnects, _messages, _native
 from .._errors import warn_once
 from .._node import Node
-from .._pacing import Pacer
 from .._private import EngineSocket, Internals
 from .._runtime import call, current_task, enter_context
 from .._writes import Writes
-from .codec import Frame, Ping
+from .._writes.frame import Frame, Ping
+from .._writes.queued import MIN_PACKETS, QueuedPackets
+from .._writes.read_pings import ReadPings
+from .._writes.slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
 from .connection import STEP_SECONDS, Connection
-from .queued import MIN_PACKETS, QueuedPackets
 from .rebalancing import Rebalancing
-from .slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
 
 # How long a WebSocket may outlast its session, to write the last messages.
 LINGER_SECONDS = 20
@@ -45,7 +45,7 @@ class Session:
         self._batch_bytes = 0
         self._is_polled = False
         self._is_discarded = False
-        self._pacer: Pacer | None = None
+        self._read_pings: ReadPings | None = None
         # The messages of this turn: see `_writes`. They are newer than all in the queue.
         self.held: list[Frame] = []
         self.has_wire = False
@@ -60,7 +60,7 @@ class Session:
         self._lock = node.lock
 
     def expect_replay(self) -> None:
-        self._pacer = self._pacer or Pacer(self.socket)
+        self._read_pings = self._read_pings or ReadPings(self.socket)
 
     def enter_context(self) -> None:
         """For a task of roomcast's own that calls the application's handlers."""
@@ -89,15 +89,15 @@ class Session:
         if not (self._is_idle and self.connection):
             return self.enqueue(frames)
         batch = self._writes.batch_of(frames)
-        pacer = self._pacer
-        if pacer and pacer.is_ping_due(batch.charged):
+        read_pings = self._read_pings
+        if read_pings and read_pings.is_ping_due(batch.charged):
             batch = self._writes.batch_of((_PING, *frames))
         if not self.connection.write(batch, loop):
             return self.enqueue(frames)
         if not self.connection.is_forwarded:
             self._writes.batched += batch.deliveries
-        if pacer:
-            pacer.on_written(batch.charged, batch.pings > 0)
+        if read_pings:
+            read_pings.on_written(batch.charged, batch.pings > 0)
         if self.backlog:
             self.backlog.set_ready(batch.charged)
 
@@ -196,8 +196,8 @@ class Session:
         if backlog := self.backlog:
             backlog.set_ready(self._batch_bytes)
         self._batch_bytes = 0
-        if self._pacer:
-            self._pacer.before_batch(is_last=self.is_closed)
+        if self._read_pings:
+            self._read_pings.before_batch(is_last=self.is_closed)
         if (self.has_wire or self._seeks_wire) and (connection := self.connection):
             self._check_idle(connection)
         # A long-poll that outlasts the upgrade has begun without a wire.
@@ -220,8 +220,8 @@ class Session:
             if isinstance(packet, Frame):
                 self._batch_bytes += packet.charged
                 deliveries += packet.is_delivery
-        if self._pacer:
-            packets = self._pacer.with_pings(packets, self._batch_bytes)
+        if self._read_pings:
+            packets = self._read_pings.with_pings(packets, self._batch_bytes)
         if has_wire and len(packets) > MIN_PACKETS and not self.socket.observer():
             packets = QueuedPackets(packets, self._write_queued, self._count_singles)
         elif deliveries:

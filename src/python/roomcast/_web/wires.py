@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from .._private import is_defined_in, module_of
-from .._sessions.batch import Batch, Deflate, Encoder
-from .._sessions.slow_paths import FRAME_LOG, WEB_SERVER, Obstacle, wrapped_by
+from .._writes.batch import Batch, Deflate, Encoder
+from .._writes.slow_paths import FRAME_LOG, WEB_SERVER, Obstacle, wrapped_by
 from .asgi import behind_known_wrappers
 from .outlet import Outlet
 

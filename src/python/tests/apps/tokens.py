@@ -7,7 +7,7 @@ import roomcast
 import socketio
 from roomcast import _native
 from roomcast._runtime import call, run
-from roomcast._sessions import quiet
+from roomcast._writes import quiet
 
 IS_GEVENT = os.environ["MODE"] == "gevent"
 # A garbage collection, or a slow machine, must not use up the time for yields.

@@ -11,7 +11,7 @@ from typing import Any
 
 from engineio.packet import PING, Packet
 
-from ._private import EngineSocket
+from .._private import EngineSocket
 
 # A link must carry about this many bytes within `ping_timeout`.
 STEP_BYTES = 64 << 10
@@ -19,7 +19,7 @@ STEP_BYTES = 64 << 10
 POLL_SHARE = 0.1
 
 
-class Pacer:
+class ReadPings:
     def __init__(self, socket: EngineSocket) -> None:
         self._socket = socket
         self._unpinged_bytes = 0

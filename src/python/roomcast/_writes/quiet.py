@@ -10,8 +10,8 @@ from collections.abc import Callable, Hashable
 
 from .._node import Node
 from .._runtime import call
-from .._writes import Writes
-from .sessions import Session
+from .._sessions.sessions import Session
+from . import Writes
 
 # A room is quiet until it is `BURST_EMITS` ahead of one emit in each `QUIET_SECONDS`.
 QUIET_SECONDS = 0.01

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .._writes import BATCH_BYTES
-from .codec import Frame
+from . import BATCH_BYTES
+from .frame import Frame
 
 # Fewer packets are not worth a batch that no other client shares.
 MIN_PACKETS = 8

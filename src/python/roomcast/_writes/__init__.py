@@ -11,14 +11,14 @@ import time
 from collections.abc import Hashable
 from typing import TYPE_CHECKING, Protocol
 
-from ._node import Node
-from ._runtime import TICK_SECONDS
-from ._sessions.batch import Batch, is_event
-from ._sessions.codec import Frame
-from ._sessions.slow_paths import Obstacle, SlowPaths
+from .._node import Node
+from .._runtime import TICK_SECONDS
+from .batch import Batch, is_event
+from .frame import Frame
+from .slow_paths import Obstacle, SlowPaths
 
 if TYPE_CHECKING:
-    from ._sessions.sessions import Session
+    from .._sessions.sessions import Session
 
 # The limit for all held messages, and so for a batch. A larger message goes through the queue.
 BATCH_BYTES = 64 << 10
