@@ -1,12 +1,44 @@
-"""Importing roomcast disturbs no other library, and its public names load on first use."""
+"""Importing roomcast disturbs no other library, and its public names load on first use. Its modules have no import cycle."""
+
+import ast
+import functools
+import graphlib
+import importlib.util
 
 import pytest
-from harness import python
+from harness import TESTS, python
 
 
 def run(source):
     process = python("-c", source)
     assert process.wait() == 0, process.output
+
+
+@functools.cache
+def imports() -> dict[str, set[str]]:
+    """The relative imports of each private module, including those in functions and for types."""
+    files = [file.relative_to(TESTS.parent) for file in TESTS.parent.glob("roomcast/**/*.py")]
+    modules = {".".join(file.with_suffix("").parts).removesuffix(".__init__"): file for file in files}
+    graph: dict[str, set[str]] = {module: set() for module in modules if "._" in module}
+    for module, imported in graph.items():
+        file = modules[module]
+        for node in ast.walk(ast.parse((TESTS.parent / file).read_text())):
+            if isinstance(node, ast.ImportFrom) and node.level:
+                base = importlib.util.resolve_name("." * node.level + (node.module or ""), ".".join(file.parent.parts))
+                imported.update(name if (name := f"{base}.{it.name}") in modules else base for it in node.names)
+    return graph
+
+
+def test_the_private_modules_have_no_import_cycle() -> None:
+    graphlib.TopologicalSorter(imports()).prepare()
+
+
+def test_the_write_path_depends_on_no_other_folder() -> None:
+    reached = {module for module in imports() if module.startswith("roomcast._writes")}
+    while further := {it for module in reached for it in imports().get(module, ())} - reached:
+        reached |= further
+    names = {module.split(".")[1] for module in reached - {"roomcast"}}
+    assert {name for name in names if (TESTS.parent / "roomcast" / name).is_dir()} == {"_writes"}
 
 
 def test_the_package_and_its_plugin_load_no_other_library():

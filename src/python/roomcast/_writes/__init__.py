@@ -8,17 +8,14 @@ Under uvicorn, that saves a quarter of the CPU time in a saturated room of 300.
 """
 
 import time
-from collections.abc import Hashable
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Hashable, Iterable
+from typing import Protocol
 
 from .._node import Node
 from .._runtime import TICK_SECONDS
 from .batch import Batch, is_event
 from .frame import Frame
 from .slow_paths import Obstacle, SlowPaths
-
-if TYPE_CHECKING:
-    from .._sessions.sessions import Session
 
 # The limit for all held messages, and so for a batch. A larger message goes through the queue.
 BATCH_BYTES = 64 << 10
@@ -40,6 +37,17 @@ class Holder(Protocol):
     """A session, or a WebSocket that this worker forwards."""
 
     def release(self, loop: object) -> None: ...
+
+
+class Recipient(Holder, Protocol):
+    """A session, as the write path sees it."""
+
+    held: list[Frame]
+    has_wire: bool
+    is_closed: bool
+
+    def enqueue(self, frames: Iterable[Frame]) -> None: ...
+    def needs_turns(self) -> bool: ...
 
 
 class Load:
@@ -101,7 +109,7 @@ class Writes:
         # For the counts of a worker that holds nothing, and for an event loop that was replaced.
         node.tickers.append(self._tick)
 
-    def send(self, sessions: "list[Session]", frames: list[Frame]) -> None:
+    def send(self, sessions: Iterable[Recipient], frames: list[Frame]) -> None:
         size = 0
         for frame in frames:
             size += len(frame.head) + len(frame.body)
@@ -131,7 +139,7 @@ class Writes:
         """Whether held messages may wait beyond this turn."""
         return self._load.is_collecting(time.perf_counter())
 
-    def release(self, sessions: "list[Session]") -> None:
+    def release(self, sessions: Iterable[Recipient]) -> None:
         """Writes the held messages of these sessions before the turn ends."""
         loop = self._node.runtime.current_loop()
         for session in sessions:

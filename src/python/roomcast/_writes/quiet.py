@@ -6,12 +6,11 @@ transports, and so to other handlers. Both have a budget, so that a busy worker 
 
 import dataclasses
 import time
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 
 from .._node import Node
 from .._runtime import call
-from .._sessions.sessions import Session
-from . import Writes
+from . import Recipient, Writes
 
 # A room is quiet until it is `BURST_EMITS` ahead of one emit in each `QUIET_SECONDS`.
 QUIET_SECONDS = 0.01
@@ -79,7 +78,7 @@ class QuietRooms:
         self._turn_start: float | None = None
         self._yields: dict[Hashable, _Yield] = {}
 
-    async def after_emit(self, room: Hashable, sessions: list[Session]) -> bool:
+    async def after_emit(self, room: Hashable, sessions: Sequence[Recipient]) -> bool:
         """Returns whether it has yielded. Call it on the serving loop, without the node's lock."""
         runtime = self._node.runtime
         now = time.monotonic()
@@ -115,7 +114,7 @@ class QuietRooms:
     def _end_turn(self) -> None:
         self._turn_start = None
 
-    def _write(self, sessions: list[Session], is_overdue: bool, now: float) -> None:
+    def _write(self, sessions: Sequence[Recipient], is_overdue: bool, now: float) -> None:
         if self._write_budget.is_left(now):
             start = time.thread_time()
             with self._node.lock:
@@ -125,7 +124,7 @@ class QuietRooms:
                     self._writes.release(sessions)
             self._write_budget.spend(time.thread_time() - start, now)
 
-    async def _yield(self, room: Hashable, unsent: list[Session]) -> None:
+    async def _yield(self, room: Hashable, unsent: Sequence[Recipient]) -> None:
         own = self._yields[room] = _Yield(*self._node.runtime.event())
         start = time.thread_time()
         trailing_turns = 0
@@ -153,5 +152,5 @@ class QuietRooms:
             del self._yields[room]
 
 
-def _with_unsent(sessions: list[Session]) -> list[Session]:
+def _with_unsent(sessions: Sequence[Recipient]) -> Sequence[Recipient]:
     return [session for session in sessions if session.needs_turns()]
