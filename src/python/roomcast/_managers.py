@@ -462,7 +462,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             await manager.stop()
             ```
         """
-        await self._core.stop(for_good=True)
+        await self._core.shutdown.stop(for_good=True)
 
     async def flush(self, timeout: float = 20) -> None:
         """Waits until the receiving servers have confirmed the messages emitted so far.
@@ -936,7 +936,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             manager.stop()
             ```
         """
-        run(self._core.stop(for_good=True))
+        run(self._core.shutdown.stop(for_good=True))
 
     def flush(self, timeout: float = 20) -> None:
         """Waits until the receiving servers have confirmed the messages emitted so far.

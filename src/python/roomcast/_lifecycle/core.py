@@ -1,7 +1,6 @@
-"""Starts and stops a manager's server: reports facts to its `Lifecycle`, and takes the steps."""
+"""Starts and moves a manager's server: reports facts to its `Lifecycle`, and takes the steps."""
 
 import contextlib
-import copy
 import os
 import socket
 import sys
@@ -18,12 +17,13 @@ from .._forwarding.serving import is_in_handler
 from .._node import LEFT
 from .._options import Options
 from .._private import Environ, Internals
-from .._runtime import Asyncio, Gevent, Runtime, Threads, run
+from .._runtime import Asyncio, Gevent, Runtime, Threads
 from .._sessions.codec import Codec
 from .._web.thread_pool import ThreadPoolWatch
-from . import NOWHERE, Addresses, Lifecycle, Phase, Step, listeners, process, shutdown_times
+from . import NOWHERE, Addresses, Lifecycle, Phase, Step, listeners, process
 from .listeners import Listener
 from .running import Running, Server, create_node
+from .shutdown import Shutdown
 
 NO_AUDIENCE = (
     "an emit reaches nobody, because this process has had no Socket.IO client and knows no other "
@@ -41,7 +41,7 @@ _clusters: deque[str] = deque(maxlen=256)
 
 class Core:
     """Its methods, in this order: the application's calls, requests, web servers' hooks (see
-    `_web.base.Worker`), and events of the process (see `_lifecycle.process.Owner`).
+    `_web.base.Worker`), events of the process (see `process.Owner`), and those of `shutdown.Host`.
     """
 
     def __init__(self, options: Options, is_async: bool, source: str) -> None:
@@ -52,6 +52,7 @@ class Core:
         self.internals: Internals | None = None
         self.lifecycle = Lifecycle(options.handle_shutdown)
         self.job = Job(options, is_async)
+        self.shutdown = Shutdown(self)
         self.handlers = Handlers()
         self.host_id = _host_id()
         # The arguments of `inform_presence`, by namespace and event.
@@ -66,12 +67,10 @@ class Core:
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
-        # After a drain that has lost messages, all flushes fail until the next start.
-        self._drain_error: LostError | None = None
         self._retry_until = 0.0
         self._is_booted = False
         self._has_checked_audience = False
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         process.owners.add(self)
 
     @property
@@ -96,13 +95,13 @@ class Core:
         if self.options.write_only or self.internals is None:
             await self.sender()
             return
-        self._report(self.lifecycle.on_start)
+        self.report(self.lifecycle.on_start)
         await self.joined()
 
     async def joined(self, is_wanted: Callable[[], bool] = lambda: True) -> Server:
         """The server, which this starts if necessary. Report the evidence first."""
         while True:
-            with self._lock:
+            with self.lock:
                 if self.server is None and not self.lifecycle.is_server:
                     raise Error(LEFT)
                 server = self._server = self.server or self._launch()
@@ -112,7 +111,7 @@ class Core:
             try:
                 await server.started()
             except StartError as error:
-                self._forget(server)
+                self.forget(server)
                 may_heal = server.node.native.is_error_temporary()
                 if not (may_heal and time.monotonic() < self._retry_until and is_wanted()):
                     raise
@@ -128,7 +127,7 @@ class Core:
 
     def ready_server(self) -> Server | None:
         """The server, if it can take a message at once."""
-        server = self._active_server()
+        server = self.active_server()
         return None if self.lifecycle.lacks_address or self._may_lack_audience() else server
 
     async def sender(self, needs_responses: bool = False) -> Running | None:
@@ -144,7 +143,7 @@ class Core:
                 warn_once("the parent process of the debug mode does not emit, as its child does")
                 return None
             if found.is_worker and not process.is_child_of_worker and self.lifecycle.may_infer:
-                self._report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
+                self.report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
         if self.lifecycle.is_server:
             server = await self.joined()
             self._early_emits += self.lifecycle.lacks_address
@@ -159,7 +158,7 @@ class Core:
         """Only a server can watch presence, so this is a `start` wherever a web server may run."""
         process.check_fork()
         if self._application and not self.lifecycle.is_server and not process.is_child_of_worker:
-            self._report(lambda: self.lifecycle.on_emit(bool(_web.find(self).listeners())))
+            self.report(lambda: self.lifecycle.on_emit(bool(_web.find(self).listeners())))
         if (server := self.server) and server.is_draining:
             await server.closed()
         return await self.joined() if self.lifecycle.is_server else None
@@ -169,39 +168,9 @@ class Core:
         lost = await self.job.flush(timeout)
         if server and server.is_ready and not server.is_closed:
             await server.flush(timeout)
-        if error := self._drain_error:
-            raise copy.copy(error)
+        self.shutdown.raise_drain_error()
         if lost:
             raise LostError(f"{lost} messages for servers were lost")
-
-    async def stop(self, for_good: bool = False) -> None:
-        """With `for_good`, the requests of the present web server do not start another server."""
-        server = self.server
-        refused = self._listeners.listening if for_good else NOWHERE
-        await self.release_clients()
-        if server and self.has_state():
-            for pause in server.pauses_for_successor():
-                await server.node.runtime.sleep(pause)
-        await self.job.close()
-        try:
-            if server:
-                # It may never have started, or another caller may have stopped it.
-                with contextlib.suppress(Error):
-                    await self._drain(server)
-        finally:
-            # After a cancellation, the engine drains on. Emits must not wait for it.
-            with self._lock:
-                if self._server in (server, None) and self.lifecycle.is_server:
-                    self.lifecycle.on_stop(refused)
-            if server:
-                self._forget(server)
-
-    async def _drain(self, server: Server) -> None:
-        await server.drain()
-        try:
-            await server.flush(0)
-        except LostError as error:
-            self._drain_error = error if error.missing else None
 
     async def serve(self, internals: Internals, environ: Environ) -> Server | None:
         """The server for a Socket.IO request. `None` if the application has stopped it."""
@@ -220,16 +189,16 @@ class Core:
             if self._server and lifecycle.may_move:
                 # It can move only before its first client.
                 await self.joined()
-            with self._lock:
+            with self.lock:
                 step = lifecycle.on_request(arrived_on)
             if step is not Step.RESTART:
                 return None if step is Step.REFUSE else await self.joined()
-            await self.stop()
+            await self.shutdown.stop()
 
     async def switch_to(self, internals: Internals) -> None:
         """Stops a server whose Socket.IO server has a successor, as happens in tests."""
         if (server := self.server) and server.namespaces.internals is not internals:
-            await self.stop()
+            await self.shutdown.stop()
         self.internals = internals
 
     def is_accepting(self) -> bool:
@@ -244,7 +213,7 @@ class Core:
         return self.options.handle_shutdown and server is not None and server.node.runtime.enter()
 
     def on_hook(self, patience: float) -> None:
-        self._report(self.lifecycle.on_start)
+        self.report(self.lifecycle.on_start)
         self._retry_until = time.monotonic() + patience
 
     async def boot(self, is_wanted: Callable[[], bool]) -> bool:
@@ -260,57 +229,28 @@ class Core:
         self._is_booted = True
         return True
 
-    def may_be_recycled(self, has_siblings: bool) -> bool:
-        server = self._active_server()
-        if server is None or (server.is_alone() and not has_siblings):
-            return True
-        return server.has_turn_to_recycle()
-
-    def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
-        return self.lifecycle.on_web_server_end(remaining, is_last) is Step.LEAVE
-
     def has_clients(self) -> bool:
-        server = self._active_server()
+        server = self.active_server()
         return server is not None and server.serving.has_clients()
 
     async def release_clients_of_closed_ports(self) -> None:
-        server = self._active_server()
+        server = self.active_server()
         # A handler would wait for its own connection, and be cancelled with it.
         if server and server.serving.has_clients() and not is_in_handler():
             self._watch_web_server(server, bind_deadline=0)
             if self.lifecycle.phase is Phase.CLOSED:
                 await server.release_clients()
 
-    async def thin_out_clients(self) -> None:
-        if server := self._active_server():
-            await server.serving.thin_out_clients()
-
-    async def release_clients(self) -> None:
-        self._report(self.lifecycle.on_leave)
-        if (server := self.server) and server.is_ready:
-            await server.release_clients()
-
     def before_exit(self) -> None:
-        if server := self._server:
-            server.node.tickers.clear()
-            if not self.is_async:
-                run(server.serving.sessions.wait_for_handlers())
-            for pause in server.pauses_for_successor() if self.has_state() else ():
-                time.sleep(pause)
-            if not self.is_async and self._active_server():
-                run(server.finish_forwarding())
+        self.shutdown.before_exit()
 
     def on_exit(self) -> None:
-        if server := self._server:
-            server.drain_now()
-        self.lifecycle.on_stop()
-        if server:
-            self._forget(server)
+        self.shutdown.on_exit()
 
     def on_fork(self) -> None:
         if self._server:
             self._server.abandon()
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         self.lifecycle.on_fork()
         self._reset()
         self.job = Job(self.options, self.is_async)
@@ -318,17 +258,29 @@ class Core:
             self.internals.rename_in_admin_ui(self.host_id, _host_id())
         self.host_id = _host_id()
 
-    def _active_server(self) -> Server | None:
+    @property
+    def listening(self) -> Addresses:
+        return self._listeners.listening
+
+    def active_server(self) -> Server | None:
         server = self.server
         return server if server and server.is_ready and not server.is_draining else None
 
+    def report(self, fact: Callable[[], object]) -> None:
+        process.check_fork()
+        with self.lock:
+            fact()
+
+    def forget(self, server: Server) -> None:
+        with self.lock:
+            if self._server is not server:
+                return
+            self._reset()
+        server.close()
+        self.shutdown.release_signals()
+
     def _may_lack_audience(self) -> bool:
         return not self._has_checked_audience and self.lifecycle.may_move
-
-    def _report(self, fact: Callable[[], object]) -> None:
-        process.check_fork()
-        with self._lock:
-            fact()
 
     async def _emitter(self, needs_responses: bool) -> Running | None:
         emitter = await self.job.open(self.codec, self._emitter_keys)
@@ -363,7 +315,7 @@ class Core:
         """A lazy factory may start its manager before it stores the application."""
         application = self._application
         if application and application.candidate and self._fixed_keys() is None:
-            with self._lock:
+            with self.lock:
                 application.review(is_final)
             if self._listeners.known:
                 application.warn_if_apart()
@@ -394,7 +346,7 @@ class Core:
         if others := set(_clusters) - {self._cluster()}:
             engine["createdClusters"] = sorted(others)
         self._moved_id = None
-        self._drain_error = None
+        self.shutdown.on_launch()
         self.job.forget_unheard()
         node = create_node(self.options, False, self._runtime(), workerKeys=self._keys, **engine)
         self.lifecycle.on_launch(addresses, fixed is None and not node.native.has_seeds)
@@ -422,7 +374,7 @@ class Core:
         if is_known and self.lifecycle.has_requests and self.lifecycle.phase is not Phase.CLOSED:
             return NOWHERE
         found = self._listeners.look_up(local, self._web_listeners)
-        with self._lock:
+        with self.lock:
             self._listeners.add(found)
         return listeners.listening(found)
 
@@ -445,38 +397,23 @@ class Core:
             self._follow_address(server)
         if server.is_draining:
             return
-        with self._lock:
+        with self.lock:
             self._listeners.refresh()
             listening = self._listeners.listening
             if listening and not lifecycle.has_listened:
                 with contextlib.suppress(Error):  # it is draining
                     server.node.native.set_listening(True)
             step = lifecycle.on_listeners(listening)
-            if lifecycle.awaits_signal and process.is_told_to_end(self):
+            if lifecycle.awaits_signal and self.shutdown.is_signalled():
                 step = lifecycle.on_signal()
         if step is Step.LEAVE and not server.is_closing_ports:
-            server.node.runtime.spawn(self._end(server))
-
-    async def _end(self, server: Server) -> None:
-        """The drain follows when the process exits, so that running requests can still emit."""
-        drain_seconds = shutdown_times.drain_seconds()
-        process.allow_signal_delay(self, shutdown_times.CLIENTS_SECONDS + 2 * drain_seconds)
-        # The drain needs the rest of that time.
-        requests_deadline = time.monotonic() + shutdown_times.CLIENTS_SECONDS + drain_seconds
-        try:
-            await self.release_clients()
-            if process.is_signal_fatal(self):
-                server.is_closing_ports = True
-                await _web.close_ports(requests_deadline, self.is_async)
-                await self.stop(for_good=True)
-        finally:
-            process.release_signals(self)
+            server.node.runtime.spawn(self.shutdown.leave(server))
 
     def _follow_address(self, server: Server) -> None:
         """The engine cannot change its keys and its secret, so a server moves by a restart."""
         found = self._web_listeners()
         self._review_application()
-        with self._lock:
+        with self.lock:
             if server.is_draining:
                 return
             self._listeners.add(found)
@@ -494,7 +431,7 @@ class Core:
         watches = old.watches.pack()
         with contextlib.suppress(Error):
             await old.drain()
-        self._forget(old)
+        self.forget(old)
         if self.lifecycle.phase is not Phase.SERVING:
             return
         server = await self.joined()
@@ -505,14 +442,6 @@ class Core:
                 "other workers: give the manager a `cluster` name",
                 early_emits,
             )
-
-    def _forget(self, server: Server) -> None:
-        with self._lock:
-            if self._server is not server:
-                return
-            self._reset()
-        server.close()
-        process.release_signals(self)
 
     def _reset(self) -> None:
         self._server = None

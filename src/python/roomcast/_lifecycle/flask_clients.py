@@ -68,7 +68,7 @@ class TestClients:
             for path, namespace in server.namespaces.by_path.items()
             for client in namespace.by_sid.values()
         ]
-        await self._core.stop()
+        await self._core.shutdown.stop()
         self._paused = clients
 
 

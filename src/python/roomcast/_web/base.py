@@ -35,12 +35,29 @@ MAX_OBJECTS = 100_000
 Abort = Callable[[], object]
 
 
+class Shutdown(Protocol):
+    """The end of a worker's server."""
+
+    def may_be_recycled(self, has_siblings: bool) -> bool:
+        """Call it repeatedly once the worker has reached its limit of requests."""
+
+    def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
+        """See `Lifecycle.on_web_server_end`."""
+
+    async def thin_out_clients(self) -> None: ...
+    async def release_clients(self) -> None: ...
+    async def stop(self) -> None: ...
+
+
 class Worker(Protocol):
     """A manager with a Socket.IO server, as a web server's hook sees it."""
 
     options: Options
     is_async: bool
     internals: Internals | None
+
+    @property
+    def shutdown(self) -> Shutdown: ...
 
     def on_hook(self, patience: float) -> None:
         """The web server starts. For `patience` seconds, temporary start errors are retried."""
@@ -54,20 +71,11 @@ class Worker(Protocol):
     def has_state(self) -> bool:
         """Whether a successor needs it: for its replay log, or to request shared state."""
 
-    def may_be_recycled(self, has_siblings: bool) -> bool:
-        """Call it repeatedly once the worker has reached its limit of requests."""
-
     def serves_here(self) -> bool:
         """Whether it ends with a web server on the current event loop."""
 
-    def ends_with(self, remaining: Addresses, is_last: bool) -> bool:
-        """See `Lifecycle.on_web_server_end`."""
-
     def has_clients(self) -> bool: ...
     async def release_clients_of_closed_ports(self) -> None: ...
-    async def thin_out_clients(self) -> None: ...
-    async def release_clients(self) -> None: ...
-    async def stop(self) -> None: ...
 
 
 class Workers:
@@ -93,7 +101,7 @@ class Workers:
     def may_be_recycled(self, has_siblings: bool) -> bool:
         """They ask one at a time, or else two processes could each hold one of the turns."""
         with_state = [worker for worker in list(self.all) if worker.has_state()]
-        return all(worker.may_be_recycled(has_siblings) for worker in with_state)
+        return all(worker.shutdown.may_be_recycled(has_siblings) for worker in with_state)
 
     def served(self, is_async: bool) -> list[Worker]:
         return [it for it in list(self.all) if it.is_async == is_async and it.serves_here()]

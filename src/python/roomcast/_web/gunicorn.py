@@ -98,7 +98,7 @@ class Gunicorn(WebServer):
             # gunicorn knows nothing of forwarded clients, and can miscount WebSockets. Once the
             # main thread has ended, some versions of Python start no threads for handlers.
             for worker in workers.served(is_async=False):
-                run(worker.release_clients())
+                run(worker.shutdown.release_clients())
             users_hook(master, own)
 
         own.cfg.set("worker_exit", worker_exit)

@@ -42,7 +42,7 @@ class Sanic(WebServer):
             if is_supervised and is_ending:
                 _ignore_signals()
             for worker in workers.served(is_async=True) if is_ending else ():
-                await worker.release_clients()
+                await worker.shutdown.release_clients()
             await server_event(app, *args, **kwargs)
             if is_ending:
                 verdict = functools.partial(_is_manager_ending, app) if is_supervised else None

@@ -160,7 +160,8 @@ class Uvicorn(WebServer):
 
         def ends(worker: Worker) -> bool:
             is_last = has_signal or not any(it.may_serve(worker) for it in others)
-            return (_is_asgi(worker) or has_signal) and worker.ends_with(remaining, is_last)
+            is_affected = _is_asgi(worker) or has_signal
+            return is_affected and worker.shutdown.ends_with(remaining, is_last)
 
         served = list(filter(ends, workers.served(is_async=True)))
         try:
@@ -172,7 +173,7 @@ class Uvicorn(WebServer):
         finally:
             self._running.pop(server, None)
             for worker in served:
-                await worker.stop()
+                await worker.shutdown.stop()
             if has_signal:
                 last_warnings.save()
 
@@ -222,7 +223,7 @@ async def _end_connections(server: Any, sockets: Any, served: list[Worker]) -> N
     # A client may have left, or fail its TLS handshake.
     connecting = asyncio.gather(*late, return_exceptions=True)
     for worker in served:
-        await worker.release_clients()
+        await worker.shutdown.release_clients()
     # A proxy sends no further request over a connection that has had this header.
     # uvicorn leaves it out of HTTP/2 responses, where it is forbidden.
     state.default_headers = [*state.default_headers, (b"connection", b"close")]
@@ -243,7 +244,7 @@ async def _play_lame_duck(server: Any, served: list[Worker], shutdown: Function)
         return False
     waiting = asyncio.ensure_future(shutdown())
     timer = asyncio.get_running_loop().call_later(period - LAME_DUCK_MARGIN_SECONDS, waiting.cancel)
-    await asyncio.gather(*(worker.thin_out_clients() for worker in served))
+    await asyncio.gather(*(worker.shutdown.thin_out_clients() for worker in served))
     await asyncio.wait([waiting])
     timer.cancel()
     server.config.timeout_lame_duck = 0

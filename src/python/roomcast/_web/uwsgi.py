@@ -100,7 +100,7 @@ class Uwsgi(WebServer):
         try:
             await self.close_ports(math.inf)
             for worker in workers.served(is_async=False):
-                await worker.stop()
+                await worker.shutdown.stop()
         finally:
             _native.Signals.release()
 
