@@ -445,7 +445,7 @@ fn node_js_workers_without_settings_are_reloaded_from_0_7_0_and_back() {
 #[cfg(target_os = "linux")]
 fn node_js_workers_are_reloaded(release: Release) {
     let Some(released) = release.build() else { return };
-    let arguments = ["--test-name-pattern=all workers are replaced", "tests/workers.test.mjs"];
+    let arguments = ["--test-name-pattern=all workers are replaced", "tests/workers/workers.test.mjs"];
     run_node_tests(&arguments, &[("RELOAD_FROM", released.package.as_os_str())]);
 }
 

@@ -1,5 +1,5 @@
 //! Compares `docs/reference.md` with the code: variables, settings, features, member states, JSON fields and limits.
-//! `src/nodejs/tests/reference.test.mjs` checks the Node.js API, the metrics, the routes and the command line.
+//! `src/nodejs/tests/manual/reference.test.mjs` checks the Node.js API, the metrics, the routes and the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

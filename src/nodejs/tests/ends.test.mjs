@@ -13,7 +13,7 @@ import { runInNewContext } from "node:vm";
 import { WebSocket } from "ws";
 import { Emitter, Node, closeInSlices, countSockets, informPresence, watchPresence } from "../dist/index.js";
 import { SECRET, listen, startClient, startServer, until } from "./cluster.mjs";
-import { poll } from "./polling.mjs";
+import { poll } from "./support/polling.mjs";
 import { stablePort } from "./ports.mjs";
 
 describe("a server that stays", { timeout: 250_000 }, () => {

@@ -10,7 +10,7 @@ import { test } from "node:test";
 import library from "../dist/index.js";
 import { getPlatform } from "../dist/native.js";
 import { SECRET, startConnecting } from "./cluster.mjs";
-import { PACKAGE, REPOSITORY, end, install, makeProject, pack, readJson, run } from "./project.mjs";
+import { PACKAGE, REPOSITORY, end, install, makeProject, pack, readJson, run } from "./support/project.mjs";
 
 // To try packages for any platform: the folder that `pack.mjs` has made, the platform, and the command that runs its Node.js here.
 const { PACKAGES, PLATFORM: platform = getPlatform(), NODE } = process.env;

@@ -12,7 +12,7 @@ import { Server } from "socket.io";
 import { Emitter, Node, createAdapter } from "../dist/index.js";
 import { getPlatform } from "../dist/native.js";
 import { SECRET, listen, metrics, silentAddress, startClient, startCluster, startServer, until } from "./cluster.mjs";
-import { begin, poll } from "./polling.mjs";
+import { begin, poll } from "./support/polling.mjs";
 import { stablePort } from "./ports.mjs";
 
 const timeout = 250_000;

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import msgpack from "socket.io-msgpack-parser";
 import { Emitter } from "../dist/index.js";
 import { SECRET, listen, startClient, startCluster, startServer, until } from "./cluster.mjs";
-import { begin, poll } from "./polling.mjs";
+import { begin, poll } from "./support/polling.mjs";
 
 /** A client in a room, which has got one message. */
 async function startInRoom(server, room, path = "/", options = {}) {

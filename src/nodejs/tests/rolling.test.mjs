@@ -6,7 +6,7 @@ import { fork } from "node:child_process";
 import { once } from "node:events";
 import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { balance } from "./balancer.mjs";
+import { balance } from "./support/balancer.mjs";
 import { startConnecting, until } from "./cluster.mjs";
 import { stablePort } from "./ports.mjs";
 

@@ -7,7 +7,7 @@ import { createInterface } from "node:readline";
 import { after, before, describe, test } from "node:test";
 import { keepUp, listPresence } from "../dist/client.js";
 import { countSockets, rejoin } from "../dist/index.js";
-import { balance } from "./balancer.mjs";
+import { balance } from "./support/balancer.mjs";
 import { SECRET, listen, startClient, startConnecting, startServer, until } from "./cluster.mjs";
 
 const { CHAT } = process.env;

@@ -15,7 +15,7 @@ import { tmpdir } from "node:os";
 import { dirname, join, posix } from "node:path";
 import { after } from "node:test";
 import { getPlatform } from "../../dist/addon-loader.js";
-import { PACKAGE, REPOSITORY, pack, readJson, run } from "../project.mjs";
+import { PACKAGE, REPOSITORY, pack, readJson, run } from "../support/project.mjs";
 
 export const FRAMEWORKS = join(REPOSITORY, "cluster-tests/frameworks");
 export const ADDON_PACKAGE = `roomcast-${getPlatform()}`;

@@ -8,10 +8,10 @@ import { request } from "node:http";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
-import { balance } from "../balancer.mjs";
+import { balance } from "../support/balancer.mjs";
 import { SECRET, until } from "../cluster.mjs";
 import { stablePort } from "../ports.mjs";
-import { REPOSITORY } from "../project.mjs";
+import { REPOSITORY } from "../support/project.mjs";
 
 /** The origin that the Sails recipe allows. */
 const ORIGIN = { origin: "https://chat.example" };

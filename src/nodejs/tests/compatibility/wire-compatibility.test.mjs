@@ -1,0 +1,324 @@
+// Compatibility of the JSON messages between servers: the current version reads those of the released version, and sends the same
+// messages, at most with additional fields.
+//
+// `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and
+// reconnects to the first one. Bob is a client of the second server, which closes. The files with a version have that release's additions.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { ParserPackets } from "../../dist/parsers.js";
+import { Reader } from "../../dist/records.js";
+import { keyOfName } from "../../dist/workers.js";
+import { startServer } from "../cluster.mjs";
+import { PARSERS } from "../fixtures/parsers.mjs";
+
+const RECORDED = JSON.parse(readFileSync(new URL("../released/messages.json", import.meta.url)));
+const ADDED = JSON.parse(readFileSync(new URL("../released/messages-0.4.0.json", import.meta.url)));
+const ADDED_0_6_0 = JSON.parse(readFileSync(new URL("../released/messages-0.6.0.json", import.meta.url)));
+/** The rooms of the only client in the responses of 0.6.0. */
+const TYPED_ROOMS = ["ann", 7, "8", "\x02x"];
+const RECOVERY = "\0";
+const shown = JSON.parse(RECORDED.find(({ ask }) => ask === "Sockets").answer.slice(1));
+const ann = JSON.parse(find("take").answer).sessions[0].session;
+const bob = JSON.parse(find("inherit").payload).sessions[0].session;
+const socket = { id: ann.sid, rooms: ann.rooms.map(String), ...shown };
+/** The offsets of the messages "one" to "four". Ann has the first one, and Bob the third one. */
+const offsets = RECORDED.flatMap(({ emit }) => emit?.except.at(-1).slice(RECOVERY.length) ?? []);
+
+function find(name) {
+  return RECORDED.find(({ names }) => names?.[0] === RECOVERY + name);
+}
+
+/** Starts a current server whose only peer is the test. `take` receives each outgoing record, and returns the response to a request. */
+async function start(t, take, options = { connectionStateRecovery: { maxDisconnectionDuration: 60_000 } }) {
+  const { io } = await startServer([], options);
+  t.after(() => io.close());
+  const { adapter } = io.of("/");
+  const [nothing, reader] = [() => {}, new Reader()];
+  adapter.native = {
+    ...{
+      join: nothing,
+      leave: nothing,
+      hold: nothing,
+      check: nothing,
+      close: nothing,
+      setClients: () => 0,
+      servers: () => 2,
+      now: () => 1,
+    },
+    send: (records) => {
+      reader.refill((memory) => records.copy(memory));
+      const answer = (id, answer) => {
+        const question = adapter.node.questions.get(id);
+        if (answer) {
+          question.answer({ attachments: [] }, Buffer.from(answer));
+        }
+        question.end([]);
+      };
+      const read = (head, payload) => {
+        const response = take(head, payload.toString());
+        if (head.ask?.[0] > 0) {
+          setImmediate(answer, head.ask[0], response);
+        }
+      };
+      while (reader.next(read));
+      return [];
+    },
+  };
+  const deliver = ({ emit, payload }) =>
+    adapter.deliver({ ...emit, flags: 0, socket: null }, Buffer.from(payload), Infinity);
+  return { io, adapter, deliver };
+}
+
+/** Asserts that every field that the released version reads is present. Times and transfer batch names only need the same type. */
+function assertReadable(value, recorded) {
+  if (typeof recorded !== "object") {
+    return assert.equal(value, recorded);
+  }
+  assert.equal(value.length, recorded.length);
+  for (const name of Object.keys(recorded)) {
+    if (["age", "left", "from"].includes(name)) {
+      assert.equal(typeof value[name], typeof recorded[name]);
+    } else {
+      assertReadable(value[name], recorded[name]);
+    }
+  }
+}
+
+/** Compares a payload with the recorded one. The message at the offset `had`, which the client already has, may lack its body. */
+function assertSame(text, recorded, [name] = [], had) {
+  if (name?.length < 2 || !name?.startsWith(RECOVERY)) {
+    return assert.equal(text, recorded);
+  }
+  const [value, expected] = [text, recorded].map((text) => JSON.parse(text));
+  if (had) {
+    assert.equal(value.entries[0].offset, had);
+    [value, expected].forEach(
+      (parcel) => (parcel.entries = parcel.entries.filter(({ offset }) => offset !== had)),
+    );
+  }
+  assertReadable(value, expected);
+}
+
+/** Recovers a client's session. Returns the session, and the missed messages without their offsets. */
+async function restore(adapter, { pid }, offset) {
+  const { missed, ...session } = await adapter.recovery.restore(pid, offset);
+  return { ...session, missed: missed().map((args) => args.slice(0, -1)) };
+}
+
+test("requests from the released version get the same responses", async (t) => {
+  let answer;
+  let end;
+  const { io, adapter, deliver } = await start(t, (head, payload) => {
+    if (head.answer) {
+      answer = payload;
+    } else if (head.end) {
+      end();
+    }
+  });
+  io.on("greet", (name, ack) => ack(`hello ${name}`));
+  io.on("sum", (one, other, ack) => ack({ sum: one + other }));
+  io.on("nothing", (ack) => ack());
+  const received = [];
+  io.on("tell", (what) => received.push(what));
+  const { sockets } = io.of("/");
+  sockets.set(ann.sid, { ...shown, id: ann.sid, pid: ann.pid, rooms: new Set(ann.rooms) });
+  adapter.addAll(ann.sid, new Set(ann.rooms));
+
+  for (const recorded of RECORDED) {
+    const { ask: op, names, payload } = recorded;
+    if (recorded.emit) {
+      if (sockets.delete(ann.sid)) {
+        adapter.delAll(ann.sid);
+        adapter.persistSession(ann);
+      }
+      deliver(recorded);
+      continue;
+    }
+    const ended = new Promise((resolve) => (end = resolve));
+    const to = { kind: "Native", flags: 2, rooms: [], except: [], socket: null, attachments: [] };
+    const request = { op, names, timeout_ms: 5000, to };
+    answer = undefined;
+    adapter.serve(
+      { reply: 1, request, beforeUs: Infinity, wanted: "answer" in recorded },
+      Buffer.from(payload),
+    );
+    await ended;
+    if (op === "Sockets") {
+      [{ data: answer }] = JSON.parse(answer);
+    } else if (names[0] === `${RECOVERY}heir`) {
+      answer = answer.replace(adapter.node.serverId(io), JSON.parse(recorded.answer));
+    }
+    assertSame(answer, recorded.answer, names, names[0] === `${RECOVERY}take` && offsets[0]);
+  }
+  assert.deepEqual(received, ["all"]);
+  assert.deepEqual(await restore(adapter, bob, offsets[2]), { ...bob, missed: [["news", "four"]] });
+});
+
+/** Starts a current server that gets the recorded responses, and whose outgoing messages must match the recording. */
+async function startRequester(t) {
+  const matched = new Set();
+  const server = await start(t, ({ emit, ask }, payload) => {
+    const names = ask?.[3] ?? [];
+    const recorded = RECORDED.find((recorded) =>
+      emit
+        ? recorded.emit && recorded.payload === payload
+        : recorded.ask === ask[2] && recorded.names[0] === names[0],
+    );
+    // The released version does not respond to unknown requests.
+    if (recorded) {
+      assertSame(payload, recorded.payload, names);
+      assert.deepEqual(names, recorded.names ?? []);
+      matched.add(recorded);
+    }
+    if (emit) {
+      const [kind, , rooms, except, attachments] = emit;
+      assert.match(except.pop(), /^\0[0-9a-z]+@[\w-]{16}$/);
+      assert.deepEqual(
+        { kind, rooms, except, attachments },
+        { ...recorded.emit, except: recorded.emit.except.slice(0, -1) },
+      );
+    }
+    return recorded?.ask === "Sockets"
+      ? JSON.stringify([{ ...socket, server: "b", data: recorded.answer }])
+      : recorded?.answer;
+  });
+  return { ...server, matched };
+}
+
+test("the released version is sent the same requests, and its responses are understood", async (t) => {
+  const { io, adapter, matched } = await startRequester(t);
+  const ask = (...event) =>
+    new Promise((resolve) => io.serverSideEmit(...event, (error, answers) => resolve(error ?? answers)));
+  assert.deepEqual(
+    [await ask("greet", "Ann"), await ask("sum", 1, 2), await ask("nothing")],
+    [["hello Ann"], [{ sum: 3 }], [null]],
+  );
+  const [{ id, rooms, data, handshake }] = await io.fetchSockets();
+  assert.deepEqual({ id, rooms: [...rooms], data, handshake }, socket);
+  assert.deepEqual(await restore(adapter, ann, offsets[0]), {
+    ...ann,
+    missed: [["news", "two", Buffer.from("binary")]],
+  });
+  io.to("lobby").except("quiet").emit("news", "one");
+  io.to("lobby").except("quiet").emit("news", "two", Buffer.from("binary"));
+  io.serverSideEmit("tell", "all");
+  io.in("lobby").disconnectSockets(true);
+  adapter.node.outgoing.flush();
+  assert.equal(matched.size, 10);
+});
+
+test("a closing server hands its sessions over to the released version", async (t) => {
+  const { io, adapter, deliver, matched } = await startRequester(t);
+  RECORDED.filter(({ emit }) => emit).forEach(deliver);
+  adapter.persistSession(bob);
+  await io.close();
+  assert.deepEqual([...matched], ["heir", "hold", "inherit"].map(find));
+});
+
+test("the packets of custom parsers travel in the envelopes of 0.4.0", () => {
+  for (const { parser: name, data, kind, attachments, body } of ADDED.envelopes) {
+    const { parser } = PARSERS[name];
+    const packets = new ParserPackets(parser, new parser.Encoder(), "/chat");
+    const written = packets.encode(data);
+    assert.deepEqual(
+      [packets.kind, written.attachments, written.body.toString("hex")],
+      [kind, attachments, body],
+    );
+    assert.deepEqual(packets.decode({ body: Buffer.from(body, "hex"), attachments }), data);
+  }
+});
+
+test("a session is handed over with the offsets of emitters, as in 0.4.0", async (t) => {
+  const batches = [];
+  const { io, adapter, deliver } = await start(t, ({ ask }, payload) => {
+    const names = ask?.[3] ?? [];
+    if (names[0] === `${RECOVERY}inherit`) {
+      batches.push(JSON.parse(payload));
+    }
+    return RECORDED.find((recorded) => recorded.names?.[0] === names[0])?.answer;
+  });
+  deliver(ADDED.emitted);
+  adapter.persistSession(bob);
+  await io.close();
+  const offsetsOf = ({ entries, sessions }) => [
+    entries.map(({ offset }) => offset),
+    sessions.map(({ emitters }) => emitters),
+  ];
+  assert.deepEqual(batches.map(offsetsOf), [offsetsOf(ADDED.inherit)]);
+});
+
+test("a session from 0.4.0 does not get a message that an emitter sends again", async (t) => {
+  const { adapter } = await start(t, () => {});
+  const { sessions } = adapter.recovery;
+  // The log of the previous server no longer has the message.
+  sessions.unpack({ ...ADDED.inherit, entries: [] });
+  assert.deepEqual(sessions.clientsWith(ADDED.emitted.emit.except[0].slice(RECOVERY.length)), [bob.sid]);
+});
+
+test("the types of rooms are sent and requested as in 0.6.0", async (t) => {
+  const { leave, queries } = ADDED_0_6_0;
+  const sent = [];
+  const { io, adapter } = await start(t, ({ ask }) => {
+    const [, , op, names, { flags, rooms, except }] = ask;
+    const answer = queries.find((query) => query.op === op)?.answer;
+    sent.push({ op, names, flags, rooms, except, ...(answer && { answer }) });
+    return JSON.stringify(answer);
+  });
+  io.in([7, "8"]).except("7").socketsLeave(9);
+  assert.deepEqual([...(await adapter.allRooms())], TYPED_ROOMS);
+  assert.deepEqual([...(await io.fetchSockets())[0].rooms], TYPED_ROOMS);
+  assert.deepEqual(sent, [leave, ...queries]);
+});
+
+test("requests of 0.6.0 list and select rooms by their types", async (t) => {
+  let answer;
+  let end;
+  const take = (head, payload) => {
+    if (head.answer) {
+      answer = JSON.parse(payload.replace(adapter.node.serverId(io), "b"));
+    } else if (head.end) {
+      end(answer);
+    }
+  };
+  // Without recovery, whose timer would look for the stand-ins below after their removal.
+  const { io, adapter } = await start(t, take, {});
+  const serve = ({ op, names, flags, rooms, except }) =>
+    new Promise((resolve) => {
+      end = resolve;
+      const to = { kind: "Native", flags, rooms, except, socket: null, attachments: [] };
+      const request = { op, names, timeout_ms: 5000, to };
+      adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: true }, Buffer.alloc(0));
+    });
+  const { sockets } = io.of("/");
+  const left = [];
+  const add = (...rooms) => {
+    const [id] = rooms;
+    sockets.set(id, {
+      id,
+      data: {},
+      handshake: {},
+      rooms: new Set(rooms),
+      leave: (room) => left.push([id, room]),
+    });
+    adapter.addAll(id, new Set(rooms));
+  };
+  try {
+    add(...TYPED_ROOMS);
+    for (const query of ADDED_0_6_0.queries) {
+      assertReadable(await serve(query), query.answer);
+    }
+    add("excepted", 7, "7", 9, "9");
+    add("unselected", 8, 9, "9");
+    await serve(ADDED_0_6_0.leave);
+    assert.deepEqual(left, [["ann", 9]]);
+  } finally {
+    // The server cannot close these stand-ins.
+    sockets.clear();
+  }
+});
+
+test("named workers meet under the key of 0.6.0", () => {
+  assert.equal(keyOfName("chat"), ADDED_0_6_0.namedWorkerKey);
+});

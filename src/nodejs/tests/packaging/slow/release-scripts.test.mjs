@@ -1,0 +1,145 @@
+// The scripts that prepare and publish a GitHub release. A folder stands in for the release.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { createHash } from "node:crypto";
+import { cpSync, existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { PACKAGE, REPOSITORY, end, readJson, run } from "../../support/project.mjs";
+
+/** In two parts, so that `just set-repository` leaves it alone. */
+const PLACEHOLDER = "<URL of " + "this repository>";
+const SCRIPTS = "cluster-tests/scripts";
+const MANIFESTS = ["Cargo.toml", "package.json", "src/nodejs/package.json", "src/python/pyproject.toml"];
+/** Fails the upload of the file named in `BREAK`. */
+const GH = `#!/bin/sh
+case $2 in
+view) ls "$RELEASE" ;;
+create) mkdir "$RELEASE" && touch "$RELEASE.draft" ;;
+upload) [ "$(basename "$4")" != "$BREAK" ] && cp "$4" "$RELEASE" ;;
+download) cp "$RELEASE/$5" "$7" ;;
+edit) rm -f "$RELEASE.draft" ;;
+*) exit 2 ;;
+esac`;
+
+const { version } = readJson(join(PACKAGE, "package.json"));
+const scratch = mkdtempSync(join(tmpdir(), "roomcast-release-"));
+after(() => rmSync(scratch, { recursive: true }));
+writeFileSync(join(scratch, "gh"), GH, { mode: 0o755 });
+
+const makeFolder = () => mkdtempSync(join(scratch, "folder-"));
+const read = (...path) => readFileSync(join(...path), "utf8");
+const grep = (clone, text) => end("git", ["grep", "-lF", text], clone).stdout.split("\n").filter(Boolean);
+const setRepository = (clone, url) => run(process.execPath, [`${SCRIPTS}/set-repository.mjs`, url], clone);
+const checkTag = (clone, ...args) => end(`${SCRIPTS}/check-tag.sh`, args, clone);
+
+test("the repository's URL is filled in, and follows a move and a new version", () => {
+  const clone = makeClone();
+  const [first, second] = ["https://git.example/ann/room", "https://git.example/ann/roomcast"];
+  const pages = grep(clone, PLACEHOLDER);
+  setRepository(clone, `${first}.git`);
+  assert.deepEqual(grep(clone, PLACEHOLDER), []);
+  const filled = grep(clone, first);
+  assert.deepEqual(
+    [...pages, ...MANIFESTS].filter((file) => !filled.includes(file)),
+    [],
+  );
+  assert.equal(setRepository(clone, `${first}/`), "");
+
+  writeFileSync(join(clone, "others.md"), `${first}-demo ${first}.js ${first}.`);
+  run("git", ["add", "."], clone);
+  for (const file of MANIFESTS) {
+    writeFileSync(join(clone, file), read(clone, file).replace(`"${version}"`, '"99.0.0"'));
+  }
+  setRepository(clone, second);
+  assert.equal(read(clone, "others.md"), `${first}-demo ${first}.js ${second}.`);
+  assert.deepEqual(grep(clone, second), [...filled, "others.md"].sort());
+  assert.ok(read(clone, "README.md").includes(`"${second}/releases/download/v99.0.0/roomcast-99.0.0.tgz"`));
+  assert.deepEqual(grep(clone, `/download/v${version}/`), []);
+  assert.deepEqual(read(clone, "Cargo.toml").match(/^repository.*/gm), [`repository = "${second}"`]);
+});
+
+test("the length of the repository's URL cannot change the formatting of a script", () => {
+  for (const file of grep(REPOSITORY, PLACEHOLDER).filter((file) => /\.([cm]?js|ts)$/.test(file))) {
+    const formatted = read(REPOSITORY, file).replace(/\/\/ prettier-ignore\n.*/g, "");
+    assert.ok(!formatted.includes(PLACEHOLDER), `${file} needs a constant with \`// prettier-ignore\``);
+  }
+});
+
+test("only the URL of a repository is accepted", () => {
+  const clone = makeClone();
+  for (const url of [
+    "",
+    "git@git.example:ann/room.git",
+    "https://git.example/ann",
+    "https://git.example/ann/room/tree/main",
+    'https://git.example/a/b"',
+  ]) {
+    assert.throws(() => setRepository(clone, url), /expected one URL of the form/);
+  }
+  assert.equal(run("git", ["diff"], clone), "");
+});
+
+test("a tag has to match the version and the README's URLs", () => {
+  const [clone, url] = [makeClone(), "https://git.example/ann/room"];
+  const unset = checkTag(clone, `v${version}`, url);
+  setRepository(clone, url);
+  const other = checkTag(clone, "v99.0.0", url);
+  assert.deepEqual([unset.status, other.status, checkTag(clone, `v${version}`, url).status], [1, 1, 0]);
+  assert.match(unset.stderr, /run `just set-repository /);
+  assert.match(other.stderr, /the tag is v99.0.0, but Cargo.toml has/);
+});
+
+test("a second run completes a release, and replaces no file", () => {
+  const release = join(makeFolder(), "release");
+  assert.equal(attach(release, withChecksums({ a: "first", b: "first" }), "a.sha256").status, 1);
+  assert.ok(existsSync(`${release}.draft`));
+  assert.equal(attach(release, withChecksums({ a: "second", b: "second" })).status, 0);
+  assert.ok(!existsSync(`${release}.draft`));
+  assert.equal(attach(release, withChecksums({ b: "third", late: "third" })).status, 0);
+  assert.deepEqual(Object.fromEntries(readdirSync(release).map((name) => [name, read(release, name)])), {
+    ...withChecksums({ a: "first", b: "second", late: "third" }),
+    COMMIT: run("git", ["rev-parse", "HEAD"], REPOSITORY),
+  });
+});
+
+test("a damaged file, a deleted file and a moved tag are refused", () => {
+  const release = join(makeFolder(), "release");
+  assert.equal(attach(release, { ...withChecksums({ a: "first" }), a: "damaged" }).status, 1);
+  assert.ok(!existsSync(release));
+  attach(release, withChecksums({ a: "first" }));
+  rmSync(join(release, "a"));
+  assert.match(attach(release, withChecksums({ a: "second" })).stderr, /a was deleted from the release/);
+  writeFileSync(join(release, "COMMIT"), "other\n");
+  assert.match(attach(release, withChecksums({ b: "second" })).stderr, /has files of the commit other/);
+  assert.deepEqual(readdirSync(release).sort(), ["COMMIT", "a.sha256"]);
+});
+
+/** A repository with the scripts, the manifests, and all files that need the URL. */
+function makeClone() {
+  const clone = makeFolder();
+  for (const path of [SCRIPTS, ...MANIFESTS, "README.md", ...grep(REPOSITORY, PLACEHOLDER)]) {
+    cpSync(join(REPOSITORY, path), join(clone, path), { recursive: true });
+  }
+  run("sh", ["-c", "git init && git add ."], clone);
+  return clone;
+}
+
+function withChecksums(files) {
+  const sums = Object.entries(files).map(([name, text]) => [
+    `${name}.sha256`,
+    `${createHash("sha256").update(text).digest("hex")}  ${name}\n`,
+  ]);
+  return { ...files, ...Object.fromEntries(sums) };
+}
+
+function attach(release, files, broken = "") {
+  const folder = makeFolder();
+  for (const [name, text] of Object.entries(files)) {
+    writeFileSync(join(folder, name), text);
+  }
+  const env = { ...process.env, PATH: `${scratch}:${process.env.PATH}`, RELEASE: release, BREAK: broken };
+  return spawnSync(join(REPOSITORY, SCRIPTS, "attach-release.sh"), [folder], { env, encoding: "utf8" });
+}
