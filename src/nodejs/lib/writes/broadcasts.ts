@@ -22,7 +22,7 @@ import type { Outlet } from "./outlet";
 /** Fewer local recipients share too little. Such selections, like the sockets of one user, are never delayed. */
 const MIN_RECIPIENTS = 4;
 /** A quiet room of this size keeps its mirror, which saves a tenth of the cost of a delivery. In smaller ones, its memory would weigh more. */
-const LARGE_ROOM = 32;
+const MIN_MIRRORED_SIZE = 32;
 
 /** Where a broadcast comes from. The options of a remote one have no volatile flag, because Socket.IO would drop it for a corked client. */
 export type Source = "local" | "remote" | "remote volatile";
@@ -111,7 +111,7 @@ export class Broadcasts {
       action(socket, outlet);
     };
     const ids = this.largestOf(opts);
-    if (ids && ids.size >= LARGE_ROOM && !this.members.isVisiting && this.sharesFrames()) {
+    if (ids && ids.size >= MIN_MIRRORED_SIZE && !this.members.isVisiting && this.sharesFrames()) {
       this.members.forEach(opts, ids, visit);
     } else {
       this.select.call(this.adapter, opts, visit);
@@ -267,7 +267,7 @@ export class Broadcasts {
   private record(activity: Activity, ids: Ids, source: Source): Pace {
     this.writes.watchTurn();
     const pace = activity.next(this.writes.turn, performance.now(), source === "local");
-    if (pace === "single" && ids.size < LARGE_ROOM) {
+    if (pace === "single" && ids.size < MIN_MIRRORED_SIZE) {
       this.members.forget(ids);
     }
     const wrapper = pace === "single" ? undefined : this.wrapper();
