@@ -74,7 +74,9 @@ async fn rust_and_node_js_see_the_same_presence() {
     };
     let _ann = join("ann");
     let mut js = Command::new(node);
-    js.arg("tests/presence/present-server.mjs").arg(rust.local_addr().to_string()).current_dir(processes::PACKAGE);
+    js.arg("tests/presence/present-server.mjs")
+        .arg(rust.local_addr().to_string())
+        .current_dir(processes::PACKAGE);
     let mut js = Process::spawn("the Node.js server", js);
     let mut list = main.presence("hall").by(user).watch().await.unwrap();
     let mut becomes = async |expected: Value| {
