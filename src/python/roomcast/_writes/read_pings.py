@@ -7,11 +7,9 @@ server's. A client reads the response to a poll only when it is complete, so tho
 
 import math
 import time
-from typing import Any
+from typing import Any, Protocol
 
 from engineio.packet import PING, Packet
-
-from .._private import EngineSocket
 
 # A link must carry about this many bytes within `ping_timeout`.
 STEP_BYTES = 64 << 10
@@ -19,8 +17,20 @@ STEP_BYTES = 64 << 10
 POLL_SHARE = 0.1
 
 
+class Socket(Protocol):
+    """See `_private.EngineSocket`."""
+
+    @property
+    def ping_timeout(self) -> float: ...
+    def is_upgraded(self) -> bool: ...
+    def is_ping_queued(self) -> bool: ...
+    def ignore_further_pongs(self) -> None: ...
+    def leave_room_for_ping(self) -> None: ...
+    def limit_batch_bytes(self, limit: float, /) -> None: ...
+
+
 class ReadPings:
-    def __init__(self, socket: EngineSocket) -> None:
+    def __init__(self, socket: Socket) -> None:
         self._socket = socket
         self._unpinged_bytes = 0
         self._poll_bytes = STEP_BYTES
