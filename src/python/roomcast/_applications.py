@@ -21,7 +21,9 @@ from . import _holders, _requests
 from ._errors import logger, warn_once
 from ._holders import Unnamed
 from ._lifecycle import Addresses
-from ._web.base import is_call, stack
+from ._patches.frames import first_call
+from ._patches.inspections import FLASK_INIT
+from ._web.base import stack
 from ._web.generic import is_request
 
 APART = (
@@ -214,6 +216,5 @@ def _flask_objects() -> tuple[object, object]:
 
     It passes neither on.
     """
-    frames = stack(inspect.currentframe())
-    frame = next((it for it in frames if is_call(it, "flask_socketio", "init_app")), None)
-    return (frame.f_locals.get("self"), frame.f_locals.get("app")) if frame else (None, None)
+    call = first_call(FLASK_INIT, stack(inspect.currentframe()))
+    return (call.get("self"), call.get("app")) if call else (None, None)

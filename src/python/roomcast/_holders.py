@@ -2,6 +2,9 @@
 
 A lazy factory keeps its only application in a variable. A dispatcher keeps its tenants in a
 container, and perhaps the newest one in a variable too. The search runs none of the program's code.
+
+This search is frozen. Released programs need it, but it gains no new cases: a program that it does
+not recognize gives its manager a `cluster` name.
 """
 
 import asyncio

@@ -23,6 +23,7 @@ import socketio
 
 from . import _disconnects
 from ._errors import StartError
+from ._patches.inspections import ADMIN_UI, ASYNC_ADMIN_UI
 from ._runtime import Task, call, run
 
 Environ = dict[str, Any]
@@ -116,12 +117,13 @@ def behind_admin_ui(websocket: Any) -> tuple[object, Callable[[int, int], None] 
     The second result adds to those two figures.
     """
     wrapper = getattr(websocket.send, "func", None)
-    is_async = is_defined_in(wrapper, "socketio.async_admin")
-    if not (is_async or is_defined_in(wrapper, "socketio.admin")):
+    is_async = is_defined_in(wrapper, ASYNC_ADMIN_UI.module)
+    if not (is_async or is_defined_in(wrapper, ADMIN_UI.module)):
         return websocket.send, None
     admin = captured(wrapper, "self")
     send = getattr(websocket, f"_Instrumented{'Async' if is_async else ''}Server__send", None)
     if send is None or not hasattr(getattr(admin, "event_buffer", None), "push"):
+        (ASYNC_ADMIN_UI if is_async else ADMIN_UI).warn()
         return websocket.send, None
 
     def count(packets: int, length: int) -> None:

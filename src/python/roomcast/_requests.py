@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from types import CoroutineType, FrameType
 from typing import Any
 
-from ._web.base import current_frames, is_call, stack
+from ._patches.frames import first_call
+from ._patches.inspections import GUNICORN_WORKER, HYPERCORN_APP, UVICORN_APP
+from ._web.base import current_frames, stack
 from ._web.generic import is_request
 
 # The innermost frame comes first.
@@ -61,12 +63,12 @@ def dispatchers(stacks: list[Stack]) -> list[object]:
 
 
 def _dispatchers_in(frame: FrameType) -> Iterator[object]:
-    if is_call(frame, "uvicorn.server", "serve"):
-        yield getattr(getattr(frame.f_locals.get("self"), "config", None), "loaded_app", None)
-    elif is_call(frame, "gunicorn.workers.base", "init_process"):
-        yield getattr(frame.f_locals.get("self"), "wsgi", None)
-    elif is_call(frame, "hypercorn.asyncio.run", "worker_serve"):
-        yield frame.f_locals.get("app")
+    if call := first_call(UVICORN_APP, [frame]):
+        yield getattr(getattr(call.get("self"), "config", None), "loaded_app", None)
+    elif call := first_call(GUNICORN_WORKER, [frame]):
+        yield getattr(call.get("self"), "wsgi", None)
+    elif call := first_call(HYPERCORN_APP, [frame]):
+        yield call.get("app")
     elif is_request(frame) and not _is_own(frame):
         code = frame.f_code
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]

@@ -26,7 +26,7 @@ def patch(path: str, /, **wrappers: Wrapper) -> bool:
     module, _, name = path.rpartition(".")
     owner = loaded(module, name) if module else sys.modules.get(name)
     if owner is None:
-        if _is_imported(module):
+        if is_imported(module):
             _warn_of_missing(path, TABLE[path].purpose)
         return False
     done = vars(owner).get(_MARK, frozenset())
@@ -54,6 +54,12 @@ def loaded(module: str, name: str) -> Any:
     return getattr(sys.modules.get(module), name, None)
 
 
+def is_imported(module: str) -> bool:
+    """A module is in `sys.modules` before it has defined its classes."""
+    is_running = getattr(loaded(module, "__spec__"), "_initializing", False)
+    return sys.modules.get(module) is not None and not is_running
+
+
 def _wrap(original: object, wrapper: Wrapper) -> Callable[..., Any]:
     def patched(*args: Any, **kwargs: Any) -> Any:
         return wrapper(original, *args, **kwargs)
@@ -63,12 +69,6 @@ def _wrap(original: object, wrapper: Wrapper) -> Callable[..., Any]:
 
     # Tracing libraries choose their own wrapper by the kind of function.
     return patched_async if inspect.iscoroutinefunction(wrapper) else patched
-
-
-def _is_imported(module: str) -> bool:
-    """A module is in `sys.modules` before it has defined its classes."""
-    is_running = getattr(loaded(module, "__spec__"), "_initializing", False)
-    return sys.modules.get(module) is not None and not is_running
 
 
 def _warn_of_missing(path: str, purpose: str) -> None:

@@ -6,6 +6,13 @@ import functools
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any
 
+from .._patches.inspections import (
+    OPENTELEMETRY,
+    SENTRY_STATUS,
+    SENTRY_TIMING,
+    STARLETTE,
+    Inspection,
+)
 from .._private import captured, is_defined_in
 
 _WRAPPERS = (BuiltinMethodType, FunctionType, MethodType, functools.partial)
@@ -38,20 +45,32 @@ def owner_of(receive: Any, send: Any, package: str) -> Any:
 def behind_known_wrappers(function: Any, name: str = "send") -> Any:
     """Skips the wrappers of `send` or `receive` that do not look at the messages of a WebSocket."""
     for _ in range(MAX_WRAPPERS):
-        if not _ignores_messages(function, name) or (inner := captured(function, name)) is None:
+        if (known := _known_wrapper(function, name)) is None:
+            break
+        if (inner := captured(function, name)) is None:
+            # In the library's other modules, it need not be a closure.
+            if is_defined_in(function, known.module):
+                known.warn()
             break
         function = inner
     return function
 
 
-def _ignores_messages(wrapper: Any, name: str) -> bool:
+def _known_wrapper(wrapper: Any, name: str) -> Inspection | None:
+    """`None` if it may look at the messages."""
     if is_defined_in(wrapper, "sentry_sdk.integrations."):
         # The first reads the status of an HTTP response. The second times a middleware.
-        return wrapper.__code__.co_name in ("_sentry_wrapped_send", f"_sentry_{name}")
-    if is_defined_in(wrapper, "opentelemetry.instrumentation.asgi"):
+        sentry = SENTRY_STATUS if is_defined_in(wrapper, SENTRY_STATUS.module) else SENTRY_TIMING
+        if wrapper.__code__.co_name in sentry.functions:
+            return sentry
+        sentry.warn()
+        return None
+    if is_defined_in(wrapper, OPENTELEMETRY.module):
+        if (middleware := captured(wrapper, "self")) is None:
+            OPENTELEMETRY.warn()
         # Otherwise each message gets a span, and reaches the application's hook.
-        return bool(getattr(captured(wrapper, "self"), f"exclude_{name}_span", False))
-    return is_defined_in(wrapper, "starlette.", "fastapi.")
+        return OPENTELEMETRY if getattr(middleware, f"exclude_{name}_span", False) else None
+    return STARLETTE if is_defined_in(wrapper, "starlette.", "fastapi.") else None
 
 
 def _held_by(wrapper: Any) -> list[object]:

@@ -22,6 +22,8 @@ from .._lifecycle import listeners as _listeners
 from .._lifecycle.listeners import Listener
 from .._options import Options
 from .._patches import loaded as loaded
+from .._patches.frames import Call, calls, first_call
+from .._patches.inspections import Inspection
 from .._private import Environ, Internals
 from .outlet import Outlet
 
@@ -141,11 +143,9 @@ class Scene:
         self.worker = worker
         self.internals = worker.internals if worker else None
 
-    def frame(self, module: str, *functions: str) -> FrameType | None:
-        """A running call of one of these functions, on the current or the main thread."""
-        if module not in sys.modules:
-            return None
-        return next((it for it in self._frames if is_call(it, module, *functions)), None)
+    def call(self, inspection: Inspection) -> Call | None:
+        """A running call on the current or the main thread."""
+        return first_call(inspection, self._frames) if inspection.module in sys.modules else None
 
     @functools.cached_property
     def _frames(self) -> list[FrameType]:
@@ -219,18 +219,17 @@ def stack(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def is_call(frame: FrameType, module: str, *functions: str) -> bool:
-    return frame.f_code.co_name in functions and frame.f_globals.get("__name__") == module
-
-
-def awaited_calls(module: str, function: str) -> Iterator[FrameType]:
+def awaited_calls(inspection: Inspection) -> Iterator[Call]:
     """The suspended calls of a coroutine function on the current event loop, if there is one."""
+    return calls(inspection, _awaited_frames() if inspection.module in sys.modules else ())
+
+
+def _awaited_frames() -> Iterator[FrameType]:
     with contextlib.suppress(RuntimeError):
-        for task in asyncio.all_tasks() if module in sys.modules else ():
+        for task in asyncio.all_tasks():
             coroutine: Any = task.get_coro()
             while frame := getattr(coroutine, "cr_frame", None):
-                if is_call(frame, module, function):
-                    yield frame
+                yield frame
                 coroutine = coroutine.cr_await
 
 

@@ -7,6 +7,7 @@ import functools
 from typing import Any
 
 from .._patches import patch
+from .._patches.inspections import DAPHNE_RUN
 from .._private import Function
 from .accept_queue import close_port
 from .base import Found, Scene, WebServer, loaded, workers
@@ -36,7 +37,7 @@ class Daphne(WebServer):
         )
 
     def find(self, scene: Scene) -> Found | None:
-        return Found() if scene.frame("daphne.server", "run") else None
+        return Found() if scene.call(DAPHNE_RUN) else None
 
 
 async def _end_connections(server: Any, ports: list[Any]) -> None:

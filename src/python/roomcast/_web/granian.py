@@ -3,15 +3,14 @@
 import functools
 from typing import Any
 
+from .._patches.inspections import GRANIAN_WORKER
 from .asgi import protocol_of
 from .base import Abort, Found, Scene, WebServer
-
-WORKERS = ("_spawn_asgi_worker", "_spawn_asgi_lifespan_worker", "_spawn_wsgi_worker")
 
 
 class Granian(WebServer):
     def find(self, scene: Scene) -> Found | None:
-        return Found() if scene.frame("granian.server.mp", *WORKERS) else None
+        return Found() if scene.call(GRANIAN_WORKER) else None
 
     def abort(self, websocket: Any) -> Abort | None:
         """It leaves the connection open if the application returns during a blocked write."""

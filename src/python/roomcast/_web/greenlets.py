@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._patches import patch_object
+from .._patches.inspections import EVENTLET_SERVE, GEVENT_SERVE
 from .._private import Environ, Function
 from .accept_queue import close_port, serve_each
 from .base import Abort, Found, Scene, WebServer, descriptors_of, loaded
@@ -20,16 +21,16 @@ class Greenlets(WebServer):
     async def close_ports(self, deadline: float) -> None:
         """Leaves the main greenlet blocked, because the process ends when it returns."""
         scene = Scene(None)
-        serving = scene.frame("gevent.baseserver", "serve_forever")
-        frame = serving or scene.frame("eventlet.wsgi", "server")
-        if frame is None:
+        serving = scene.call(GEVENT_SERVE)
+        main = serving or scene.call(EVENTLET_SERVE)
+        if main is None:
             return
         # Another version may have other names.
         with contextlib.suppress(AttributeError, KeyError):
             if serving:
-                _close_gevent(frame.f_locals["self"])
+                _close_gevent(main["self"])
             else:
-                _close_eventlet(frame.f_locals["serv"], frame.f_locals["sock"])
+                _close_eventlet(main["serv"], main["sock"])
 
         async def sleep(seconds: float) -> None:
             loaded("gevent" if serving else "eventlet", "sleep")(max(seconds, 0))
@@ -37,10 +38,10 @@ class Greenlets(WebServer):
         await finish_requests(WsgiRequests().is_busy, deadline, sleep)
 
     def find(self, scene: Scene) -> Found | None:
-        if serving := scene.frame("gevent.baseserver", "serve_forever"):
-            return Found(descriptors_of(lambda: [serving.f_locals["self"].socket]))
-        if frame := scene.frame("eventlet.wsgi", "server"):
-            return Found(descriptors_of(lambda: [frame.f_locals["sock"]]))
+        if serving := scene.call(GEVENT_SERVE):
+            return Found(descriptors_of(lambda: [serving["self"].socket]))
+        if main := scene.call(EVENTLET_SERVE):
+            return Found(descriptors_of(lambda: [main["sock"]]))
         return None
 
     def outlet(self, websocket: Any) -> Outlet | None:

@@ -8,6 +8,7 @@ import sys
 from typing import Any
 
 from .._patches import patch, patch_object
+from .._patches.inspections import GUNICORN_WORKER
 from .._private import Environ, Function
 from .._runtime import run
 from .accept_queue import close_port
@@ -87,8 +88,8 @@ class Gunicorn(WebServer):
         if own := self._own or sigterm_owner(BASE, "Worker"):
             return own
         # An asynchronous worker has another signal handler.
-        frame = Scene(None).frame(BASE, "init_process")
-        return frame and frame.f_locals.get("self")
+        main = Scene(None).call(GUNICORN_WORKER)
+        return main and main.get("self")
 
     def _start(self, own: Any) -> None:
         """Runs in each worker once it has the application, with or without preloading."""

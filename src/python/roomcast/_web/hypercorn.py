@@ -17,20 +17,12 @@ from typing import Any
 
 from .. import _native
 from .._patches import patch, patch_object
+from .._patches.frames import Call, first_call
+from .._patches.inspections import HYPERCORN_SERVE, HYPERCORN_WORKER
 from .._private import Function
 from . import supervisor
-from .base import (
-    Found,
-    Scene,
-    WebServer,
-    awaited_calls,
-    descriptors_of,
-    is_call,
-    sigterm_owner,
-    workers,
-)
+from .base import Found, Scene, WebServer, awaited_calls, descriptors_of, sigterm_owner, workers
 
-RUN = "hypercorn.asyncio.run"
 # How long the parent may need to set its event, if all processes get SIGTERM at once.
 EVENT_SECONDS = 1
 
@@ -44,22 +36,23 @@ class Hypercorn(WebServer):
         def on_init(init: Function, context: Any, *args: Any, **kwargs: Any) -> None:
             init(context, *args, **kwargs)
             # The frame in between belongs to `patch`.
-            if is_call(caller := sys._getframe(2), RUN, "worker_serve"):
-                # Another version may have other names.
-                with contextlib.suppress(AttributeError, KeyError):
-                    _wrap_shutdown(context, caller)
+            caller = sys._getframe(2)
+            if serving := first_call(HYPERCORN_SERVE, [caller]):
+                _hook_shutdown(context, serving)
+            elif _is_hypercorns(caller):
+                HYPERCORN_SERVE.warn()
 
         if not patch("hypercorn.asyncio.run.WorkerContext", __init__=on_init):
             return
         _close_after_responses()
         # It may have been imported after the manager was created, and be serving by now.
-        for frame in awaited_calls(RUN, "worker_serve"):
-            with contextlib.suppress(AttributeError, KeyError):
-                _wrap_shutdown(frame.f_locals["context"], frame)
+        for serving in awaited_calls(HYPERCORN_SERVE):
+            if context := serving.get("context"):
+                _hook_shutdown(context, serving)
 
     def find(self, scene: Scene) -> Found | None:
-        if frame := scene.frame(RUN, "asyncio_worker", "uvloop_worker"):
-            sockets: Any = frame.f_locals.get("sockets")
+        if main := scene.call(HYPERCORN_WORKER):
+            sockets = main.get("sockets")
             return Found(descriptors_of(lambda: sockets.secure_sockets + sockets.insecure_sockets))
         return Found() if any(_task_frames()) else None
 
@@ -96,14 +89,23 @@ class _Sigterm:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _wrap_shutdown(context: Any, frame: FrameType) -> None:
+def _hook_shutdown(context: Any, serving: Call) -> None:
+    try:
+        _wrap_shutdown(context, serving)
+    except AttributeError:
+        HYPERCORN_SERVE.warn()
+    except KeyError:
+        pass  # `calls` has warned of the variable
+
+
+def _wrap_shutdown(context: Any, serving: Call) -> None:
     """Once `terminated` is set, Hypercorn closes each connection that is not in a request."""
-    main = Scene(None).frame(RUN, "asyncio_worker", "uvloop_worker")
-    sockets = frame.f_locals["sockets"]
+    main = Scene(None).call(HYPERCORN_WORKER)
+    sockets = serving["sockets"]
     listeners = sockets.secure_sockets + sockets.insecure_sockets
-    is_supervised = main is not None and main.f_locals["sockets"] is sockets
-    event = main.f_locals["shutdown_event"] if main and is_supervised else None
-    config = frame.f_locals["config"]
+    is_supervised = main is not None and main["sockets"] is sockets
+    event = main["shutdown_event"] if main and is_supervised else None
+    config = serving["config"]
     is_inherited = any(bind.startswith("fd://") for bind in config.bind + config.insecure_bind)
     verdict = None
     if event and not is_inherited:
@@ -115,7 +117,7 @@ def _wrap_shutdown(context: Any, frame: FrameType) -> None:
     async def shut_down(terminate: Function) -> None:
         try:
             with contextlib.suppress(KeyError):
-                await _close_ports(context, dict(frame.f_locals), verdict)
+                await _close_ports(context, serving, verdict)
             await workers.release_clients_of_closed_ports()
         finally:
             await terminate()
@@ -134,22 +136,20 @@ def _is_parent_ending(event: Any, listeners: list[Any]) -> bool | None:
     return False if waits_in == "do_wait" else None
 
 
-async def _close_ports(
-    context: Any, variables: dict[str, Any], verdict: supervisor.Verdict | None
-) -> None:
-    """Also reads the requests that are on their way. `variables` are those of `worker_serve`."""
+async def _close_ports(context: Any, serving: Call, verdict: supervisor.Verdict | None) -> None:
+    """Also reads the requests that are on their way."""
     loop = asyncio.get_running_loop()
-    serve = variables["_server_callback"]
+    serve = serving["_server_callback"]
     # The secure servers come first.
-    secure = len(variables["sockets"].secure_sockets)
-    tls = variables.get("ssl_context")
+    secure = len(serving["sockets"].secure_sockets)
+    tls = serving.get("ssl_context")
 
     def create_protocol() -> asyncio.Protocol:
         return asyncio.StreamReaderProtocol(asyncio.StreamReader(), serve)
 
     late = [
         loop.connect_accepted_socket(create_protocol, it, ssl=tls if number < secure else None)
-        for number, server in enumerate(variables["servers"])
+        for number, server in enumerate(serving["servers"])
         for it in await supervisor.close_server(server, verdict)
     ]
     # A client may have left, or fail its TLS handshake.
@@ -173,7 +173,11 @@ def _close_after_responses() -> None:
 def _task_frames() -> Iterator[FrameType]:
     """There are some if the application has called `hypercorn.asyncio.serve` on this event loop."""
     with contextlib.suppress(RuntimeError):
-        for task in asyncio.all_tasks() if RUN in sys.modules else ():
+        for task in asyncio.all_tasks() if HYPERCORN_SERVE.module in sys.modules else ():
             frame = getattr(task.get_coro(), "cr_frame", None)
-            if frame and frame.f_globals.get("__name__", "").startswith("hypercorn."):
+            if frame and _is_hypercorns(frame):
                 yield frame
+
+
+def _is_hypercorns(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("hypercorn.")

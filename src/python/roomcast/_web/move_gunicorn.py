@@ -9,6 +9,7 @@ import socket
 from collections.abc import Iterator
 from typing import Any
 
+from .._patches.inspections import GUNICORN_GEVENT
 from .._private import Environ, Headers
 from .._runtime import call, run
 from .base import Scene, loaded
@@ -114,13 +115,13 @@ def _count(own: Any, change: int) -> None:
 
 def _join_pool(address: Any) -> None:
     """Each listener has a pool, which a greenlet leaves at its end."""
-    main = Scene(None).frame(GEVENT, "run")
+    main = Scene(None).call(GUNICORN_GEVENT)
     names = [address]
     if isinstance(address, tuple):
         names += [("0.0.0.0", address[1]), ("::", address[1], 0, 0)]
     # A full pool has already stopped its listener.
     with contextlib.suppress(*UNMOVABLE, loaded("gevent.pool", "PoolFull")):
-        for server in main.f_locals["servers"] if main else ():
+        for server in main["servers"] if main else ():
             if server.address in names:
                 server.pool.add(loaded("gevent", "getcurrent")(), blocking=False)
                 return

@@ -12,6 +12,8 @@ from typing import Any
 from .. import _native
 from .._errors import logger
 from .._patches import patch, patch_object, sanic_manager
+from .._patches.frames import Call
+from .._patches.inspections import SANIC_CONNECTION, SANIC_SERVE
 from .._private import Environ, Function
 from . import supervisor
 from .accept_queue import adopt
@@ -30,12 +32,11 @@ LISTENER_SECONDS = 2
 class Sanic(WebServer):
     def hook(self, async_mode: str | None) -> None:
         async def on_event(server_event: Function, app: Any, *args: Any, **kwargs: Any) -> None:
-            frame = Scene(None).frame("sanic.server.runners", "_serve_http_1")
             # The events of further servers name their loop.
-            main = dict(frame.f_locals) if frame and not kwargs else {}
-            is_supervised = bool(main.get("sock")) and hasattr(app, "multiplexer")
+            main = None if kwargs else Scene(None).call(SANIC_SERVE)
+            is_supervised = bool(main and main.get("sock")) and hasattr(app, "multiplexer")
             is_ending = args[:2] == ("shutdown", "before")
-            if is_supervised and args[:2] == ("init", "after"):
+            if main and is_supervised and args[:2] == ("init", "after"):
                 supervisor.enlist(getattr(main.get("http_server"), "sockets", ()))
                 if main.get("register_sys_signals"):
                     return await _delay_signals(app, server_event(app, *args, **kwargs))
@@ -44,7 +45,7 @@ class Sanic(WebServer):
             for worker in workers.served(is_async=True) if is_ending else ():
                 await worker.shutdown.release_clients()
             await server_event(app, *args, **kwargs)
-            if is_ending:
+            if main and is_ending:
                 verdict = functools.partial(_is_manager_ending, app) if is_supervised else None
                 # Another version may have other names.
                 with contextlib.suppress(AttributeError, KeyError):
@@ -59,8 +60,8 @@ class Sanic(WebServer):
             await finish_requests(_is_busy, deadline)
 
     def find(self, scene: Scene) -> Found | None:
-        frame = scene.frame("sanic.server.runners", "_serve_http_1")
-        return frame and Found(descriptors_of(lambda: [frame.f_locals["sock"]]))
+        main = scene.call(SANIC_SERVE)
+        return Found(descriptors_of(lambda: [main["sock"]])) if main else None
 
     def client_address(self, environ: Environ) -> str | None:
         return str(environ["sanic.request"].ip)
@@ -121,8 +122,7 @@ def _set_serving(set_serving: Function, app: Any, *args: Any, **kwargs: Any) -> 
 
 def _is_busy() -> bool:
     """Whether a connection of this event loop has a request or an unsent response."""
-    for frame in awaited_calls("sanic.server.protocols.http_protocol", "connection_task"):
-        connection = frame.f_locals["self"]
+    for connection in filter(None, (it.get("self") for it in awaited_calls(SANIC_CONNECTION))):
         if getattr(connection, "websocket", None) or not (connection.http and connection.transport):
             continue
         if connection.http.stage.name != "IDLE" or connection.transport.get_write_buffer_size():
@@ -150,15 +150,10 @@ def _is_manager_ending(app: Any) -> bool | None:
     return None if is_unmarked else False
 
 
-async def _end_connections(variables: dict[str, Any], verdict: supervisor.Verdict | None) -> None:
-    """Closes the port, and reads the requests that are on their way.
-
-    `variables` are those of `_serve_http_1`.
-    """
-    create_protocol, tls, connections = (variables[it] for it in ("server", "ssl", "connections"))
-    await adopt(
-        await supervisor.close_server(variables["http_server"], verdict), create_protocol, tls
-    )
+async def _end_connections(main: Call, verdict: supervisor.Verdict | None) -> None:
+    """Closes the port, and reads the requests that are on their way."""
+    create_protocol, tls, connections = (main[it] for it in ("server", "ssl", "connections"))
+    await adopt(await supervisor.close_server(main["http_server"], verdict), create_protocol, tls)
     for connection in connections:
         _close_after_response(connection)
     if connections:

@@ -21,6 +21,7 @@ from .. import _native
 from .._lifecycle import last_warnings
 from .._lifecycle import listeners as _listeners
 from .._patches import patch, patch_object
+from .._patches.inspections import UVICORN_RUN, UVICORN_WORKER
 from .._private import Function
 from . import supervisor
 from .asgi import protocol_of
@@ -90,8 +91,8 @@ class Uvicorn(WebServer):
         is_asgi = _is_asgi(scene.worker)
         running = [it for it in list(self._running.values()) if it.may_serve(scene.worker)]
         # These have started before there was a manager, or are loading the application.
-        if main := scene.frame("uvicorn.server", "run"):
-            running.append(_Instance(main.f_locals["self"], main.f_locals.get("sockets"), None))
+        if (main := scene.call(UVICORN_RUN)) and (server := main.get("self")):
+            running.append(_Instance(server, main.get("sockets"), None))
         if owner := sigterm_owner("uvicorn.server", "Server"):
             running.append(_Instance(owner, None, None))
         if not running:
@@ -184,9 +185,9 @@ def _is_asgi(worker: Worker | None) -> bool:
 
 def _supervised_sockets() -> list[Any]:
     """Those that the supervisor of `--workers` has bound for this worker."""
-    frame = Scene(None).frame("uvicorn.supervisors.multiprocess", "target")
-    config = frame and getattr(frame.f_locals.get("self"), "config", None)
-    return frame.f_locals.get("sockets") or [] if frame and config and config.fd is None else []
+    main = Scene(None).call(UVICORN_WORKER)
+    config = main and getattr(main.get("self"), "config", None)
+    return main.get("sockets") or [] if main and config and config.fd is None else []
 
 
 def _is_supervisor_ending(server: Any, sockets: Any) -> bool | None:

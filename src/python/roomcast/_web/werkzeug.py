@@ -10,12 +10,12 @@ import time
 import weakref
 from typing import Any
 
+from .._patches.frames import calls
+from .._patches.inspections import WERKZEUG_RELOADER, WERKZEUG_RUN, WERKZEUG_SERVE
 from .._private import Environ
-from .base import Found, Scene, WebServer, current_frames, descriptors_of, is_call, leads_to, stack
+from .base import Found, Scene, WebServer, current_frames, descriptors_of, leads_to, stack
 from .last_requests import finish_requests
 from .wsgi_requests import WsgiRequests
-
-SERVING = "werkzeug.serving"
 
 
 class Werkzeug(WebServer):
@@ -28,16 +28,14 @@ class Werkzeug(WebServer):
         )
 
     def find(self, scene: Scene) -> Found | None:
-        if SERVING not in sys.modules:
+        if WERKZEUG_SERVE.module not in sys.modules:
             return None
-        starting = scene.frame(SERVING, "run_simple")
-        reloads = scene.frame("werkzeug._reloader", "run_with_reloader") or (
-            starting and starting.f_locals.get("use_reloader")
-        )
+        starting = scene.call(WERKZEUG_RUN)
+        reloads = scene.call(WERKZEUG_RELOADER) or (starting and starting.get("use_reloader"))
         if reloads and os.environ.get("WERKZEUG_RUN_MAIN") != "true":
             return Found([], is_worker=False, is_reloader=True)
-        own = scene.frame(SERVING, "serve_forever")
-        if server := own.f_locals["self"] if own else self._on_another_thread(scene):
+        own = scene.call(WERKZEUG_SERVE)
+        if server := own.get("self") if own else self._on_another_thread(scene):
             return Found(descriptors_of(lambda: [server.socket]))
         return Found() if reloads or starting else None
 
@@ -47,7 +45,7 @@ class Werkzeug(WebServer):
         async def sleep(seconds: float) -> None:
             time.sleep(max(seconds, 0))
 
-        if Scene(None).frame(SERVING, "serve_forever") and (requests := WsgiRequests()).is_busy():
+        if Scene(None).call(WERKZEUG_SERVE) and (requests := WsgiRequests()).is_busy():
             await finish_requests(requests.is_busy, deadline, sleep)
 
     def local_address(self, environ: Environ) -> Any:
@@ -56,9 +54,7 @@ class Werkzeug(WebServer):
     def _on_another_thread(self, scene: Scene) -> Any:
         """Only a server with the manager's application counts: a job may serve metrics so."""
         frames = (frame for top in current_frames().values() for frame in stack(top))
-        for server in [
-            it.f_locals["self"] for it in frames if is_call(it, SERVING, "serve_forever")
-        ]:
+        for server in filter(None, [it.get("self") for it in calls(WERKZEUG_SERVE, frames)]):
             known = self._serves.setdefault(server, {})
             if id(scene.internals) not in known:
                 known[id(scene.internals)] = leads_to(server.app, scene.internals)

@@ -4,14 +4,12 @@ import gc
 from types import FrameType
 from typing import Any
 
-from .base import current_frames, is_call, loaded, stack
+from .._patches.frames import first_call
+from .._patches.inspections import EVENTLET_REQUEST, GEVENT_REQUEST, WERKZEUG_REQUEST
+from .base import current_frames, loaded, stack
 
 # The method that calls the application and writes its response.
-HANDLERS = {
-    "gevent.pywsgi": "handle_one_response",
-    "eventlet.wsgi": "handle_one_response",
-    "werkzeug.serving": "run_wsgi",
-}
+HANDLERS = (GEVENT_REQUEST, EVENTLET_REQUEST, WERKZEUG_REQUEST)
 
 
 class WsgiRequests:
@@ -31,8 +29,9 @@ class WsgiRequests:
 
 def _has_request(top: FrameType | None) -> bool:
     """A WebSocket does not count."""
-    for frame in stack(top):
-        if any(is_call(frame, *handler) for handler in HANDLERS.items()):
-            headers = getattr(frame.f_locals.get("self"), "headers", {})
+    frames = list(stack(top))
+    for handler in HANDLERS:
+        if request := first_call(handler, frames):
+            headers = getattr(request.get("self"), "headers", {})
             return str(headers.get("Upgrade")).lower() != "websocket"
     return False

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from roomcast import _native
 from roomcast._forwarding.passing import Passing
+from roomcast._patches.inspections import GUNICORN_GEVENT
 from roomcast._web.base import Scene, sigterm_owner
 
 from . import probes
@@ -50,8 +51,8 @@ def hold(step: str) -> None:
 def count_connections(*_: object) -> int:
     if uvicorn := sigterm_owner("uvicorn.server", "Server"):
         return len(uvicorn.server_state.connections)
-    if gevent := Scene(None).frame("gunicorn.workers.ggevent", "run"):
-        return sum(len(server.pool) for server in gevent.f_locals["servers"])
+    if gevent := Scene(None).call(GUNICORN_GEVENT):
+        return sum(len(server.pool) for server in gevent["servers"])
     return sigterm_owner("gunicorn.workers.base", "Worker").nr_conns
 
 
