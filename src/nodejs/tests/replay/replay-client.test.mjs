@@ -18,6 +18,7 @@ import { WebSocket } from "ws";
 import { keepUp } from "../../dist/client.js";
 import { guardDecoder } from "../../dist/client/decoder.js";
 import { REFUSED, ReplayState } from "../../dist/client/state.js";
+import { until } from "../cluster.mjs";
 import { PACKAGE, REPOSITORY, readJson, run } from "../support/project.mjs";
 import { OneMessagePerTick, StallsBeforeThirdMessage } from "./ws-engines.mjs";
 
@@ -75,15 +76,6 @@ function plain(value) {
   return JSON.parse(JSON.stringify(value));
 }
 
-/** @param {() => unknown} condition */
-async function until(condition) {
-  const deadline = Date.now() + 20_000;
-  while (!condition()) {
-    assert.ok(Date.now() < deadline, `timed out waiting for ${condition}`);
-    await sleep(2);
-  }
-}
-
 /**
  * Starts a server without an adapter. `sockets` lists the sockets of its main namespace in order.
  *
@@ -121,7 +113,7 @@ function record(t, client) {
  * @param {import("socket.io").Socket} socket
  */
 async function flush(client, socket) {
-  await until(() => client.connected);
+  await until("the client is connected", () => client.connected);
   socket.once("flush", (done) => done());
   await new Promise((resolve) => client.emit("flush", resolve));
 }
@@ -136,7 +128,7 @@ async function reconnect(client, sockets) {
   const count = sockets.length;
   await flush(client, sockets.at(-1));
   client.io.engine.close();
-  await until(() => sockets.length > count && client.connected);
+  await until("the client has reconnected", () => sockets.length > count && client.connected);
   return sockets.at(-1);
 }
 
@@ -240,7 +232,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const client = keepUp(keepUp(connect(url, OPTIONS)));
       client.off("connect").off("rejoined").offAny().removeAllListeners();
       const events = record(t, client);
-      await until(() => sockets[0]);
+      await until("the server has the socket", () => sockets[0]);
       sockets[0].emit("~rc", joined(["a"]));
       sockets[0].emit("~rc", `${ORIGIN}.1`, "said", 1);
       const next = await reconnect(client, sockets);
@@ -272,7 +264,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const client = keepUp(connect(url, OPTIONS));
       record(t, client);
       client.on("sum", (bytes, done) => done(new Uint8Array(bytes).reduce((sum, byte) => sum + byte)));
-      await until(() => sockets[0]);
+      await until("the server has the socket", () => sockets[0]);
       assert.equal(await sockets[0].emitWithAck("~rc", `${ORIGIN}.1`, "sum", Buffer.from([1, 2, 3])), 6);
     });
 
@@ -283,7 +275,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const transports = name.startsWith("socket.io-client") ? ["polling"] : ["websocket"];
       const client = keepUp(connect(url, { ...OPTIONS, transports, auth }));
       record(t, client);
-      await until(() => sockets[0]);
+      await until("the server has the socket", () => sockets[0]);
       sockets[0].emit("~rc", joined(Array.from({ length: 3000 }, (_, index) => `部屋-${index}`)));
       await reconnect(client, sockets);
       const { roomcast, ...rest } = (await reconnect(client, sockets)).handshake.auth;
@@ -302,13 +294,13 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       });
       const first = keepUp(connect(url, OPTIONS));
       record(t, first);
-      await until(() => first.connected);
+      await until("the first socket is connected", () => first.connected);
       const client = keepUp(first.io.socket("/second")).emit("hello");
       const events = record(t, client);
       client
         .on("connect", () => events.push(["connect"]))
         .on("disconnect", () => events.push(["disconnect"]));
-      await until(() => received.length > 0 && events.length >= 3);
+      await until("the message and the events arrive", () => received.length > 0 && events.length >= 3);
       assert.deepEqual(events, [["connect"], ["rejoined", "a", "ticket-a", true], ["welcome"]]);
       assert.deepEqual([received, io.of("/second").sockets.size], [[client.id], 1]);
       assert.deepEqual((await reconnect(client, sockets)).handshake.auth.roomcast.tickets, [
@@ -322,11 +314,11 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       io.of("/second").on("connection", (socket) => fields.push("roomcast" in socket.handshake.auth));
       const first = keepUp(connect(url, OPTIONS));
       record(t, first);
-      await until(() => first.connected);
+      await until("the first socket is connected", () => first.connected);
       const { engine } = first.io;
       const client = keepUp(first.io.socket("/second"));
       record(t, client);
-      await until(() => client.connected && first.connected);
+      await until("both sockets are connected", () => client.connected && first.connected);
       assert.notEqual(first.io.engine, engine);
       assert.deepEqual(fields, [false, true]);
     });
@@ -337,7 +329,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const { io, url, sockets } = await serve(t, { parser, connectionStateRecovery: {} });
       const client = keepUp(connect(url, OPTIONS));
       const events = record(t, client);
-      await until(() => sockets[0]);
+      await until("the server has the socket", () => sockets[0]);
       const endings = [
         ["said", 0, { "~": `${ORIGIN}.1` }],
         ["~rc", joined(["a"], "lost")],
@@ -448,7 +440,7 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
   await once(first, "connect");
   const client = keepUp(first.io.socket("/second"));
   first.io.once("packet", () => client.disconnect());
-  await until(() => sockets[0]?.disconnected);
+  await until("the socket is disconnected", () => sockets[0]?.disconnected);
   // Longer than the delay of the restart, which must not happen.
   await sleep(200);
   assert.deepEqual([sockets.length, client.connected, first.connected], [1, false, true]);
@@ -673,7 +665,7 @@ test("the client loads with require, as an ES module without imports, and from a
   const { io, url } = await serve(t);
   io.on("connection", (socket) => socket.emit("~rc", joined([`v${socket.handshake.auth.roomcast.v}`])));
   const events = record(t, keepUp(page.roomcast.keepUp(page.io(url, OPTIONS))));
-  await until(() => events.length > 0);
+  await until("an event arrives", () => events.length > 0);
   assert.deepEqual(events, [["rejoined", "v2", "ticket-v2", true]]);
 });
 
