@@ -41,6 +41,28 @@ const PRIVATE_USES = [
   message: "Declare private members in lib/internals/types.ts, so that they are checked at the start.",
 }));
 
+const SEARCH = "/^(includes|indexOf|match|matchAll|search)$/";
+const CODE = "/^(code|fn)$|listener$|handler$|method$|callback$/i";
+
+/** The usual ways to recognize code by its source, its name or the stack. */
+const INSPECTIONS = [
+  'MemberExpression[object.name="Function"][property.name="prototype"]',
+  `MemberExpression[object.callee.name=/^(String|sourceOf)$/][property.name=${SEARCH}]`,
+  `MemberExpression[object.callee.property.name="toString"][property.name=${SEARCH}]`,
+  `CallExpression[callee.name="String"][arguments.0.name=${CODE}]`,
+  `MemberExpression[object.name=${CODE}][property.name="toString"]`,
+  'CallExpression[callee.property.name=/^(test|exec)$/][arguments.0.callee.name="sourceOf"]',
+  'MemberExpression[object.property.name="constructor"][property.name="name"]',
+  'BinaryExpression[right.value=/^[A-Z]/]:matches([left.property.name="name"], [left.expression.property.name="name"])',
+  'MemberExpression[object.property.name="stack"]',
+  'MemberExpression[object.type="NewExpression"][property.name="stack"]',
+  "MemberExpression[property.name=/^(capture|prepare)StackTrace$/]",
+  'MemberExpression[object.name="require"][property.name="cache"]',
+].map((selector) => ({
+  selector,
+  message: "Declare this inspection in lib/internals/inspections.ts, and run it with `recognizes`.",
+}));
+
 export default defineConfig(
   globalIgnores([...GENERATED, ...OLDER]),
   js.configs.recommended,
@@ -58,6 +80,10 @@ export default defineConfig(
   {
     files: ["src/nodejs/lib/**"],
     ignores: ["src/nodejs/lib/internals/types.ts"],
+    rules: { "no-restricted-syntax": ["error", ...PRIVATE_USES, ...INSPECTIONS] },
+  },
+  {
+    files: ["src/nodejs/lib/internals/{classes,recognize}.ts"],
     rules: { "no-restricted-syntax": ["error", ...PRIVATE_USES] },
   },
   // Functions here run in a page.

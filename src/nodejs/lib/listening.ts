@@ -1,6 +1,7 @@
 // Tells the engine whether any HTTP server of its Socket.IO servers accepts clients. If none does, the status routes report "not ready".
 
 import cluster from "node:cluster";
+import { recognizes } from "./internals/recognize";
 import type { Engine, HttpServer, Server } from "./internals/types";
 import { wrap } from "./internals/wrap";
 import type { NativeNode } from "./native";
@@ -74,6 +75,6 @@ function watchServer(httpServer: HttpServer, native: Native): void {
 function isStickyWorker(): boolean {
   return (
     cluster.isWorker &&
-    process.listeners("message").some((listener) => String(listener).includes("sticky:connection"))
+    process.listeners("message").some((listener) => recognizes("stickyListener", listener))
   );
 }

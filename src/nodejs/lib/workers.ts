@@ -4,6 +4,7 @@ import cluster from "node:cluster";
 import { isAbsolute } from "node:path";
 import { threadId } from "node:worker_threads";
 import type { Server } from "socket.io";
+import { recognizes } from "./internals/recognize";
 import { warn } from "./log";
 
 /** A worker's place for one of its servers. The first server of each worker joins the first of the others, and so on. */
@@ -18,8 +19,6 @@ export interface WorkerSlot {
 
 /** Shared by all copies of this package in the process. */
 const TAKEN = Symbol.for("roomcast.workerSlots");
-/** The script with which PM2 runs an instance in fork mode. */
-const PM2_FORK = /[\\/]ProcessContainerFork\w*\.js$/;
 
 let hasWarned = false;
 let hasWarnedOfPrimary = false;
@@ -38,7 +37,7 @@ export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
 /** What this process runs, for the engine's warning about siblings that are apart. The processes of one `group` are joined. */
 export function describeScript(): { key: string; group: string } | undefined {
   const { JEST_WORKER_ID, VITEST_WORKER_ID, pm_exec_path: path } = process.env;
-  const script = PM2_FORK.test(process.argv[1] ?? "") ? path : process.argv[1];
+  const script = recognizes("pm2Fork", process.argv[1] ?? "") ? path : process.argv[1];
   // With `--eval`, that is an argument. The workers of a test runner have its script, whichever test they run.
   if (!script || !isAbsolute(script) || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
     return undefined;
@@ -112,7 +111,7 @@ function isForkInstance(): boolean {
     !cluster.isWorker &&
     process.env.exec_mode === "fork_mode" &&
     hasSeveralInstances() &&
-    PM2_FORK.test(process.argv[1] ?? "")
+    recognizes("pm2Fork", process.argv[1] ?? "")
   );
 }
 

@@ -1,6 +1,7 @@
 // This server's membership in the legacy cluster: Socket.IO servers with an official adapter for Redis, Postgres, MongoDB or `node:cluster`.
 // Everything is sent through the publisher role (`legacy-roles.ts`), which has no sockets, so nothing is delivered locally a second time.
 
+import { recognizes } from "../internals/recognize";
 import { type Lane, findStamp } from "./cutover";
 import { hookClusterAdapter, hookRedisAdapter } from "./legacy-hooks";
 import {
@@ -44,7 +45,7 @@ export class LegacyCluster {
     this.roles = new LegacyRoles(host, createAdapter);
     const { responder } = this.roles;
     this.responder = responder;
-    this.requestLane = responder.constructor.name === "RedisStreamsAdapter" ? 1 : 0;
+    this.requestLane = recognizes("streamsAdapter", responder.constructor) ? 1 : 0;
     this.sharded = responder.dynamicChannel && ShardedConnection.of(responder.subClient);
     if (responder.redisListeners) {
       hookRedisAdapter(this.roles);

@@ -2,7 +2,7 @@
 
 import { IncomingMessage, createServer } from "node:http";
 import { Socket } from "node:net";
-import { isEngineUpgradeListener } from "../internals/batching";
+import { recognizer } from "../internals/recognize";
 import type { NodeRequest, NodeSocket } from "../internals/types";
 import type { NativePassing } from "../native";
 import type { Connection } from "./engine-io";
@@ -11,6 +11,7 @@ import { headersWithState, setRemote } from "./request-state";
 
 /** The listener with which an HTTP server begins to parse a connection. */
 const [PARSER] = createServer().listeners("connection");
+const isEngineUpgradeListener = recognizer("upgradeListener");
 
 /** Workers of other versions read this too. */
 interface PassedRequest {

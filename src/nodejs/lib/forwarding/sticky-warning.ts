@@ -1,6 +1,7 @@
 // The warning for setups in which requests cannot be forwarded.
 
 import type { IncomingMessage } from "node:http";
+import { recognizer } from "../internals/recognize";
 import type { Engine } from "../internals/types";
 import { warn } from "../log";
 
@@ -23,10 +24,11 @@ export function warnSticky(subject: object, problem: string): void {
 /** The requests that engine.io or a middleware has refused. */
 const refused = new WeakSet<object>();
 const watched = new WeakSet<Engine>();
+const isWsServer = recognizer("wsServer");
 
 /** Warns if a `wsEngine` refuses a forwarded upgrade. eiows before version 11 needs the descriptor of a connection. */
 export function watchWsEngine(engine: Engine, req: IncomingMessage): void {
-  if (engine.opts.wsEngine?.name === "WebSocketServer") {
+  if (engine.opts.wsEngine && isWsServer(engine.opts.wsEngine)) {
     return;
   }
   if (!watched.has(engine)) {

@@ -4,6 +4,7 @@
 import type { EventEmitter } from "node:events";
 import type { Packet } from "../writes/batch";
 import { sendFrameOf } from "../writes/deflate";
+import { isChanged, recognizer } from "./recognize";
 import type { Client, Connection, Stream } from "./types";
 
 const OPEN = 1;
@@ -14,22 +15,23 @@ export interface Observer {
   /** As in "wraps conn.write". */
   action: string;
   code: unknown;
+  /** Whether it is the code of a library that has changed, and not that of the application. */
+  isChanged?: boolean;
 }
 
 /** roomcast's own `flush` listeners on each engine.io server. */
 const ownListeners = new WeakMap<object, unknown[]>();
 
-export const isOriginalBroadcast = recognizer(".notifyOutgoingListeners(");
-export const isOriginalApply = recognizer("this.computeExceptSids(");
-export const isOriginalExcept = recognizer("this.rooms.get(");
-const isOriginalWriteToEngine = recognizer("this.conn.write(");
-const isOriginalWrite = recognizer("this.sendPacket(");
-const isOriginalSendPacket = recognizer("this.packetsFn.push(");
-const isOriginalFlush = recognizer("this.sentCallbackFn.push");
-const isOriginalSend = recognizer("this._canSendPreEncodedFrame(");
-const isOriginalSendFrame = recognizer("this._socket.write(");
-export const isOriginalWebSocketSend = recognizer("this._sender.send(");
-export const isEngineUpgradeListener = recognizer(".destroyUpgrade");
+export const isOriginalBroadcast = recognizer("broadcast");
+export const isOriginalApply = recognizer("apply");
+export const isOriginalExcept = recognizer("computeExceptSids");
+const isOriginalWriteToEngine = recognizer("writeToEngine");
+const isOriginalWrite = recognizer("write");
+const isOriginalSendPacket = recognizer("sendPacket");
+const isOriginalFlush = recognizer("flush");
+const isOriginalSend = recognizer("transportSend");
+const isOriginalSendFrame = recognizer("sendFrame");
+export const isOriginalWebSocketSend = recognizer("webSocketSend");
 
 /** Adds a `flush` listener that accepts batches to an engine.io server. */
 export function onFlush<P>(engine: EventEmitter, listener: (conn: Connection, packets: P[]) => void): void {
@@ -87,25 +89,5 @@ export function observerOf({ conn, writeToEngine }: Client): Observer | undefine
 }
 
 export function wrapperOf(name: string, code: unknown, isOriginal: boolean): Observer | undefined {
-  return isOriginal ? undefined : { action: `wraps ${name}`, code };
-}
-
-/**
- * Recognizes a library's method by a piece of its source that survives minification. Instrumentation replaces methods on prototypes before
- * roomcast is loaded, and copies their names, so there is nothing else to compare with.
- */
-function recognizer(source: string): (method: unknown) => boolean {
-  const verdicts = new WeakMap<object, boolean>();
-  let original: unknown = Symbol("none yet");
-  const recognize = (method: unknown): boolean => {
-    if (typeof method !== "function") {
-      return false;
-    }
-    if (!verdicts.has(method)) {
-      verdicts.set(method, Function.prototype.toString.call(method).includes(source));
-    }
-    original = verdicts.get(method) ? method : original;
-    return method === original;
-  };
-  return (method) => method === original || recognize(method);
+  return isOriginal ? undefined : { action: `wraps ${name}`, code, isChanged: isChanged(code) };
 }

@@ -5,7 +5,9 @@ import { Adapter } from "socket.io-adapter";
 import { Decoder } from "socket.io-parser";
 import { warn } from "../log";
 import { type Class, Library, hasMember, sourceOf } from "./classes";
-import { EXPECTED_WITH, type Feature, MEMBERS, type Owner, TESTED } from "./members";
+import { EXPECTED_WITH } from "./inspections";
+import { type Feature, MEMBERS, type Owner, TESTED } from "./members";
+import { recognizes } from "./recognize";
 import type { Connection, Engine, Namespace, Server, Socket } from "./types";
 import { wrap } from "./wrap";
 
@@ -58,7 +60,7 @@ class Check {
   start(nsp: Namespace): void {
     const io = nsp.server;
     const library = Library.of(classOf(io).prototype, "Server");
-    this.isSocketIo = library !== undefined || sourceOf(classOf(io)).includes("this.sockets.serverSideEmit(");
+    this.isSocketIo = library !== undefined || recognizes("bundledServer", sourceOf(classOf(io)));
     if (!this.isSocketIo) {
       return;
     }
@@ -69,7 +71,7 @@ class Check {
       Server: library?.find("Server") ?? classOf(io),
       Namespace:
         library?.find("Namespace") ??
-        (sourceOf(classOf(nsp)).includes("this.adapter.serverSideEmit(") ? classOf(nsp) : undefined),
+        (recognizes("bundledNamespace", sourceOf(classOf(nsp))) ? classOf(nsp) : undefined),
       Socket: library?.find("Socket"),
       Client: library?.find("Client"),
     });
@@ -105,7 +107,7 @@ class Check {
     }
     const own = classOf(engine);
     const library = Library.of(own.prototype, "BaseServer");
-    if (!library && !sourceOf(own).includes(".errorMessages[")) {
+    if (!library && !recognizes("bundledEngine", sourceOf(own))) {
       return;
     }
     this.hasBundledEngine = !library;
@@ -113,7 +115,7 @@ class Check {
     const server =
       [library?.find("Server"), library?.find("uServer")].find((base) => base && isInstance(engine, base)) ??
       own;
-    const isUws = sourceOf(server).includes(".writeStatus(");
+    const isUws = recognizes("uwsEngine", sourceOf(server));
     const uses = (transport: string): boolean => engine.opts?.transports?.includes(transport) ?? true;
     const isOwnKind = (path: string): boolean => path.includes("uws") === isUws;
     if (this.host.anyServer && !isUws) this.features.add("anyServer");
@@ -204,7 +206,8 @@ function findMissing(owner: Owner, subject: Class): Pick<Missing, "member" | "fe
   const holder = owner === "Request" ? "" : "this";
   return Object.entries<Feature[]>(MEMBERS[owner]).flatMap(([name, features]) => {
     const member = `${owner}.${name}`;
-    const isExpected = features.length > 0 && sourceOf(subject).includes(EXPECTED_WITH[member] ?? "");
+    const condition = EXPECTED_WITH[member];
+    const isExpected = features.length > 0 && (!condition || recognizes(condition, sourceOf(subject)));
     return isExpected && !hasMember(subject, name, holder) ? [{ member, features }] : [];
   });
 }

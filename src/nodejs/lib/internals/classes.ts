@@ -58,6 +58,19 @@ export function hasMember(subject: Class, name: string, holder: string): boolean
   );
 }
 
+/** The sources of the classes and functions that the loaded files of a package export. Calls no getter. */
+export function exportedSources(name: string): string[] {
+  const folder = `/node_modules/${name}/`;
+  return cachedFiles()
+    .filter((file) => file.replaceAll(sep, "/").includes(folder))
+    .flatMap((file) => {
+      const all = require.cache[file]?.exports ?? {};
+      return [all, ...Object.values(Object.getOwnPropertyDescriptors(all)).map(({ value }) => value)];
+    })
+    .filter((value) => typeof value === "function")
+    .map((value) => Function.prototype.toString.call(value));
+}
+
 /** A class and its bases, without `Object` and the event emitter, of which there are several copies. */
 function lineage({ prototype }: Class): Class[] {
   const base = prototype && Object.getPrototypeOf(prototype);
@@ -67,10 +80,14 @@ function lineage({ prototype }: Class): Class[] {
 
 /** The compiled files of the Socket.IO packages, also under aliases like `socket.io-4`. */
 function loadedFiles(): string[] {
-  const cache = typeof require === "function" ? require.cache : undefined;
-  return Object.keys(cache ?? {}).filter((file) =>
+  return cachedFiles().filter((file) =>
     /node_modules[\\/](socket|engine)\.io[^\\/]*[\\/](dist|build)[\\/]/.test(file),
   );
+}
+
+function cachedFiles(): string[] {
+  const cache = typeof require === "function" ? require.cache : undefined;
+  return Object.keys(cache ?? {});
 }
 
 /** Calls no getter. */

@@ -81,13 +81,3 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
   },
   WebSocket: { _socket: [], _sender: [] },
 };
-
-/** Some classes have no use for a member. It is then expected only if their source has this text. */
-export const EXPECTED_WITH: Record<string, string | undefined> = {
-  // Since Socket.IO 4.5.
-  "Socket._anyOutgoingListeners": "onAnyOutgoing(",
-  "Socket.notifyOutgoingListeners": "onAnyOutgoing(",
-  "Decoder.opts": "maxAttachments",
-  // Not on uWebSockets.js.
-  "Engine.onWebSocket": "noServer",
-};

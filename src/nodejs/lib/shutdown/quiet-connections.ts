@@ -4,6 +4,7 @@
 import type { Server, Socket } from "node:net";
 import { CONFIRM_MS } from "./hang-up";
 import { Http2Sessions } from "./http2-sessions";
+import { recognizes } from "../internals/recognize";
 import type { Engine, NodeSocket } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import { inform } from "../log";
@@ -137,8 +138,8 @@ function countSent(socket: Socket): number {
 
 /** The HTTP/1 connections that a server has already, from the private list behind `closeIdleConnections`. */
 function connectionsOf(httpServer: Server): Socket[] {
-  const key = Object.getOwnPropertySymbols(httpServer).find(
-    ({ description }) => description === "http.server.connections",
+  const key = Object.getOwnPropertySymbols(httpServer).find(({ description = "" }) =>
+    recognizes("httpConnections", description),
   );
   const list: { all?(): { socket?: Socket | null }[] } | undefined = key && Reflect.get(httpServer, key);
   return list?.all?.().flatMap(({ socket }) => socket ?? []) ?? [];

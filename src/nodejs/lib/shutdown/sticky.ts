@@ -5,6 +5,7 @@
 
 import cluster from "node:cluster";
 import type { EventEmitter } from "node:events";
+import { recognizes } from "../internals/recognize";
 import { warn } from "../log";
 import { performance, sleep } from "../timers";
 
@@ -78,9 +79,7 @@ export function takeOverClients(engine: Engine | undefined): void {
 export function isSticky(engine: Engine | undefined): engine is Engine {
   return (
     cluster.isWorker &&
-    Boolean(
-      engine?.listeners?.("connection").some((listener) => String(listener).includes("sticky:connection")),
-    )
+    Boolean(engine?.listeners?.("connection").some((listener) => recognizes("stickyListener", listener)))
   );
 }
 

@@ -1,25 +1,16 @@
 // Keeps the figures of `@socket.io/admin-ui` right. Its `packetCreate` listener only counts packets and bytes, so shared frames bypass the
 // listener, and their sums go to the same counters.
 
+import { recognizer } from "../internals/recognize";
 import type { Instrumented, Server } from "../internals/types";
 import { nextTick } from "../timers";
 import type { Message } from "./batch";
 
-/** The whole listener without white space, also when minified. A version that does anything more is an unknown observer. */
-const LISTENER = new RegExp(
-  String.raw`^\(\{data(:[\w$]+)?\}\)=>\{(if\([\w$]+\)\{|[\w$]+&&\()` +
-    String.raw`[\w$]+\._eventBuffer\.push\("packetsOut",(undefined|void0)\)[;,]` +
-    String.raw`[\w$]+\._eventBuffer\.push\("bytesOut",(undefined|void0),Buffer\.byteLength\([\w$]+\)\)[;)}]+$`,
-);
-
-const verdicts = new WeakMap<object, boolean>();
+const isOriginalListener = recognizer("adminListener");
 const counters = new WeakMap<Server, AdminCounters>();
 
 export function isAdminListener(server: Instrumented | undefined, listener: object): boolean {
-  if (!verdicts.has(listener)) {
-    verdicts.set(listener, LISTENER.test(Function.prototype.toString.call(listener).replace(/\s/g, "")));
-  }
-  return typeof server?._eventBuffer?.push === "function" && verdicts.get(listener)!;
+  return isOriginalListener(listener) && typeof server?._eventBuffer?.push === "function";
 }
 
 export class AdminCounters {

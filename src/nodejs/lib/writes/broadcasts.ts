@@ -198,7 +198,8 @@ export class Broadcasts {
       message &&
       (!options.volatile || transport.writable) &&
       // engine.io passes binary messages through this method.
-      (options.wsPreEncodedFrame || isOriginalWebSocketSend(transport.socket?.send));
+      (options.wsPreEncodedFrame ||
+        (transport.socket?.send && isOriginalWebSocketSend(transport.socket.send)));
     if (!isShared || !(outlet ?? this.writes.outletOf(client)).send(message)) {
       client.writeToEngine(parts, options);
     }

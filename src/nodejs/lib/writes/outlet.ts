@@ -7,6 +7,7 @@ import {
   observerOf,
   takesFrames,
 } from "../internals/batching";
+import { isChanged } from "../internals/recognize";
 import type { Client, Connection } from "../internals/types";
 import { type Pings, pingsOf } from "../replay/heartbeats";
 import { AdminCounters, isAdminListener } from "./admin-ui";
@@ -163,7 +164,7 @@ export class Outlet {
         continue;
       }
       if (!isAdminListener(server, code)) {
-        return { action: 'listens to "packetCreate" on socket.conn', code };
+        return { action: 'listens to "packetCreate" on socket.conn', code, isChanged: isChanged(code) };
       }
       this.adminCounters ??= AdminCounters.of(server!);
       this.adminListeners += 1;

@@ -39,6 +39,10 @@ const RELAYED: Limitation = {
   reason: "a framework accepts the WebSockets, so other servers forward their messages one by one",
   remedy: "use sticky sessions, or clients with only the WebSocket transport",
 };
+const CHANGED: Limitation = {
+  reason: "roomcast does not recognize the code of a library",
+  remedy: "update roomcast, or install the version that its earlier warning names",
+};
 
 export class SlowPaths {
   constructor(private readonly report: (reason: string, remedy: string) => void) {}
@@ -63,6 +67,9 @@ export class SlowPaths {
   blame(cause: Cause): void {
     if ("reason" in cause) {
       return this.report(cause.reason, cause.remedy);
+    }
+    if (cause.isChanged) {
+      return this.report(CHANGED.reason, CHANGED.remedy);
     }
     const { action, code } = cause;
     if (typeof code !== "function") {

@@ -123,8 +123,20 @@ describe("workers that share a port", { skip: process.platform !== "linux" && "n
       await probe((await reachSender(site))());
       await site.owner.run(({ http }) => void http.close(() => (http.hasClosed = true)));
       await until("it has closed", () => site.owner.run(({ http }) => http.hasClosed));
+      assert.doesNotMatch(site.owner.log, /does not recognize/);
     });
   }
+
+  test("an HTTP server with a changed upgrade listener of engine.io warns, and does not count a passed client", async (t) => {
+    const preload = new URL("../fixtures/changed-library.mjs", import.meta.url);
+    const site = await startWorkers(t, {
+      NODE_OPTIONS: `${process.env.NODE_OPTIONS ?? ""} --import=${preload}`,
+      CHANGE: JSON.stringify(["engine.io", "destroyUpgrade", "endUpgrade"]),
+    });
+    await probe((await reachSender(site))());
+    assert.equal(await site.owner.run(countConnections), 0);
+    await until("it warns", () => site.owner.log.includes('does not recognize the "upgrade" listener'));
+  });
 
   test("an HTTP server with two Socket.IO servers counts a passed client", async (t) => {
     const site = await startWorkers(t);

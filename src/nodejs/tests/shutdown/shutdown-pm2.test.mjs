@@ -7,12 +7,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
 import { promisify } from "node:util";
+import { VERSIONS } from "../../dist/internals/inspections.js";
 import { startConnecting, until } from "../cluster.mjs";
 import { stablePort } from "../ports.mjs";
 import { writeProgram } from "../support/program.mjs";
 import { run } from "../support/project.mjs";
 
-const PM2 = "pm2@7.0.4";
+const PM2 = `pm2@${VERSIONS.pm2.at(-1)}`;
 const PATIENT = ["--kill-timeout", "60000", "--listen-timeout", "60000"];
 
 // `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
