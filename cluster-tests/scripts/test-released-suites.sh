@@ -27,6 +27,9 @@ make_tree() {
     git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
     # Tests compare this page with the package, and so would fail for every addition.
     cp docs/reference.md "$2/docs"
+    # The same holds for the table of Python's patches.
+    local patches='/^| class or module |/'
+    sed -n "$patches,/^\$/p" src/python/README.md | sed -i -e "${patches}r /dev/stdin" -e "$patches,/^\$/d" "$2/src/python/README.md"
     # The release's commands have to download today's files.
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
     find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -name sizes.json \) \
