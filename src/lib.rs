@@ -37,7 +37,7 @@
 //! # }
 //! ```
 //!
-//! [`serve`] runs the HTTP server, [`status`] serves a dashboard and metrics, and [`client`] has the browser
+//! [`serve()`] runs the HTTP server, [`status`] serves a dashboard and metrics, and [`client`] has the browser
 //! client for replay and presence.
 //!
 //! # With another server
@@ -78,6 +78,7 @@
 // engine    `router`, `rpc`, `replay`, `presence`, `forwarding`, and the `backlog` of slow clients
 // gossip    discovery and membership: `table` declares servers suspect or dead
 // node      configuration, start, readiness, drain
+// serve     the web server for Rust: the `any_server` layer, client `connections`, graceful shutdown
 // adapters  the native API and socketioxide
 // ingress   commands from emitters, HTTP and the Redis port
 // status    dashboard, metrics, probes
@@ -113,6 +114,8 @@ pub mod platform;
 mod quic;
 mod rooms;
 #[cfg(feature = "status")]
+mod serve;
+#[cfg(feature = "status")]
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -135,8 +138,6 @@ pub use base::parse;
 pub use base::trace;
 #[cfg(feature = "events")]
 pub use engine::Incomplete;
-#[cfg(feature = "status")]
-pub use engine::forwarding::layer::AnyServer;
 pub use engine::presence::room_watch::RoomWatch;
 pub use engine::router::Receipt;
 pub use engine::{FlushError, Missing, MissingReason, TooManyRequests};
@@ -145,17 +146,11 @@ pub use gossip::member::Facts;
 pub use gossip::member::{Conflict, Member};
 #[cfg(feature = "events")]
 pub use ingress::emitter::{ConnectError, Emitter, Lost};
-#[cfg(feature = "status")]
-pub use node::any_server::any_server;
 #[doc(inline)]
 pub use node::config;
 pub use node::config::Config;
-#[cfg(feature = "status")]
-pub use node::connections;
 pub use node::error::{DropReason, IdError, LinkError, StartError};
 pub use node::files::raise_file_limit;
-#[cfg(feature = "status")]
-pub use node::serve::{Serve, serve};
 pub use node::{ClientSlices, Node, NodeBuilder};
 pub use quic::tls::{ClusterSecret, PemFiles, SecretError};
 #[cfg(feature = "events")]
@@ -166,3 +161,5 @@ pub use quic::wire::events::SocketIoParser;
 #[cfg(feature = "events")]
 #[deprecated(note = "use `SocketIoParser`")]
 pub use quic::wire::events::SocketIoParser as Parser;
+#[cfg(feature = "status")]
+pub use serve::{AnyServer, Serve, any_server, connections, serve};

@@ -2,7 +2,7 @@
 
 use std::os::fd::{BorrowedFd, IntoRawFd, OwnedFd};
 
-use crate::node::connections::accept_queue::{self, AcceptQueue, HANDSHAKE_TIME};
+use crate::serve::connections::accept_queue::{self, AcceptQueue, HANDSHAKE_TIME};
 
 /// Closes the last descriptor of a listening socket in non-blocking mode, and returns the descriptors of the connections in its accept
 /// queue. Blocks for a few milliseconds.

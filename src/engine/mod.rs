@@ -15,13 +15,6 @@ mod crashes;
 pub(crate) mod directory;
 #[cfg(feature = "events")]
 pub(crate) mod fan_out;
-#[cfg_attr(
-    not(all(feature = "socketioxide", feature = "status")),
-    expect(dead_code, reason = "adapters add, and listeners take")
-)]
-pub(crate) mod fill;
-#[cfg_attr(not(feature = "status"), expect(dead_code, reason = "listeners fill it in, and adapters ask"))]
-pub(crate) mod flight;
 pub(crate) mod flush;
 pub(crate) mod forwarding;
 mod link_host;

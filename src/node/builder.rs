@@ -203,7 +203,7 @@ impl NodeBuilder {
     /// or `.`, case-insensitive. `"false"` turns it off, which is the default. An emitter ignores it.
     ///
     /// A server with clearly more clients than its pool's mean then slowly closes its oldest ones, and they reconnect. It needs
-    /// [`serve`](crate::serve), or its parts. Without replay, a client misses the messages during its reconnect.
+    /// [`serve`](crate::serve()), or its parts. Without replay, a client misses the messages during its reconnect.
     pub fn rebalance(mut self, pool: impl Into<String>) -> Self {
         self.pool = Some(pool.into());
         self

@@ -16,7 +16,7 @@ const QUIET_TIME: Duration = Duration::from_secs(600);
 const MACOS_LIMIT: u64 = 10_240;
 
 /// Raises this process's open file limit (`RLIMIT_NOFILE`) to the maximum that the system allows. Each client needs a file descriptor, and
-/// many systems default to 1,024, beyond which new clients wait. [`serve`](crate::serve) calls it. Does nothing on Windows, which has no
+/// many systems default to 1,024, beyond which new clients wait. [`serve`](crate::serve()) calls it. Does nothing on Windows, which has no
 /// such limit.
 pub fn raise_file_limit() {
     #[cfg(unix)]

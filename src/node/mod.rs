@@ -4,13 +4,9 @@
 
 mod actors;
 mod advertise;
-#[cfg(feature = "status")]
-pub(crate) mod any_server;
 pub(crate) mod application;
 pub(crate) mod builder;
 pub mod config;
-#[cfg(feature = "status")]
-pub mod connections;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod files;
@@ -18,8 +14,6 @@ mod flush;
 mod rebalance;
 #[cfg(feature = "status")]
 pub(crate) mod request_limits;
-#[cfg(feature = "status")]
-pub(crate) mod serve;
 mod start;
 #[cfg(feature = "status")]
 pub(crate) mod survey;
@@ -330,6 +324,11 @@ impl Node {
 
     pub(crate) fn forwarder(&self) -> &Arc<Forwarder> {
         &self.inner.forwarder
+    }
+
+    #[cfg(feature = "status")]
+    pub(crate) fn watch_stage(&self) -> watch::Receiver<Stage> {
+        self.inner.stage.subscribe()
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {

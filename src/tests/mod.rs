@@ -67,7 +67,7 @@ const LAYERS: &[&[&str]] = &[
     &["engine"],
     &["gossip"],
     &["node"],
-    &["adapters"],
+    &["adapters", "serve"],
     &["ingress"],
     &["status"],
     &["bridge", "env", "cli"],

@@ -38,7 +38,7 @@ use crate::engine::forwarding::upgrades::{PendingUpgrade, UpgradeRequest};
 use crate::engine::forwarding::{STALL_TIME, count_stalled, splice};
 use crate::engine::router::Router;
 use crate::node::Node;
-use crate::node::connections::hang_up::{Closable, HangUp, hang_up_timeout};
+use crate::serve::connections::hang_up::{Closable, HangUp, hang_up_timeout};
 
 /// The task's connection to the client of a WebSocket.
 type Client = Either<Socket, DuplexStream>;

@@ -64,7 +64,7 @@ impl Flushes {
 
     /// Records that the current task has forwarded a WebSocket. hyper writes the response in the same task, which is how the connection's
     /// writer [finds](Self::take) the flush.
-    pub(super) fn offer(&self, flush: &Arc<Flush>) {
+    pub(crate) fn offer(&self, flush: &Arc<Flush>) {
         if let Some(task) = task::try_id() {
             self.offered.lock().insert(task, flush);
         }

@@ -5,23 +5,15 @@
 //! [`Extension::Forwarding`]. Only the dialler opens a [`Stream`], which is a channel of the connection's [trunk](crate::quic::trunk) and carries
 //! HTTP/1.1: each WebSocket has its own stream, while a session's other requests may share one.
 
-#[cfg(feature = "status")]
-mod backlogs;
 mod carrier;
 pub(crate) mod flush;
-#[cfg(feature = "status")]
-pub(crate) mod layer;
-#[cfg(feature = "status")]
-mod polling;
 pub(crate) mod polls;
 #[cfg(feature = "status")]
 pub(crate) mod pool;
 #[cfg(feature = "status")]
 pub(crate) mod receipts;
 #[cfg(feature = "status")]
-mod requests;
-#[cfg(feature = "status")]
-pub(crate) mod running;
+pub(crate) mod requests;
 pub(crate) mod session_id;
 mod splice;
 mod stream;
@@ -67,7 +59,7 @@ use crate::quic::wire::extensions::Extension;
 
 /// The Engine.IO packet that closes a session.
 #[cfg(feature = "status")]
-const CLOSE: &str = "1";
+pub(crate) const CLOSE: &str = "1";
 /// The upper bound of [`Forwarder::open_timeout`], because the idle timeout can be turned off.
 const MAX_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failed dial, and the interval at which a waiting request checks the owner's state.
@@ -117,10 +109,6 @@ pub(crate) struct Forwarder {
     pub(crate) polls: Arc<DuplicatePollDetector>,
     pub(crate) flushes: Arc<Flushes>,
     #[cfg(feature = "status")]
-    pub(crate) handlers: Arc<running::RunningHandlers>,
-    #[cfg(feature = "status")]
-    pub(crate) posts: running::RunningPosts,
-    #[cfg(feature = "status")]
     pub(crate) pool: Arc<ConnectionPool>,
     /// Set by the binding for Node.js: see [`Preamble::has_request_state`].
     #[cfg(feature = "status")]
@@ -150,8 +138,6 @@ impl Forwarder {
             endpoint,
             identity,
             acceptors,
-            #[cfg(feature = "status")]
-            handlers: Arc::default(),
             has_left,
             #[cfg(feature = "status")]
             upgrades: Upgrades::default(),
@@ -159,8 +145,6 @@ impl Forwarder {
             flushes: Arc::default(),
             #[cfg(feature = "status")]
             pool: Arc::default(),
-            #[cfg(feature = "status")]
-            posts: running::RunningPosts::default(),
             #[cfg(feature = "status")]
             has_request_state: false.into(),
             has_warned,

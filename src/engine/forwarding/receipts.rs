@@ -37,7 +37,7 @@ impl Receipt {
 }
 
 /// Makes a response confirm its receipt when hyper has written its first chunk.
-pub(super) fn confirm_when_written(mut response: Response) -> Response {
+pub(crate) fn confirm_when_written(mut response: Response) -> Response {
     let Some(receipt) = Receipt::take(&mut response) else { return response };
     response.map(|body| Body::new(ConfirmingBody { body, receipt: Some(receipt) }))
 }

@@ -198,13 +198,13 @@ impl Forwarder {
 }
 
 /// Whether a request is a long-polling handshake or a poll.
-pub(super) fn is_poll(request: &Request) -> bool {
+pub(crate) fn is_poll(request: &Request) -> bool {
     let query = request.uri().query().unwrap_or_default();
     request.method() == Method::GET && parameter(query, "transport") == Some("polling")
 }
 
 /// The value of a query parameter, parsed as in engineioxide.
-pub(super) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 

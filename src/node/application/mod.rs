@@ -36,14 +36,9 @@ pub(crate) struct Application {
     listeners: Mutex<Listeners>,
     ping: OnceLock<Ping>,
     pulse: Mutex<Pulse>,
-    /// Its `Connections`, whose module depends on this one.
+    /// The state of the module `serve`, which depends on this one.
     #[cfg(feature = "status")]
-    pub(super) trackers: Mutex<Vec<Box<dyn std::any::Any + Send>>>,
-    /// Whether the shutdown of `serve` has begun. Each of its calls has a receiver.
-    #[cfg(feature = "status")]
-    pub(super) is_ending: tokio::sync::watch::Sender<bool>,
-    #[cfg(feature = "status")]
-    pub(super) ignores_signals: std::sync::atomic::AtomicBool,
+    pub(crate) web_server: OnceLock<Arc<dyn std::any::Any + Send + Sync>>,
 }
 
 #[derive(Default, PartialEq, Eq)]

@@ -5,9 +5,9 @@
 //!
 //! | test | workaround |
 //! |---|---|
-//! | `an_upgrade_after_a_full_poll_loses_a_packet` | `engine/forwarding/polling.rs`, and [`unguarded`] without that layer |
-//! | `a_ping_that_is_due_during_an_upgrade_is_skipped` | the extra ping in `engine/forwarding/polling.rs` |
-//! | `a_ping_that_finds_the_buffer_full_ends_the_session` | [`overflow`], with the estimate in `engine/fill.rs` |
+//! | `an_upgrade_after_a_full_poll_loses_a_packet` | `serve/layer/polling.rs`, and [`unguarded`] without that layer |
+//! | `a_ping_that_is_due_during_an_upgrade_is_skipped` | the extra ping in `serve/layer/polling.rs` |
+//! | `a_ping_that_finds_the_buffer_full_ends_the_session` | [`overflow`], with the estimate in `engine/backlog/fill.rs` |
 //! | `an_upgrade_stalls_while_the_buffer_is_full` | the same |
 //! | `a_broadcast_does_not_say_whose_buffer_was_full` | [`drops`], and the retry in `shared.rs` |
 //! | `a_socket_with_a_full_buffer_cannot_be_disconnected` | `kick` in [`disconnect`] |

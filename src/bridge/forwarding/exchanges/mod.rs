@@ -40,7 +40,7 @@ use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::router::Router;
 use crate::node::Node;
-use crate::node::connections::hang_up::hang_up_timeout;
+use crate::serve::connections::hang_up::hang_up_timeout;
 
 /// How much of a WebSocket's data may wait for the binding, and as much for the other server. One message may be larger.
 const WINDOW_BYTES: usize = 64 << 10;

@@ -22,7 +22,7 @@ use super::{Exchange, FromBinding, Inbox, MAX_DOWNLOAD_BYTES, OVERHEAD_BYTES, WI
 use crate::bridge::messages::Step;
 use crate::engine::forwarding::flush::NOOP;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
-use crate::node::connections::catch_up::{CatchUp, PERIOD};
+use crate::serve::connections::catch_up::{CatchUp, PERIOD};
 
 /// How often a stalled direction checks whether its sender has ended.
 pub(super) const CHECK_PAUSE: Duration = Duration::from_secs(5);

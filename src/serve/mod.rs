@@ -1,4 +1,11 @@
 //! [`serve`]: the complete setup of an axum server, from its listener to its graceful shutdown.
+//!
+//! [`connections`] works below HTTP: it accepts, writes to and closes connections. [`layer`] works above it: it serves the requests of local
+//! sessions, and passes the others to the engine's forwarder. [`running`] tells the former which handlers the latter has begun.
+
+pub mod connections;
+mod layer;
+mod running;
 
 use std::fmt::Debug;
 use std::future::{pending, ready};
@@ -11,16 +18,18 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware::map_request;
 use axum::serve::Listener;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use tokio::signal::ctrl_c;
 use tokio::sync::watch;
 
-use super::Node;
-use super::any_server::any_server;
-use super::connections::first_request::{Accepted, on_request};
-use super::connections::{Connections, Tracked};
-use super::files::raise_file_limit;
+use self::connections::first_request::{Accepted, on_request};
+use self::connections::{Connections, Tracked};
+pub use self::layer::{AnyServer, any_server};
+use self::running::{RunningHandlers, RunningPosts};
 use crate::gossip::actor::Stage;
+use crate::node::Node;
+use crate::node::files::raise_file_limit;
 
 /// Wrappers such as `timeout` pass on a Ctrl-C that the process has got itself too.
 const REPEAT_TIME: Duration = Duration::from_millis(300);
@@ -62,7 +71,7 @@ pub fn serve<L: Listener>(node: &Node, listener: L, app: Router) -> Serve<L> {
         tls: None,
         signal: None,
         before_drain: Box::pin(ready(())),
-        is_ending: node.inner.application.is_ending.subscribe(),
+        is_ending: WebServer::of(node).is_ending.subscribe(),
     }
 }
 
@@ -135,12 +144,30 @@ impl<L: Listener<Addr: Clone + Debug + Sync>> IntoFuture for Serve<L> {
     }
 }
 
+/// The state that all layers and listeners of a node share.
+#[derive(Default)]
+struct WebServer {
+    handlers: Arc<RunningHandlers>,
+    posts: RunningPosts,
+    trackers: Mutex<Vec<Connections>>,
+    /// Whether the shutdown has begun. Each call of [`serve`] has a receiver.
+    is_ending: watch::Sender<bool>,
+    ignores_signals: AtomicBool,
+}
+
+impl WebServer {
+    fn of(node: &Node) -> Arc<Self> {
+        let state = node.inner.application.web_server.get_or_init(|| Arc::new(Self::default()));
+        Arc::clone(state).downcast().expect("only the line above sets it")
+    }
+}
+
 /// Begins the shutdown at the signal. Returns only with an error.
 async fn watch_signal(node: &Node, signal: Option<Task<()>>) -> io::Result<()> {
     if let Some(signal) = signal {
         signal.await;
         node.begin_shutdown();
-    } else if !node.inner.application.ignores_signals.load(Ordering::Relaxed) {
+    } else if !WebServer::of(node).ignores_signals.load(Ordering::Relaxed) {
         #[cfg(unix)]
         let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
         #[cfg(not(unix))]
@@ -163,7 +190,7 @@ async fn shut_down(
     before_drain: Task<()>,
     mut is_ending: watch::Receiver<bool>,
 ) {
-    let mut stage = node.inner.stage.subscribe();
+    let mut stage = node.watch_stage();
     tokio::select! {
         _ = is_ending.wait_for(|is_ending| *is_ending) => {}
         // The application has drained or stopped the node itself, so its clients would miss all messages of other servers.
@@ -174,7 +201,7 @@ async fn shut_down(
     connections.close_in_slices(node).await;
     before_drain.await;
     drop(is_ending);
-    node.inner.application.is_ending.closed().await;
+    WebServer::of(node).is_ending.closed().await;
     node.drain().await;
 }
 
@@ -183,16 +210,16 @@ async fn shut_down(
 impl Node {
     /// Keeps [`serve`] from installing signal handlers.
     pub fn ignore_signals(&self) {
-        self.inner.application.ignores_signals.store(true, Ordering::Relaxed);
+        WebServer::of(self).ignores_signals.store(true, Ordering::Relaxed);
     }
 
     /// Whether a call of [`serve`] has yet to close its clients.
     pub fn is_served(&self) -> bool {
-        !self.inner.application.is_ending.is_closed()
+        !WebServer::of(self).is_ending.is_closed()
     }
 
     /// Has the effect of the signal on every [`serve`] of this node.
     pub fn begin_shutdown(&self) {
-        self.inner.application.is_ending.send_replace(true);
+        WebServer::of(self).is_ending.send_replace(true);
     }
 }

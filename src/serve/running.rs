@@ -20,7 +20,7 @@ use crate::engine::backlog::WeakMap;
 
 /// The running handlers of requests that are not for Engine.IO.
 #[derive(Debug, Default)]
-pub(crate) struct RunningHandlers(Mutex<State>);
+pub(super) struct RunningHandlers(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -40,7 +40,7 @@ struct Unwritten<T>(T, Arc<Running>);
 
 /// The output of a connection. When hyper drops a response, its end can still be in a buffer: TLS holds up to 64 KiB.
 #[derive(Debug)]
-pub(crate) struct Output {
+pub(super) struct Output {
     handlers: Arc<RunningHandlers>,
     task: OnceLock<task::Id>,
     /// Whether a handler counts as running only until the next flush.
@@ -48,11 +48,11 @@ pub(crate) struct Output {
 }
 
 /// Connections with a running handler stay open until this is dropped.
-pub(crate) struct Grace<'a>(&'a RunningHandlers);
+pub(super) struct Grace<'a>(&'a RunningHandlers);
 
 /// The POSTs that this server is forwarding. A closed poll ends its session, whose owner would then reject their messages.
 #[derive(Default)]
-pub(crate) struct RunningPosts(Mutex<WeakMap<usize, ()>>);
+pub(super) struct RunningPosts(Mutex<WeakMap<usize, ()>>);
 
 impl RunningPosts {
     /// A POST runs until the result is dropped.
@@ -63,7 +63,7 @@ impl RunningPosts {
     }
 
     /// Returns a check of whether the POSTs that run now have ended.
-    pub(crate) fn watch(&self) -> impl Fn() -> bool + use<> {
+    pub(super) fn watch(&self) -> impl Fn() -> bool + use<> {
         let posts: Vec<_> = self.0.lock().values().map(|post| Arc::downgrade(&post)).collect();
         move || posts.iter().all(|post| post.strong_count() == 0)
     }
@@ -81,11 +81,11 @@ impl RunningHandlers {
         Some(Running(Arc::clone(self), id))
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.0.lock().tasks.len()
     }
 
-    pub(crate) fn begin_grace(&self) -> Grace<'_> {
+    pub(super) fn begin_grace(&self) -> Grace<'_> {
         self.0.lock().graces += 1;
         Grace(self)
     }
@@ -95,7 +95,7 @@ impl RunningHandlers {
     }
 
     /// Whether the connection of the current task has to stay open. If so, `waker` is woken when that changes.
-    pub(crate) fn defers_close(&self, waker: &Waker) -> bool {
+    pub(super) fn defers_close(&self, waker: &Waker) -> bool {
         let mut state = self.0.lock();
         if state.graces == 0 {
             return false;
@@ -115,12 +115,12 @@ impl State {
 }
 
 impl Output {
-    pub(crate) fn new(handlers: &Arc<RunningHandlers>) -> Self {
+    pub(super) fn new(handlers: &Arc<RunningHandlers>) -> Self {
         Self { handlers: Arc::clone(handlers), task: OnceLock::new(), is_unflushed: Arc::default() }
     }
 
     /// Records that the current task serves this connection.
-    pub(crate) fn attach(&self) {
+    pub(super) fn attach(&self) {
         if let Some(id) = task::try_id()
             && self.task.set(id).is_ok()
         {
@@ -128,7 +128,7 @@ impl Output {
         }
     }
 
-    pub(crate) fn on_flushed(&self) {
+    pub(super) fn on_flushed(&self) {
         if self.is_unflushed.swap(false, Ordering::Relaxed)
             && let Some(id) = self.task.get()
         {

@@ -1,4 +1,4 @@
-//! Closes a connection of [`serve`](crate::serve) that does not complete its first request.
+//! Closes a connection of [`serve`](crate::serve()) that does not complete its first request.
 //!
 //! hyper's own timeout would also close idle keep-alive connections, and a proxy can lose a request that it sends at that moment.
 //! Forwarded connections have no limit: the other server has applied its own, and an outage between the two is not the client's fault.

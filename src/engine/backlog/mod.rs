@@ -8,6 +8,14 @@
 //! Invariant: a message is never charged with more bytes than its transport credits. Uncounted packets and framing therefore only make a
 //! backlog look shorter, and a client that reads everything always returns to zero.
 
+#[cfg_attr(
+    not(all(feature = "socketioxide", feature = "status")),
+    expect(dead_code, reason = "adapters add, and listeners take")
+)]
+pub(crate) mod fill;
+#[cfg_attr(not(feature = "status"), expect(dead_code, reason = "listeners fill it in, and adapters ask"))]
+pub(crate) mod flight;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::hash::Hash;
@@ -20,8 +28,8 @@ use parking_lot::Mutex;
 use tokio::task;
 use tokio::time::{Instant, sleep};
 
+use self::fill::Fill;
 use crate::base::hash::HashMap;
-use crate::engine::fill::Fill;
 use crate::engine::rebalance::sessions::Registration;
 use crate::engine::router::Router;
 use crate::engine::router::counters::Warning;

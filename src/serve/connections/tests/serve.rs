@@ -17,10 +17,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::base::ids::Incarnation;
 use crate::engine::forwarding::STALL_TIME;
-use crate::node::connections::first_request::FIRST_REQUEST_TIMEOUT as LIMIT;
-use crate::node::connections::halves::{Io, Source};
-use crate::node::connections::{Connections, WRITE_TIMEOUT};
-use crate::node::serve::Serve;
+use crate::serve::Serve;
+use crate::serve::connections::first_request::FIRST_REQUEST_TIMEOUT as LIMIT;
+use crate::serve::connections::halves::{Io, Source};
+use crate::serve::connections::{Connections, WRITE_TIMEOUT};
 use crate::{Node, serve};
 
 const DOWNLOAD_BYTES: usize = 100 << 10;

@@ -18,7 +18,7 @@ use super::pacing::Paced;
 use super::turns::Turn;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::STALL_TIME;
-use crate::engine::forwarding::running::Output;
+use crate::serve::running::Output;
 
 /// The write timeout is measured in this many periods. A period in which this process stalled does not count.
 const PARTS: u32 = 4;
@@ -55,7 +55,7 @@ pub(super) fn split<I: Io>(
     connections: &Connections,
 ) -> Connection<I> {
     let io: Arc<Mutex<Paced<dyn Io>>> = Arc::new(Mutex::new(Paced::new(Closable::new(io, closing))));
-    let output = connections.forwarder.upgrade().map(|forwarder| Arc::new(Output::new(&forwarder.handlers)));
+    let output = connections.handlers.upgrade().map(|handlers| Arc::new(Output::new(&handlers)));
     let mut connections = connections.clone();
     if source == Source::Forwarded {
         connections.write_timeout = connections.write_timeout.saturating_add(STALL_TIME);
@@ -109,8 +109,7 @@ impl<I: AsyncRead> AsyncRead for Reader<I> {
             output.attach();
         }
         let read = self.io.0.lock().poll_read_or(cx, buf, |waker| {
-            let forwarder = self.connections.forwarder.upgrade();
-            forwarder.is_some_and(|forwarder| forwarder.handlers.defers_close(waker))
+            self.connections.handlers.upgrade().is_some_and(|handlers| handlers.defers_close(waker))
         });
         match &mut self.first_head {
             Some(head) if read.is_pending() => head.poll_overdue(cx).map(Err),

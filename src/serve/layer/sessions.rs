@@ -12,12 +12,12 @@ use axum::response::Response;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::Forwarder;
-use super::flush::Flushable;
 use super::polling::PollingSession;
 use crate::base::tasks;
 use crate::engine::backlog::{Backlog, Backlogs, WeakMap};
 use crate::engine::forwarding::CLOSE;
+use crate::engine::forwarding::Forwarder;
+use crate::engine::forwarding::flush::Flushable;
 use crate::engine::rebalance::Rebalancing;
 use crate::engine::rebalance::sessions::Registration;
 

@@ -1,5 +1,5 @@
 //! Tracks client connections for axum servers, with or without Socket.IO. A connection is closed when its client stalls, and all
-//! connections can be drained in batches when the server leaves. [`serve`](crate::serve) does all of this; the parts are for other setups:
+//! connections can be drained in batches when the server leaves. [`serve`](crate::serve()) does all of this; the parts are for other setups:
 //!
 //! ```no_run
 //! # async fn doc(node: roomcast::Node, app: axum::Router) -> std::io::Result<()> {
@@ -49,6 +49,8 @@ use self::halves::{Io, Source};
 use self::hang_up::{HangUp, hang_up_timeout};
 pub use self::listener::Tracked;
 use self::turns::Line;
+use super::WebServer;
+use super::running::RunningHandlers;
 use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
@@ -80,6 +82,7 @@ pub struct Connections {
     /// Holds the client backlogs, and signals when a newer process displaces this server.
     engine: Weak<Engine>,
     application: Weak<Application>,
+    handlers: Weak<RunningHandlers>,
 }
 
 /// The open connections, the oldest first.
@@ -114,6 +117,7 @@ impl Default for Connections {
             forwarder: Weak::new(),
             engine: Weak::new(),
             application: Weak::new(),
+            handlers: Weak::new(),
         }
     }
 }
@@ -132,23 +136,25 @@ impl Connections {
     pub fn of(node: &Node) -> Self {
         node.inner.application.expect_listener();
         let (router, forwarder) = (&node.engine().router, node.forwarder());
+        let server = WebServer::of(node);
         let connections = Self {
             router: Arc::downgrade(router),
             forwarder: Arc::downgrade(forwarder),
             engine: Arc::downgrade(node.engine()),
             application: Arc::downgrade(&node.inner.application),
+            handlers: Arc::downgrade(&server.handlers),
             ..Self::default()
         };
-        let mut trackers = node.inner.application.trackers.lock();
-        trackers.retain(|it| it.downcast_ref().is_some_and(|it: &Self| Arc::strong_count(&it.open) > 1));
-        trackers.push(Box::new(connections.clone()));
+        let mut trackers = server.trackers.lock();
+        trackers.retain(|it| Arc::strong_count(&it.open) > 1);
+        trackers.push(connections.clone());
         connections
     }
 
     /// For the test harness: the trackers that [`of`](Self::of) has created for `node`.
     #[doc(hidden)]
     pub fn all_of(node: &Node) -> Vec<Self> {
-        node.inner.application.trackers.lock().iter().filter_map(|it| it.downcast_ref().cloned()).collect()
+        WebServer::of(node).trackers.lock().clone()
     }
 
     /// How long a client may stall, that is, read none of the pending data. Its connection is then closed, which frees its backlog. Default
@@ -208,7 +214,7 @@ impl Connections {
     #[doc(alias = "drain")]
     #[doc(alias = "batch")]
     pub async fn close_in_slices(&self, node: &Node) {
-        let handlers = &node.forwarder().handlers;
+        let WebServer { handlers, posts, .. } = &*WebServer::of(node);
         let (_grace, began) = (handlers.begin_grace(), Instant::now());
         let disconnecting = || node.engine().disconnecting(began.elapsed() + node.config().drain_timeout);
         node.forwarder().upgrades.end().await;
@@ -219,7 +225,7 @@ impl Connections {
         let mut patience = limit;
         while let Some(slice) = slices.next().await {
             let deadline = Instant::now() + patience;
-            let _ = timeout_at(deadline, until(node.forwarder().posts.watch())).await;
+            let _ = timeout_at(deadline, until(posts.watch())).await;
             patience = deadline.saturating_duration_since(Instant::now());
             let clients = self.hang_up(slice, &hang_up);
             tracing::info!(node = %node.id(), clients, left = self.count(), "closed a batch of clients");

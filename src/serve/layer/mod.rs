@@ -1,6 +1,9 @@
 //! The tower layer that makes sticky sessions unnecessary: any server accepts any Engine.IO request, and forwards it if another server owns
 //! the session. A request is forwarded at most once.
 
+mod polling;
+mod sessions;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,29 +23,67 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tower_layer::Layer;
 
-use super::backlogs::{Sessions, close_request};
-use super::flush::Flush;
-use super::polling::PollingSession;
-use super::polls::PollCheck;
-use super::receipts::confirm_when_written;
-use super::requests::{is_poll, parameter};
+use self::polling::PollingSession;
+use self::sessions::{Sessions, close_request};
+use super::WebServer;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
-use crate::engine::backlog::Backlogs;
+use crate::engine::forwarding::flush::Flush;
+use crate::engine::forwarding::polls::PollCheck;
+use crate::engine::forwarding::receipts::confirm_when_written;
+use crate::engine::forwarding::requests::{is_poll, parameter};
 use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stalled, splice};
-use crate::engine::rebalance::Rebalancing;
+use crate::node::Node;
 
 /// The maximum size of a handshake response, in bytes. engineioxide's has about 120.
 const MAX_HANDSHAKE_BYTES: u64 = 4096;
 
-/// The session forwarding layer returned by [`any_server`](crate::any_server).
+/// Returns a layer that wraps the socketioxide layer and adds session forwarding, so that a load balancer can send any request to any
+/// server. Sticky sessions are then unnecessary. [`serve`](crate::serve()) adds it, and a second one has no effect.
+///
+/// ```no_run
+/// # fn doc(node: roomcast::Node, socketio: socketioxide::layer::SocketIoLayer) {
+/// let app: axum::Router = axum::Router::new().layer(socketio).layer(roomcast::any_server(&node));
+/// # }
+/// ```
+///
+/// With this layer, a session id identifies the server that owns the session. A request that arrives at another server is forwarded to the
+/// owner, WebSockets included. There it is accepted through the first open listener of
+/// [`Connections::of`](crate::connections::Connections::of); without such a listener, no request can be forwarded. The headers and the
+/// client address in `ConnectInfo` are preserved, but the port may be that of one of the client's earlier connections.
+///
+/// The service must be an axum `Router`. Wrap any other service with `Router::new().fallback_service(service)`.
+///
+/// If the session's owner is gone, the client gets the unknown-session error and reconnects. Socket.IO 2 clients (`EIO=3`) still need
+/// sticky sessions: their session id is also their socket id, so it cannot identify the server. All clients need sticky sessions as long as
+/// any server in the cluster lacks this layer.
+///
+/// The layer also measures each client's backlog for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and responds to
+/// Socket.IO requests with 503 while a newer process has taken this server's id.
+#[doc(alias = "forwarding")]
+#[doc(alias = "sticky sessions")]
+pub fn any_server(node: &Node) -> AnyServer {
+    node.inner.application.expect_listener();
+    let engine = node.engine();
+    let forwarder = node.forwarder();
+    AnyServer {
+        forwarder: Arc::clone(forwarder),
+        server: WebServer::of(node),
+        sessions: Sessions::new(Arc::clone(&engine.backlogs), engine.rebalancing.get().cloned(), forwarder),
+        has_sessions: Arc::default(),
+        is_displaced: engine.is_displaced.subscribe(),
+    }
+}
+
+/// The session forwarding layer returned by [`any_server`].
 #[doc(alias = "forwarding", alias = "sticky sessions")]
 #[derive(Clone)]
 pub struct AnyServer {
     forwarder: Arc<Forwarder>,
+    server: Arc<WebServer>,
     sessions: Arc<Sessions>,
     /// Whether the app inside this layer has begun a session.
-    pub(crate) has_sessions: Arc<AtomicBool>,
+    pub(super) has_sessions: Arc<AtomicBool>,
     is_displaced: watch::Receiver<bool>,
 }
 
@@ -70,20 +111,6 @@ impl std::fmt::Debug for AnyServer {
 }
 
 impl AnyServer {
-    pub(crate) fn new(
-        forwarder: &Arc<Forwarder>,
-        backlogs: &Arc<Backlogs>,
-        rebalancing: Option<Arc<Rebalancing>>,
-        is_displaced: watch::Receiver<bool>,
-    ) -> Self {
-        Self {
-            forwarder: Arc::clone(forwarder),
-            sessions: Sessions::new(Arc::clone(backlogs), rebalancing, forwarder),
-            has_sessions: Arc::default(),
-            is_displaced,
-        }
-    }
-
     async fn handle(self, mut request: Request, next: Next) -> Response {
         let passed = Passed(self.forwarder.owner());
         if request.extensions_mut().insert(passed) == Some(passed) {
@@ -145,7 +172,7 @@ impl AnyServer {
 
     /// Serves a request that is not for Engine.IO. During a drain, the client has to send its next request over another connection.
     async fn serve_application(&self, request: Request, next: Next) -> Response {
-        let handlers = &self.forwarder.handlers;
+        let handlers = &self.server.handlers;
         let running = handlers.enter();
         let is_http1 = request.version() <= Version::HTTP_11;
         let mut response = next.run(request).await;
@@ -222,7 +249,7 @@ impl AnyServer {
     async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
         let upgrade = upgrade_of(&mut request);
-        let _post = (request.method() == Method::POST).then(|| self.forwarder.posts.enter());
+        let _post = (request.method() == Method::POST).then(|| self.server.posts.enter());
         let pending = self.forwarder.track_upgrade(owner, &id, client, &request);
         let mut response = self.forwarder.forward(owner, id.clone(), client, request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -294,7 +321,6 @@ mod tests {
     use crate::quic::endpoint::MAX_FORWARDED;
     use crate::quic::fake_network::LATENCY;
     use crate::tests::simulation::{Port, listen, simulate};
-    use crate::{Node, any_server};
 
     fn serve(node: &Node, app: Router) -> (Port, Connections) {
         let app = app.layer(any_server(node)).into_make_service_with_connect_info::<SocketAddr>();

@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::requests::parameter;
 use crate::engine::backlog::Backlog;
+use crate::engine::forwarding::requests::parameter;
 
 /// Separates the packets in the response to a poll.
 const SEPARATOR: u8 = 0x1e;

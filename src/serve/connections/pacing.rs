@@ -1,4 +1,4 @@
-//! Finds out how far a client has read its WebSocket, for the session's [`Flight`](crate::engine::flight::Flight): pings between the
+//! Finds out how far a client has read its WebSocket, for the session's [`Flight`](crate::engine::backlog::flight::Flight): pings between the
 //! frames carry a position, and every client repeats it in its pong. Engine.IO sees neither.
 
 use std::io::{self, IoSlice};
