@@ -236,6 +236,6 @@ oracle SEEDS="100" FIRST="1":
 ci:
     .ci/run
 
-# Runs the gate and all other checks, or some parts: `just ci-full update packages`.
+# Runs the gate and all other checks, or some parts, except those that have passed with this commit: `just ci-full update packages`.
 ci-full *PARTS:
     .ci/full "$@"

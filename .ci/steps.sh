@@ -61,6 +61,8 @@ run_on_kubernetes() {
     reason=$(cluster-tests/kubernetes/cluster.sh possible 2>&1) || status=$?
     if [ "$status" -eq 77 ]; then
         step "kubernetes-e2e: LEFT OUT, this machine cannot have a cluster ($reason)" true
+        # shellcheck disable=SC2034 # `full` reads it.
+        has_left_out=1
     else
         run kubernetes-e2e "$@"
     fi

@@ -61,8 +61,7 @@ for part; do
 done
 
 # The pages are left out, because a run changes them.
-changes=$(git diff HEAD -- . ':!docs' ':!README.md' | git hash-object --stdin)
-records=target/figures/$(git rev-parse --short=12 HEAD)-${changes:0:8}
+records=target/figures/$("$SCRIPTS/tree-id.sh" ':!docs' ':!README.md')
 mkdir -p "$records"
 
 redis=$(redis-server --version | sed 's/.* v=\([^ ]*\).*/\1/')

@@ -1,10 +1,11 @@
 //! Tests the scripts that the other tests rely on.
 
 use std::fs;
-use std::process::Output;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use support::skips::tool;
-use support::{folder, prepare};
+use support::{ROOT, folder, prepare};
 
 #[test]
 fn packages_from_npm_are_installed_once() {
@@ -74,6 +75,56 @@ fn the_watchdog_times_each_file_and_prints_how_to_repeat_a_failure() {
     let repeat = "cargo test --workspace --test sh -- --include-ignored --exact a::tests::two";
     let expected = format!("{results}\n    1 s  b\n    4 s  a\nto repeat: {repeat}\n");
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+}
+
+#[test]
+fn the_full_run_resumes_after_a_failure_or_an_interruption() {
+    let Some(checkout) = checkout("resumes") else { return };
+    let run = |script| played(&checkout, script);
+    assert_eq!(run("! GRID='kill -9 $$ $BASHPID' .ci/full simulation grid"), "test-simulation grid");
+    assert_eq!(run("! GRID=false .ci/full simulation grid slow-web"), "grid test-slow");
+    assert_eq!(run(".ci/full simulation grid slow-web"), "grid");
+    assert_eq!(run(".ci/full simulation grid slow-web"), "");
+    assert_eq!(run("! GRID=false .ci/full --again grid && .ci/full grid"), "grid grid");
+    fs::remove_dir_all(checkout).unwrap();
+}
+
+#[test]
+fn the_full_run_records_only_whole_parts_of_an_unchanged_checkout() {
+    let Some(checkout) = checkout("records") else { return };
+    let run = |script: &str| played(&checkout, script);
+    for change in ["true", "echo 1 >new", "echo 2 >new", "git add new && commit", "echo 3 >new"] {
+        assert_eq!(run(&format!("{change} && .ci/full grid && .ci/full grid")), "grid", "{change}");
+    }
+    assert_eq!(run("GRID='touch edit' .ci/full --again grid && rm edit && .ci/full grid"), "grid grid");
+    // Without Kubernetes, this part leaves its last step out.
+    assert_eq!(run(".ci/full kubernetes && .ci/full kubernetes"), "build-packages build-packages");
+    fs::remove_dir_all(checkout).unwrap();
+}
+
+/// A repository with the scripts of CI, in which a recipe only prints its name. The recipe `grid` also runs `$GRID`.
+fn checkout(name: &str) -> Option<PathBuf> {
+    tool("git")?;
+    let checkout = folder(name);
+    let script = r#"mkdir -p cluster-tests/{scripts,kubernetes} && echo /target >.gitignore
+        cp -R "$ROOT/.ci" . && cp "$ROOT/cluster-tests/scripts/tree-id.sh" cluster-tests/scripts
+        echo 'exit 77' >cluster-tests/kubernetes/cluster.sh && chmod +x cluster-tests/kubernetes/cluster.sh
+        echo 'install_system_tools() { :; }; install_packages() { :; }
+            recipe() { echo "played $1"; [ "$1" != grid ] || eval "${GRID:-}"; }' >>.ci/steps.sh
+        git init --quiet && git add --all && commit"#;
+    played(&checkout, script);
+    Some(checkout)
+}
+
+/// Runs a script in a [`checkout`], and returns the recipes that it has played.
+fn played(checkout: &Path, script: &str) -> String {
+    let commit = "commit() { git -c user.name=test -c user.email=test@example.com commit -qm test; }";
+    let mut bash = Command::new("bash");
+    bash.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("ROOT", ROOT).current_dir(checkout);
+    let output = bash.args(["-c", &format!("{commit}; {script}")]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    printed.lines().filter_map(|line| line.strip_prefix("played ")).collect::<Vec<_>>().join(" ")
 }
 
 /// Runs a shell script as cargo runs a test binary, and checks that its log is kept.
