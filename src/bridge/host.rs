@@ -16,7 +16,7 @@ use super::system::trim_memory;
 #[cfg(target_os = "linux")]
 use super::workers::passing::Passing;
 use super::workers::scripts::Script;
-use super::workers::{Turn, Worker, has_settings, ports, recycling, services};
+use super::workers::{StartTurn, Worker, has_settings, ports, recycling, services};
 use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::Engine;
@@ -148,7 +148,7 @@ impl Launch {
         let mut turn = if worker_keys.is_empty() {
             None
         } else {
-            Turn::take(&worker_keys, &temp_dir, &builder).await.inspect_err(warn).ok()
+            StartTurn::take(&worker_keys, &temp_dir, &builder).await.inspect_err(warn).ok()
         };
         if let Some(turn) = &mut turn {
             builder = turn.configure(builder, role == Role::Emitter)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::base::tasks;
 use crate::bridge::Queue;
-use crate::engine::forwarding::polls::PollCheck;
+use crate::engine::forwarding::duplicate_polls::PollCheck;
 use crate::node::Node;
 
 /// Records the parameter `t` of a long-polling handshake. `session` is the id that the client gets.

@@ -68,7 +68,7 @@ struct Record {
 }
 
 /// A worker's turn to start. No other worker of this user starts until it is dropped.
-pub(super) struct Turn {
+pub(super) struct StartTurn {
     worker: Worker,
     siblings: Vec<Record>,
     /// The worker's only port, if it may take another one because a sibling may have it.
@@ -93,7 +93,7 @@ pub(super) fn has_settings(builder: &NodeBuilder) -> bool {
     has_address || builder.secret.is_some() || builder.pem.is_some() || builder.has_seeds()
 }
 
-impl Turn {
+impl StartTurn {
     pub(super) async fn take(keys: &[String], temp_dir: &Path, builder: &NodeBuilder) -> io::Result<Self> {
         let scoped = |kind: &str| -> Vec<_> {
             let scope = scope(&builder.cluster, kind);

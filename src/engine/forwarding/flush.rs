@@ -37,7 +37,7 @@ pub(crate) trait Flushable: Send + Sync {
 
 /// Both sides of the flushes of a server.
 #[derive(Default)]
-pub(crate) struct Flushes {
+pub(crate) struct SessionFlushes {
     owners: Mutex<Vec<Weak<dyn Flushable>>>,
     /// The WebSockets whose response a task is about to write.
     offered: Mutex<WeakMap<task::Id, Flush>>,
@@ -46,7 +46,7 @@ pub(crate) struct Flushes {
     detached: Mutex<WeakMap<usize, Flush>>,
 }
 
-impl Flushes {
+impl SessionFlushes {
     pub(crate) fn register(&self, sessions: &Arc<impl Flushable + 'static>) {
         let mut owners = self.owners.lock();
         owners.retain(|it| it.strong_count() > 0);
@@ -76,7 +76,7 @@ impl Flushes {
 }
 
 #[cfg(feature = "bridge")]
-impl Flushes {
+impl SessionFlushes {
     /// Records a WebSocket that still gets data while the binding's process exits.
     pub(crate) fn detach(&self, flush: &Arc<Flush>) {
         self.detached.lock().insert(Arc::as_ptr(flush).addr(), flush);

@@ -6,8 +6,8 @@
 //! HTTP/1.1: each WebSocket has its own stream, while a session's other requests may share one.
 
 mod carrier;
+pub(crate) mod duplicate_polls;
 pub(crate) mod flush;
-pub(crate) mod polls;
 #[cfg(feature = "status")]
 pub(crate) mod pool;
 #[cfg(feature = "status")]
@@ -34,8 +34,8 @@ use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::carrier::Carrier;
-use self::flush::Flushes;
-use self::polls::DuplicatePollDetector;
+use self::duplicate_polls::DuplicatePollDetector;
+use self::flush::SessionFlushes;
 #[cfg(feature = "status")]
 use self::pool::ConnectionPool;
 use self::session_id::SessionIds;
@@ -107,7 +107,7 @@ pub(crate) struct Forwarder {
     #[cfg(feature = "status")]
     pub(crate) upgrades: Upgrades,
     pub(crate) polls: Arc<DuplicatePollDetector>,
-    pub(crate) flushes: Arc<Flushes>,
+    pub(crate) flushes: Arc<SessionFlushes>,
     #[cfg(feature = "status")]
     pub(crate) pool: Arc<ConnectionPool>,
     /// Set by the binding for Node.js: see [`Preamble::has_request_state`].
@@ -457,7 +457,7 @@ async fn dispatch(
     server: SocketAddr,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
-    flushes: Arc<Flushes>,
+    flushes: Arc<SessionFlushes>,
 ) {
     let Ok((stream, Preamble { client, is_flush, .. })) = Stream::accept(carrier, &polls).await else {
         return;

@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::carrier::is_refusal;
-use super::polls::{SessionKey, is_unique};
+use super::duplicate_polls::{SessionKey, is_unique};
 use super::pool::PoolKey;
 use super::receipts::Receipt;
 use super::upgrades::{PendingUpgrade, UpgradeRequest};

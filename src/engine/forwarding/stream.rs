@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
 use super::carrier::Carrier;
-use super::polls::{DuplicatePollDetector, Progress, SessionKey};
+use super::duplicate_polls::{DuplicatePollDetector, Progress, SessionKey};
 use super::splice::STALL_TIME;
 use crate::base::tasks;
 use crate::quic::trunk::FarEnd;

@@ -24,7 +24,7 @@ use crate::base::tcp_port::{Connections, Proof};
 use crate::engine::router::counters::Warning;
 use crate::node::Node;
 use crate::peers::link::LinkHost;
-use crate::peers::link::pacing::Pacing;
+use crate::peers::link::backpressure::Backpressure;
 use crate::peers::peer::count;
 
 /// The connection limit. At the limit, the oldest unauthenticated connection is evicted. If there is none, the new connection gets an
@@ -59,7 +59,7 @@ struct Port {
     last_id: AtomicU64,
     warning: Warning,
     old_emitters: Warning,
-    pacing: tokio::sync::Mutex<Pacing>,
+    backpressure: tokio::sync::Mutex<Backpressure>,
     /// The bytes of all connections since the last pause.
     unpaced: AtomicUsize,
 }
@@ -77,7 +77,7 @@ fn serve(node: &Node, listener: std::net::TcpListener, max_connections: usize) -
         last_id: AtomicU64::new(0),
         warning: Warning::default(),
         old_emitters: Warning::default(),
-        pacing: tokio::sync::Mutex::default(),
+        backpressure: tokio::sync::Mutex::default(),
         unpaced: AtomicUsize::new(0),
     });
     node.run_until_stopped(port.accept(listener, max_connections));
@@ -169,7 +169,7 @@ impl Port {
         let congestion = || node.engine().congestion();
         if self.unpaced.fetch_add(bytes, Ordering::Relaxed) + bytes >= PACED_BYTES {
             self.unpaced.store(0, Ordering::Relaxed);
-            self.pacing.lock().await.pause(LONGEST_PAUSE, congestion).await;
+            self.backpressure.lock().await.pause(LONGEST_PAUSE, congestion).await;
         }
         let done = execute(&node, bytes, decode).await;
         let counters = &node.engine().router.counters;

@@ -1,10 +1,10 @@
 //! A link: the QUIC connection to a peer. Frames use one ordered stream in each direction. Gossip bypasses this stream, and is dropped if
 //! it cannot be sent immediately.
 
+pub(crate) mod backpressure;
 mod batching;
 mod chunks;
 mod heartbeat;
-pub(crate) mod pacing;
 mod reader;
 #[cfg(test)]
 mod tests;

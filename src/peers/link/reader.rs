@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::pacing::Pacing;
+use super::backpressure::Backpressure;
 use super::unreliable::Datagrams;
 use super::{LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
@@ -80,7 +80,7 @@ pub(super) struct Reader {
     round_trip_us: u64,
     /// The bytes of numbered and volatile frames since the last acknowledgement.
     unacked: usize,
-    pacing: Pacing,
+    backpressure: Backpressure,
     tally: Tally,
     held: ReorderBuffer,
     /// When the messages in `held` are delivered at the latest.
@@ -123,7 +123,7 @@ impl Reader {
             late_us: None,
             round_trip_us: u64::MAX,
             unacked: 0,
-            pacing: Pacing::default(),
+            backpressure: Backpressure::default(),
             tally: Tally::default(),
             held,
             held_until: Instant::now() + LONGEST_HOLD,
@@ -210,7 +210,7 @@ impl Reader {
         // The pause, and twice as long for the next frames.
         let burst_ms = u64::try_from(3 * longest.as_millis()).unwrap_or(u64::MAX);
         self.peer.burst_until_ms.store(host.clock().now_ms().saturating_add(burst_ms), Ordering::Relaxed);
-        self.pacing.pause(longest, || host.congestion()).await;
+        self.backpressure.pause(longest, || host.congestion()).await;
         // This time was no silence of the emitter.
         self.peer.mark_heard(host.clock().now_ms());
         Ok(())

@@ -14,8 +14,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::Connections;
 use super::first_request::FirstHead;
 use super::hang_up::{Closable, HangUp};
-use super::pacing::Paced;
-use super::turns::Turn;
+use super::read_progress::ReadProgress;
+use super::turns::WriteTurn;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::STALL_TIME;
 use crate::serve::running::Output;
@@ -38,7 +38,7 @@ pub(super) enum Source {
 
 /// A locally accepted connection, or a stream forwarded by another server. The reader also writes, so its type is erased: the public
 /// halves only require one direction each.
-struct Shared<I>(Arc<Mutex<Paced<dyn Io>>>, PhantomData<fn() -> I>);
+struct Shared<I>(Arc<Mutex<ReadProgress<dyn Io>>>, PhantomData<fn() -> I>);
 
 impl<I> std::fmt::Debug for Shared<I> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -54,7 +54,8 @@ pub(super) fn split<I: Io>(
     number: u64,
     connections: &Connections,
 ) -> Connection<I> {
-    let io: Arc<Mutex<Paced<dyn Io>>> = Arc::new(Mutex::new(Paced::new(Closable::new(io, closing))));
+    let io: Arc<Mutex<ReadProgress<dyn Io>>> =
+        Arc::new(Mutex::new(ReadProgress::new(Closable::new(io, closing))));
     let output = connections.handlers.upgrade().map(|handlers| Arc::new(Output::new(&handlers)));
     let mut connections = connections.clone();
     if source == Source::Forwarded {
@@ -72,7 +73,7 @@ pub(super) fn split<I: Io>(
         waiting: None,
         is_over: false,
         has_blocked: false,
-        turn: Turn::Quiet,
+        turn: WriteTurn::Quiet,
         backlog: None,
         output,
         number,
@@ -130,7 +131,7 @@ pub struct Writer<I> {
     is_over: bool,
     /// Whether a call has been pending since the last flush.
     has_blocked: bool,
-    turn: Turn,
+    turn: WriteTurn,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
     output: Option<Arc<Output>>,
@@ -155,7 +156,11 @@ impl<I: AsyncWrite> Writer<I> {
         &mut self,
         cx: &mut Context<'_>,
         discarded: T,
-        poll: impl FnOnce(&mut Paced<dyn Io>, &mut Context<'_>, Option<&Arc<Backlog>>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(
+            &mut ReadProgress<dyn Io>,
+            &mut Context<'_>,
+            Option<&Arc<Backlog>>,
+        ) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.is_over {
             return Poll::Ready(Ok(discarded));

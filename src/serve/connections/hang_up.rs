@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::catch_up::{CatchUp, PERIOD};
+use super::backlog_end::{BacklogEnd, PERIOD};
 use super::frames::{Pongs, Position, Token, ping};
 use crate::engine::forwarding::flush::Flush;
 use crate::node::config::Config;
@@ -77,7 +77,7 @@ enum Stage {
     /// An HTTP connection. Data extends the pause once, so that its handler can start.
     Pause { has_data: bool, is_extended: bool },
     /// A WebSocket writes its backlog.
-    CatchUp { rule: CatchUp, bytes: usize },
+    BacklogEnd { rule: BacklogEnd, bytes: usize },
     /// It completes its frame. Then the ping follows, and all further messages are discarded.
     Confirm { unsent_ping: Vec<u8>, token: Token, pongs: Pongs, reader: Waker },
 }
@@ -153,7 +153,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
         let Poll::Ready(request) = Pin::new(closing).poll(cx) else { return };
         self.state = request.map_or(State::Closed, |hang_up| {
             let (stage, time) = match self.position {
-                Some(_) => (Stage::CatchUp { rule: CatchUp::default(), bytes: 0 }, PERIOD),
+                Some(_) => (Stage::BacklogEnd { rule: BacklogEnd::default(), bytes: 0 }, PERIOD),
                 None => (Stage::Pause { has_data: false, is_extended: false }, REQUEST_TIME),
             };
             let (deadline, timer) = (Instant::now() + hang_up.timeout, sleep(time.min(hang_up.timeout)));
@@ -244,7 +244,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
             }
         }
         match stage {
-            Some(Stage::CatchUp { bytes, .. }) => *bytes += written,
+            Some(Stage::BacklogEnd { bytes, .. }) => *bytes += written,
             // This may be the last write, and the ping has to follow it.
             Some(Stage::Confirm { reader, .. }) => reader.wake_by_ref(),
             _ => {}
@@ -258,7 +258,7 @@ impl Ending {
     fn receive(&mut self, bytes: &[u8]) -> bool {
         match &mut self.stage {
             Stage::Pause { has_data, .. } => *has_data |= !bytes.is_empty(),
-            Stage::CatchUp { .. } => {}
+            Stage::BacklogEnd { .. } => {}
             Stage::Confirm { token, pongs, .. } => return pongs.within(bytes).any(|it| it == *token),
         }
         false
@@ -274,7 +274,7 @@ impl Ending {
             }
             let next = match &mut self.stage {
                 Stage::Pause { .. } if is_websocket => {
-                    self.stage = Stage::CatchUp { rule: CatchUp::default(), bytes: 0 };
+                    self.stage = Stage::BacklogEnd { rule: BacklogEnd::default(), bytes: 0 };
                     now + PERIOD
                 }
                 Stage::Pause { has_data: true, is_extended: is_extended @ false } => {
@@ -282,7 +282,7 @@ impl Ending {
                     now + REQUEST_TIME
                 }
                 Stage::Pause { .. } => return true,
-                Stage::CatchUp { rule, bytes } => {
+                Stage::BacklogEnd { rule, bytes } => {
                     if rule.is_over_after(std::mem::take(bytes), is_blocked) {
                         self.stage = Stage::confirm(cx.waker());
                         self.deadline

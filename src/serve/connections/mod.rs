@@ -24,13 +24,13 @@
 //! client reconnects after a `transport close`, but not after a server-side disconnect (`io server disconnect`).
 
 pub(crate) mod accept_queue;
-pub(crate) mod catch_up;
+pub(crate) mod backlog_end;
 pub(crate) mod first_request;
 mod frames;
 mod halves;
 pub(crate) mod hang_up;
 mod listener;
-mod pacing;
+mod read_progress;
 mod tls;
 mod turns;
 

@@ -39,7 +39,7 @@ struct Waiter {
 
 /// The place of one connection.
 #[derive(Debug)]
-pub(super) enum Turn {
+pub(super) enum WriteTurn {
     Quiet,
     /// Its last write was a batch.
     Busy,
@@ -51,7 +51,7 @@ pub(super) enum Turn {
 /// Releases all connections if the runtime drops the task that serves them.
 struct Serving(Option<Line>);
 
-impl Turn {
+impl WriteTurn {
     /// Whether the connection may write now.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, line: &Line, backlog: &Arc<Backlog>) -> Poll<()> {
         if matches!((&*self, backlog.fill.messages()), (Self::Busy, _) | (Self::Quiet, BATCH_MESSAGES..)) {
@@ -139,14 +139,14 @@ mod tests {
         backlog
     }
 
-    fn may_write(turn: &mut Turn, line: &Line, backlog: &Arc<Backlog>) -> bool {
+    fn may_write(turn: &mut WriteTurn, line: &Line, backlog: &Arc<Backlog>) -> bool {
         turn.poll(&mut Context::from_waker(Waker::noop()), line, backlog).is_ready()
     }
 
     /// A line that only the test serves, and the connections in it.
-    fn line(length: usize) -> (Line, Vec<Turn>) {
+    fn line(length: usize) -> (Line, Vec<WriteTurn>) {
         let (line, batch) = (Line(Arc::new(Mutex::new(Some(Vec::new())))), queued(BATCH_MESSAGES));
-        let mut turns: Vec<_> = (0..length).map(|_| Turn::Quiet).collect();
+        let mut turns: Vec<_> = (0..length).map(|_| WriteTurn::Quiet).collect();
         assert!(!turns.iter_mut().any(|turn| may_write(turn, &line, &batch)));
         (line, turns)
     }
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn busy_connections_write_in_order_and_a_quiet_one_passes_them() {
         let ((line, mut turns), one) = (line(3), queued(1));
-        assert!(may_write(&mut Turn::Quiet, &line, &one));
+        assert!(may_write(&mut WriteTurn::Quiet, &line, &one));
         line.next(2);
         let writes: Vec<_> = turns.iter_mut().map(|turn| may_write(turn, &line, &one)).collect();
         assert_eq!(writes, [true, true, false]);
@@ -165,19 +165,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_does_not_wait_while_its_queue_fills_up() {
-        let ((line, _ahead), backlog, mut turn) = (line(3), queued(CAPACITY / 4 - 1), Turn::Quiet);
+        let ((line, _ahead), backlog, mut turn) = (line(3), queued(CAPACITY / 4 - 1), WriteTurn::Quiet);
         assert!(!may_write(&mut turn, &line, &backlog));
         backlog.fill.add(1);
         line.next(1);
-        assert!(may_write(&mut turn, &line, &backlog) && may_write(&mut Turn::Busy, &line, &backlog));
+        assert!(may_write(&mut turn, &line, &backlog) && may_write(&mut WriteTurn::Busy, &line, &backlog));
     }
 
     #[tokio::test(start_paused = true)]
     async fn connections_that_end_in_the_line_hold_nobody_up() {
         let (line, one) = (Line::default(), queued(1));
         for _ in 0..2 {
-            assert!(!(0..3 * WRITERS_PER_THREAD).any(|_| may_write(&mut Turn::Busy, &line, &one)));
-            let mut last = Turn::Busy;
+            assert!(!(0..3 * WRITERS_PER_THREAD).any(|_| may_write(&mut WriteTurn::Busy, &line, &one)));
+            let mut last = WriteTurn::Busy;
             poll_fn(|cx| last.poll(cx, &line, &one)).await;
         }
     }
@@ -186,10 +186,10 @@ mod tests {
     fn nobody_waits_for_a_runtime_that_has_ended() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let entered = runtime.enter();
-        let (line, mut turn, one) = (Line::default(), Turn::Busy, queued(1));
+        let (line, mut turn, one) = (Line::default(), WriteTurn::Busy, queued(1));
         assert!(!may_write(&mut turn, &line, &one));
         drop(entered);
         drop(runtime);
-        assert!(may_write(&mut turn, &line, &one) && may_write(&mut Turn::Busy, &line, &one));
+        assert!(may_write(&mut turn, &line, &one) && may_write(&mut WriteTurn::Busy, &line, &one));
     }
 }

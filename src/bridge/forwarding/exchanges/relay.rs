@@ -22,7 +22,7 @@ use super::{Exchange, FromBinding, Inbox, MAX_DOWNLOAD_BYTES, OVERHEAD_BYTES, WI
 use crate::bridge::messages::Step;
 use crate::engine::forwarding::flush::NOOP;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
-use crate::serve::connections::catch_up::{CatchUp, PERIOD};
+use crate::serve::connections::backlog_end::{BacklogEnd, PERIOD};
 
 /// How often a stalled direction checks whether its sender has ended.
 pub(super) const CHECK_PAUSE: Duration = Duration::from_secs(5);
@@ -203,13 +203,15 @@ impl Relay {
         if let Some((flush, limit)) = &exchange.flush {
             flush.request(*limit);
         }
-        let mut catch_up = CatchUp::default();
+        let mut backlog_end = BacklogEnd::default();
         received_bytes.store(0, Ordering::Relaxed);
         loop {
             sleep(PERIOD).await;
             let is_blocked = exchange.windows.to_binding.bytes() > WINDOW_BYTES / 2;
             let awaits_owner = exchange.flush.as_ref().is_some_and(|(flush, _)| flush.is_pending());
-            if catch_up.is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked || awaits_owner) {
+            if backlog_end
+                .is_over_after(received_bytes.swap(0, Ordering::Relaxed), is_blocked || awaits_owner)
+            {
                 break;
             }
         }

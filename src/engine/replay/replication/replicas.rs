@@ -20,7 +20,7 @@ const NEVER: Seq = Seq(u64::MAX);
 
 #[derive(Default)]
 pub(crate) struct Replicas {
-    backlogs: Vec<Backlog>,
+    queues: Vec<ReplicaQueue>,
     last_batch: u64,
     /// Whether any message was ever listed.
     pub(super) is_used: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Replicas {
 }
 
 /// The unconfirmed messages that rely on one replica.
-struct Backlog {
+struct ReplicaQueue {
     /// `None` for the messages that had no responsive replica.
     replica: Option<Arc<Peer>>,
     /// The messages since the last batch.
@@ -49,13 +49,13 @@ impl Replicas {
     /// Lists a message that has been queued for its replica.
     pub(crate) fn add(&mut self, replica: Option<Arc<Peer>>, origin: InstanceId, stamp: Stamp) {
         self.is_used = true;
-        let known = self.backlogs.iter().position(|backlog| backlog.is_for(replica.as_ref()));
+        let known = self.queues.iter().position(|queue| queue.is_for(replica.as_ref()));
         let index = known.unwrap_or_else(|| {
-            self.backlogs.push(Backlog { replica, open: None, spans: VecDeque::new() });
-            self.backlogs.len() - 1
+            self.queues.push(ReplicaQueue { replica, open: None, spans: VecDeque::new() });
+            self.queues.len() - 1
         });
         let message = MessageRange { oldest: stamp, newest: stamp, origins: smallvec![origin] };
-        match &mut self.backlogs[index].open {
+        match &mut self.queues[index].open {
             Some(open) => open.extend(&message),
             open => *open = Some(message),
         }
@@ -64,8 +64,8 @@ impl Replicas {
     /// Returns the number of a batch that covers all messages so far.
     pub(crate) fn close_batch(&mut self) -> u64 {
         self.last_batch += 1;
-        for backlog in &mut self.backlogs {
-            backlog.close(self.last_batch);
+        for queue in &mut self.queues {
+            queue.close(self.last_batch);
         }
         self.last_batch
     }
@@ -73,14 +73,14 @@ impl Replicas {
     /// Frames for a replica were dropped, so its acknowledgements no longer prove that it has the messages so far.
     pub(crate) fn on_gap(&mut self, replica: &Arc<Peer>) {
         self.close_batch();
-        for backlog in self.backlogs.iter_mut().filter(|backlog| backlog.is_for(Some(replica))) {
-            backlog.spans.iter_mut().for_each(|span| span.seq = NEVER);
+        for queue in self.queues.iter_mut().filter(|queue| queue.is_for(Some(replica))) {
+            queue.spans.iter_mut().for_each(|span| span.seq = NEVER);
         }
     }
 
     /// Drops the messages that a suitable replica has acknowledged, and those before `expired`, which no log has any more.
     pub(crate) fn settle(&mut self, is_suitable: impl Fn(&Peer) -> bool, expired: Stamp) {
-        self.backlogs.retain_mut(|Backlog { replica, open, spans }| {
+        self.queues.retain_mut(|ReplicaQueue { replica, open, spans }| {
             let acked = replica.as_ref().filter(|peer| is_suitable(peer)).map(|peer| peer.acked());
             let is_settled = |span: &mut Span| Some(span.seq) <= acked || span.messages.newest < expired;
             while spans.pop_front_if(is_settled).is_some() {}
@@ -90,8 +90,8 @@ impl Replicas {
 
     /// The replicas with unconfirmed messages of a batch or an earlier one. `None` stands for messages without a replica.
     pub(super) fn unconfirmed(&self, batch: u64) -> impl Iterator<Item = Option<&Arc<Peer>>> {
-        let is_behind = move |backlog: &&Backlog| backlog.spans.front().is_some_and(|it| it.batch <= batch);
-        self.backlogs.iter().filter(is_behind).map(|backlog| backlog.replica.as_ref())
+        let is_behind = move |queue: &&ReplicaQueue| queue.spans.front().is_some_and(|it| it.batch <= batch);
+        self.queues.iter().filter(is_behind).map(|queue| queue.replica.as_ref())
     }
 
     /// Begins a copy of the messages that their replica will not confirm soon. `None` if there are none, or if a copy is under way.
@@ -99,12 +99,12 @@ impl Replicas {
         if self.is_copying {
             return None;
         }
-        let is_stranded = |backlog: &&mut Backlog| {
-            !backlog.replica.as_deref().is_some_and(&can_confirm)
-                || backlog.spans.front().is_some_and(|span| span.seq == NEVER)
+        let is_stranded = |queue: &&mut ReplicaQueue| {
+            !queue.replica.as_deref().is_some_and(&can_confirm)
+                || queue.spans.front().is_some_and(|span| span.seq == NEVER)
         };
         let mut range: Option<MessageRange> = None;
-        for span in self.backlogs.iter_mut().filter(is_stranded).flat_map(|backlog| &mut backlog.spans) {
+        for span in self.queues.iter_mut().filter(is_stranded).flat_map(|queue| &mut queue.spans) {
             span.is_copied = true;
             range.get_or_insert_with(|| span.messages.clone()).extend(&span.messages);
         }
@@ -114,13 +114,13 @@ impl Replicas {
 
     pub(super) fn end_copy(&mut self, has_succeeded: bool) {
         self.is_copying = false;
-        for backlog in &mut self.backlogs {
-            backlog.spans.retain_mut(|span| !(std::mem::take(&mut span.is_copied) && has_succeeded));
+        for queue in &mut self.queues {
+            queue.spans.retain_mut(|span| !(std::mem::take(&mut span.is_copied) && has_succeeded));
         }
     }
 }
 
-impl Backlog {
+impl ReplicaQueue {
     fn is_for(&self, replica: Option<&Arc<Peer>>) -> bool {
         self.replica.as_ref().map(Arc::as_ptr) == replica.map(Arc::as_ptr)
     }
@@ -222,10 +222,10 @@ mod tests {
         let peer = peer();
         let count = 2 * MAX_SPANS as u64;
         let batches: Vec<_> = (1..=count).map(|stamp| emit(&mut replicas, &peer, stamp)).collect();
-        assert_eq!(replicas.backlogs[0].spans.len(), MAX_SPANS);
+        assert_eq!(replicas.queues[0].spans.len(), MAX_SPANS);
         acknowledge(&mut replicas, &peer, count - 1);
         assert!(!is_confirmed(&replicas, *batches.last().unwrap()));
         acknowledge(&mut replicas, &peer, count);
-        assert!(replicas.backlogs.is_empty());
+        assert!(replicas.queues.is_empty());
     }
 }

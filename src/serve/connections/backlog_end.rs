@@ -13,12 +13,12 @@ const LIVE_BYTES: usize = 16 << 10;
 const MAX_BUSY_PERIODS: u32 = 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct CatchUp {
+pub(crate) struct BacklogEnd {
     busy_periods: u32,
     was_blocked: bool,
 }
 
-impl CatchUp {
+impl BacklogEnd {
     /// Takes the bytes of a period, and whether more is known to follow at its end.
     pub(crate) fn is_over_after(&mut self, bytes: usize, is_blocked: bool) -> bool {
         // The last of the backlog may have been released so late in this period that none of it is written yet.
@@ -34,16 +34,16 @@ mod tests {
 
     #[test]
     fn a_blocked_client_is_awaited_and_a_busy_room_only_for_a_while() {
-        let mut catch_up = CatchUp::default();
-        assert!((0..100).all(|_| !catch_up.is_over_after(0, true)));
-        assert!((1..MAX_BUSY_PERIODS).all(|_| !catch_up.is_over_after(LIVE_BYTES, false)));
-        assert!(catch_up.is_over_after(LIVE_BYTES, false));
-        assert!(CatchUp::default().is_over_after(LIVE_BYTES - 1, false));
+        let mut backlog_end = BacklogEnd::default();
+        assert!((0..100).all(|_| !backlog_end.is_over_after(0, true)));
+        assert!((1..MAX_BUSY_PERIODS).all(|_| !backlog_end.is_over_after(LIVE_BYTES, false)));
+        assert!(backlog_end.is_over_after(LIVE_BYTES, false));
+        assert!(BacklogEnd::default().is_over_after(LIVE_BYTES - 1, false));
     }
 
     #[test]
     fn a_client_that_was_blocked_gets_one_whole_period() {
-        let mut catch_up = CatchUp::default();
-        assert_eq!([true, false, false].map(|it| catch_up.is_over_after(0, it)), [false, false, true]);
+        let mut backlog_end = BacklogEnd::default();
+        assert_eq!([true, false, false].map(|it| backlog_end.is_over_after(0, it)), [false, false, true]);
     }
 }

@@ -20,7 +20,7 @@ const STEP_BYTES: usize = 64 << 10;
 const TAG: [u8; 4] = *b"read";
 
 /// A connection that has pings once its session has had to catch up.
-pub(super) struct Paced<I: ?Sized> {
+pub(super) struct ReadProgress<I: ?Sized> {
     pacer: Option<Box<Pacer>>,
     pub(super) io: Closable<I>,
 }
@@ -33,13 +33,13 @@ struct Pacer {
     pongs: Pongs,
 }
 
-impl<I> Paced<I> {
+impl<I> ReadProgress<I> {
     pub(super) fn new(io: Closable<I>) -> Self {
         Self { pacer: None, io }
     }
 }
 
-impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Paced<I> {
+impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> ReadProgress<I> {
     /// See [`Closable::poll_read_or`].
     pub(super) fn poll_read_or(
         &mut self,

@@ -12,13 +12,13 @@ const POLL: Duration = Duration::from_millis(2);
 const MAX_IDLE_PAUSES: u32 = 3;
 
 #[derive(Default)]
-pub(crate) struct Pacing {
+pub(crate) struct Backpressure {
     /// The application's progress at the last look.
     progress: u64,
     idle_pauses: u32,
 }
 
-impl Pacing {
+impl Backpressure {
     /// Waits for at most `longest` while there is [`congestion`](super::LinkHost::congestion).
     pub(crate) async fn pause(&mut self, longest: Duration, congestion: impl Fn() -> Option<u64>) {
         let end = Instant::now() + longest;
@@ -44,11 +44,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_application_delays_an_emitter_and_a_blocked_one_stops_doing_so() {
-        let mut pacing = Pacing::default();
+        let mut backpressure = Backpressure::default();
         let mut seconds = Vec::new();
         for congestion in [None, Some(1), Some(2), Some(2), Some(2), Some(2), Some(2), Some(3), None] {
             let begun = Instant::now();
-            pacing.pause(Duration::from_secs(1), || congestion).await;
+            backpressure.pause(Duration::from_secs(1), || congestion).await;
             seconds.push(begun.elapsed().as_secs());
         }
         assert_eq!(seconds, [0, 1, 1, 1, 1, 0, 0, 1, 0]);
