@@ -1,7 +1,7 @@
 //! The engine of a server: everything between its adapters and its links.
 //!
 //! [`Engine`] only holds the parts together. Each feature owns its state, registers its request handlers with [`rpc`], and does not know the
-//! engine. From the lowest part to the highest: [`router`] sends broadcasts, [`rpc`] sends and serves requests, [`presence`], `replay`,
+//! engine. From the lowest part to the highest: [`stats`] counts, [`router`] sends broadcasts, [`rpc`] sends and serves requests, [`presence`], `replay`,
 //! [`flush`], [`rebalance`], [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the code that serves clients.
 
 mod adapter;
@@ -27,6 +27,7 @@ pub(crate) mod replay;
 pub(crate) mod room_names;
 pub(crate) mod router;
 pub(crate) mod rpc;
+pub(crate) mod stats;
 pub(crate) mod tap;
 #[cfg(test)]
 pub(crate) mod tests;

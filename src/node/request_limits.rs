@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 
 const MAX_EMITS: usize = 384;
 /// Of the emits: those that wait for a flush, which takes seconds after a machine has failed.

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use super::report::{COUNTERS, LinkReport, Report, Traffic};
 use crate::base::event::MemberState;
-use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::engine::stats::counters::REPLAY_VERDICTS;
 
 /// A metric without labels of its own: its name after `roomcast_`, its help text and its value.
 type Plain<R> = (&'static str, &'static str, fn(&R) -> f64);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::event::{DropReason, MemberState};
 use crate::engine::router::Router;
-use crate::engine::router::counters::{Counters, REPLAY_VERDICTS};
+use crate::engine::stats::counters::{Counters, REPLAY_VERDICTS};
 use crate::gossip::actor::own_facts;
 use crate::gossip::discovery::Seed;
 use crate::gossip::member::Member;

@@ -77,7 +77,7 @@ pub use self::socket::SocketRef;
 use crate::adapters::native::AskError;
 use crate::base::clock::active::ActiveClock;
 use crate::base::ids::{IdError, NamespaceId};
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 use crate::engine::{Engine, Missing};
 use crate::node::Node;
 use crate::node::error::StartError;

@@ -16,7 +16,7 @@ use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
 use crate::engine::replay::Overflow;
 use crate::engine::room_names::RoomNames;
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 use crate::engine::{Adapter, CLOSE, Gate, Incomplete, Reply, Request};
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, is_envelope};

@@ -32,7 +32,7 @@ use self::fill::Fill;
 use crate::base::hash::HashMap;
 use crate::engine::rebalance::sessions::Registration;
 use crate::engine::router::Router;
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 use crate::peers::peer::count;
 
 /// The memory of a queued message apart from its payload, in bytes.

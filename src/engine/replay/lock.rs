@@ -13,7 +13,7 @@ use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::InstanceId;
 use crate::engine::MissingReason;
-use crate::engine::router::causes::RecentCause;
+use crate::engine::stats::causes::RecentCause;
 use crate::peers::liveness::Evidence;
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;

@@ -3,16 +3,10 @@
 //! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_capacity`]. Above the
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
-pub(crate) mod causes;
-pub(crate) mod counters;
 mod flushes;
 mod losses;
-mod peer_losses;
-pub(crate) mod rejections;
 pub(crate) mod retention;
 pub(crate) mod room_events;
-pub(crate) mod samples;
-mod slow_paths;
 pub(crate) mod taps;
 mod tracing;
 mod unflushed;
@@ -30,7 +24,6 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, broadcast};
 
-use self::counters::Counters;
 use self::retention::Retention;
 use self::room_events::RoomEventBus;
 use self::unflushed::UnflushedLosses;
@@ -39,6 +32,7 @@ use crate::base::domain::{AtomicReplicationMode, Domain, Place, ReplicationMode}
 use crate::base::event::{DropReason, Event};
 use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
 use crate::base::trace::Tracer;
+use crate::engine::stats::counters::Counters;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::VOLATILE;

@@ -28,8 +28,8 @@ use self::responses::{Missing, MissingReason, Response, ResponseStream, TooManyR
 use self::server_events::ServerEvents;
 use crate::base::event::DropReason;
 use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey, Seq};
-use crate::engine::router::counters::Warning;
 use crate::engine::router::{Pushes, Receipt, Router};
+use crate::engine::stats::counters::Warning;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::{BROADCAST, VOLATILE};

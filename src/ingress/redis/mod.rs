@@ -21,7 +21,7 @@ use self::emitter_payloads::{decode_publish, decode_stream_entry, excerpt};
 use self::resp::{Decoder, Limits, Reply, RespCommand};
 use super::command::{Action, Command, Lane, is_token, wait_for_bootstrap};
 use crate::base::tcp_port::{Connections, Proof};
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 use crate::node::Node;
 use crate::peers::link::LinkHost;
 use crate::peers::link::backpressure::Backpressure;

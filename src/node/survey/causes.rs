@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::report::IncompleteCause;
-use crate::engine::router::causes::{INHERITED, RecentCause, SAME_EVENT_MS};
+use crate::engine::stats::causes::{INHERITED, RecentCause, SAME_EVENT_MS};
 
 /// The most causes in a report.
 const MAX_CAUSES: usize = 16;
@@ -49,7 +49,7 @@ pub(super) fn list(by_server: &BTreeMap<&str, &[RecentCause]>, now_ms: u64) -> V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::router::causes::tests::cause;
+    use crate::engine::stats::causes::tests::cause;
 
     #[test]
     fn an_event_appears_once_and_is_inherited_only_from_a_server_that_cannot_explain_it() {

@@ -3,8 +3,8 @@
 use super::ServerMetrics;
 use super::exchange::{Message, respond};
 use super::summary::{Delivery, Impact, Linked, Phase, Summary, digest};
-use crate::engine::router::causes::RecentCause;
-use crate::engine::router::rejections::Rejection;
+use crate::engine::stats::causes::RecentCause;
+use crate::engine::stats::rejections::Rejection;
 use crate::gossip::departures::Departure;
 use crate::gossip::table::{Absence, Unlinked};
 use crate::peers::close::ExitKind;

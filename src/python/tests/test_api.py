@@ -123,7 +123,7 @@ def test_twins_have_the_same_docstrings_and_parameters(twin):
 def test_the_member_states_and_verdict_reasons_are_those_of_the_engine():
     states = re.search(r'Self::Live => "live",.*?\}', (REPOSITORY / "src/base/event.rs").read_text(), re.DOTALL)[0]
     assert list(typing.get_args(roomcast.MemberState)) == re.findall(r'"(\w+)"', states)
-    verdicts = re.search(r"const REPLAY_VERDICTS\b.*?=(.*?);", (REPOSITORY / "src/engine/router/counters.rs").read_text(), re.DOTALL)[1]
+    verdicts = re.search(r"const REPLAY_VERDICTS\b.*?=(.*?);", (REPOSITORY / "src/engine/stats/counters.rs").read_text(), re.DOTALL)[1]
     assert ["complete", *typing.get_args(roomcast.VerdictReason)] == re.findall(r'"(\w+)"', verdicts)
 
 

@@ -54,7 +54,7 @@ use super::running::RunningHandlers;
 use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
-use crate::engine::router::counters::Warning;
+use crate::engine::stats::counters::Warning;
 use crate::node::Node;
 use crate::node::application::Application;
 use crate::peers::peer::count;

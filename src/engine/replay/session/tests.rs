@@ -16,7 +16,7 @@ use crate::engine::replay::log::emitters::Emitters;
 use crate::engine::replay::log::tests::message;
 use crate::engine::replay::offset::origin_name;
 use crate::engine::replay::{Admission, clock, log, offset};
-use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::engine::stats::counters::REPLAY_VERDICTS;
 use crate::quic::wire::PayloadKind;
 
 const OWN: InstanceId = InstanceId([1; 6]);

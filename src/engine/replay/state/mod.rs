@@ -19,7 +19,7 @@ use super::session::table::Sessions;
 use super::{ClockSync, Context, MissedConfig, SessionId, State};
 use crate::base::domain::Place;
 use crate::base::ids::InstanceId;
-use crate::engine::router::counters::REPLAY_VERDICTS;
+use crate::engine::stats::counters::REPLAY_VERDICTS;
 
 /// A client that a server closes is back on another one within this time.
 const RECONNECT_MS: i64 = 10_000;

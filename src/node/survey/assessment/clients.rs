@@ -1,7 +1,7 @@
 //! Whether clients are affected (pure).
 
 use super::{Findings, count, has_live_losses, has_reloads, ids, ids_in, is_recent};
-use crate::engine::router::causes::{INHERITED, SAME_EVENT_MS};
+use crate::engine::stats::causes::{INHERITED, SAME_EVENT_MS};
 use crate::node::survey::evidence::State;
 use crate::node::survey::problems::list;
 use crate::node::survey::summary::{Phase, Summary};

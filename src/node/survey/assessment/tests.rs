@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::engine::router::causes::tests::cause;
+use crate::engine::stats::causes::tests::cause;
 use crate::node::survey::assemble::{Responses, assemble};
 use crate::node::survey::evidence::Response;
 use crate::node::survey::report::Assessment;
