@@ -397,7 +397,7 @@ impl Inner {
         self.forwarder.stop();
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         let end = if has_drained { ExitKind::Drained } else { end };
-        let older = self.engine.router.peers().into_iter().filter(|peer| peer.lacks(Extension::NarrowDoubts));
+        let older = self.engine.router.peers().into_iter().filter(|peer| peer.lacks(Extension::ScopedLosses));
         for link in older.filter_map(|peer| peer.link()) {
             link.close(CloseCode::Left, &end.goodbye(false));
         }

@@ -264,7 +264,7 @@ fn extensions_match_the_released_bytes() {
     recording.check_bytes("numbers of 0.6.0", numbers.map(|extension| extension as u8));
     recording.check_bytes(
         "numbers of 0.7.0",
-        [Extension::Trunk as u8, Extension::NarrowDoubts as u8, Extension::OrderedVolatile as u8],
+        [Extension::Trunk as u8, Extension::ScopedLosses as u8, Extension::OrderedVolatile as u8],
     );
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ring::hmac;
 
 use super::clock::Stamp;
-use super::ledger::{Doubt, Observation};
+use super::ledger::{Observation, PossibleLoss};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, NodeId, RoomKey};
 use crate::peers::liveness::Liveness;
@@ -62,9 +62,9 @@ pub(crate) enum Output {
     ReportCrashes,
     /// Tell flushes, the status and the other servers of this server's new mode.
     Mode(ReplicationMode),
-    /// Log why clients are told "incomplete", and list it in the cluster report. `age_us` is that of the doubt's stamp.
+    /// Log why clients are told "incomplete", and list it in the cluster report. `age_us` is that of the loss's stamp.
     Explain {
-        doubt: Doubt,
+        loss: PossibleLoss,
         age_us: u64,
         is_warning: bool,
     },

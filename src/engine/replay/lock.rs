@@ -7,7 +7,7 @@ use parking_lot::MutexGuard;
 
 use super::boundary::{Output, PeerView, Time};
 use super::clock::Stamp;
-use super::ledger::{Doubt, Observation};
+use super::ledger::{Observation, PossibleLoss};
 use super::offset::origin_name;
 use super::{Replay, State, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
@@ -102,8 +102,8 @@ impl Locked<'_> {
                 }
             }
             Output::Mode(mode) => self.publish_mode(mode),
-            Output::Explain { doubt, age_us, is_warning } => {
-                self.log_doubt(&doubt, age_us / 1000, is_warning)
+            Output::Explain { loss, age_us, is_warning } => {
+                self.log_possible_loss(&loss, age_us / 1000, is_warning)
             }
             Output::Lagging(server) => {
                 let Some(peer) = self.replay.linked_peer(server) else { return };
@@ -117,21 +117,21 @@ impl Locked<'_> {
         }
     }
 
-    fn log_doubt(&self, doubt: &Doubt, until_ms_ago: u64, is_warning: bool) {
+    fn log_possible_loss(&self, loss: &PossibleLoss, until_ms_ago: u64, is_warning: bool) {
         let router = &self.replay.router;
         // A server without replay passes its horizon on too, once another one has asked.
         let is_used = self.replay.is_enabled() || self.replay.is_active.load(Ordering::SeqCst);
         if !is_used || router.config.is_emitter {
             return;
         }
-        let (cause, message) = doubt.cause.describe();
-        let ids = if doubt.servers.is_empty() { &[self.own][..] } else { &doubt.servers };
+        let (cause, message) = loss.cause.describe();
+        let ids = if loss.servers.is_empty() { &[self.own][..] } else { &loss.servers };
         let servers: Vec<_> = ids.iter().map(|id| self.name(*id)).collect();
         let recent = RecentCause {
             kind: cause.into(),
             message: message.into(),
             servers,
-            is_shared: doubt.cause.is_shared(),
+            is_shared: loss.cause.is_shared(),
             age_ms: 0,
             until_age_ms: until_ms_ago,
         };

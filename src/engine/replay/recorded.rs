@@ -13,7 +13,7 @@ use socketioxide_core::Value;
 use super::backfill::exchange::{Kind, MessageRange, Part, REQUEST, Request};
 use super::client_hash;
 use super::clock::Stamp;
-use super::ledger::{Backup, Horizon, Host, LogFate, Record, Sighting, Site};
+use super::ledger::{Backup, Horizon, Host, LivenessReport, LogFate, Record, Site};
 use super::legacy::server as legacy;
 use super::log::Message;
 use super::log::emitters::Summary;
@@ -211,12 +211,12 @@ fn substitutes_match_the_released_bytes() {
 }
 
 #[test]
-fn sightings_match_the_released_bytes() {
+fn liveness_reports_match_the_released_bytes() {
     let mut recording = Recording::of("replay sighting");
     let query =
         Query { room: ROOM, position: Stamp(STAMP), first_readable: Stamp(300), cursor: vec![(A, 7)] };
     for (name, queries) in [("request fetch", Some(vec![query])), ("request fetch of all rooms", None)] {
-        let kind = Kind::FetchWithSightings {
+        let kind = Kind::FetchWithLiveness {
             version: 9,
             emitters_version: 10,
             alive: vec![A],
@@ -226,9 +226,9 @@ fn sightings_match_the_released_bytes() {
         recording.check_body(name, &request(kind));
     }
     for (name, lost) in [("part linked", None), ("part lost", Some(Stamp(STAMP + 1)))] {
-        let sighting =
-            Sighting { id: B, is_linked: lost.is_none(), ran_until: Stamp(STAMP), lost, site: None };
-        recording.check_body(name, &vec![Part::Sighting(sighting)]);
+        let liveness_report =
+            LivenessReport { id: B, is_linked: lost.is_none(), ran_until: Stamp(STAMP), lost, site: None };
+        recording.check_body(name, &vec![Part::LivenessReport(liveness_report)]);
     }
 }
 
@@ -250,7 +250,7 @@ fn backups_and_sites_match_the_released_bytes() {
         ("part single until", Part::SingleDomainUntil(Stamp(STAMP))),
         ("part server site pledged", Part::ServerSite(site("10.0.0.7", Some(STAMP), "cross-domain"))),
         ("part server site written off", Part::ServerSite(site("fd00::7", None, "written off"))),
-        ("part sighting site listed", Part::SightingSite(site("10.0.0.7", None, "listed"))),
+        ("part sighting site listed", Part::LivenessSite(site("10.0.0.7", None, "listed"))),
     ] {
         recording.check_body(name, &vec![part]);
     }

@@ -44,11 +44,12 @@ impl Router {
         true
     }
 
-    /// The last wait of an emitter. It includes a dispensable server that may only be stalled, and may have clients without replay.
+    /// The last wait of an emitter. It includes a server whose messages are logged elsewhere: it may only be stalled, and have clients
+    /// without replay.
     pub(crate) async fn drained_or_stuck(&self, period: Duration) {
         let is_behind = |peer: &Arc<Peer>| {
             peer.is_listed()
-                && peer.is_dispensable.load(Ordering::Relaxed)
+                && peer.is_logged_elsewhere.load(Ordering::Relaxed)
                 && !peer.has_confirmed(peer.last())
         };
         let began_ms = self.clock.now_ms();

@@ -70,16 +70,16 @@ impl Router {
             None => (liveness.is_crash_reported(), liveness.is_cross_domain_reported()),
         };
         // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
-        let is_dispensable = is_cross_domain
+        let is_logged_elsewhere = is_cross_domain
             && self.replication_mode.get() > ReplicationMode::Independent
             && self.best_replica() == Replica::OtherDomain;
-        peer.has_ended() || (peer.is_dead() && (has_crashed || is_dispensable))
+        peer.has_ended() || (peer.is_dead() && (has_crashed || is_logged_elsewhere))
     }
 
     /// Returns how many messages to a peer count as lost, now that `frames` more were dropped.
     fn waive(&self, peer: &Peer, frames: u64) -> u64 {
         let waived = &peer.counters.waived;
-        if !(peer.is_dead() && peer.is_dispensable.load(Ordering::Relaxed)) {
+        if !(peer.is_dead() && peer.is_logged_elsewhere.load(Ordering::Relaxed)) {
             return frames + if peer.state().is_linked() { waived.swap(0, Ordering::Relaxed) } else { 0 };
         }
         if frames > 0 && waived.fetch_add(frames, Ordering::Relaxed) == 0 {

@@ -3,7 +3,7 @@
 //! Invariant: a message is *settled* when a listed server has acknowledged it, and every other listed server has acknowledged it or has
 //! been reported as missing it. A server's member list precedes its acknowledgements and is applied first, so by then the emitter knows
 //! every server that could need the message. A message that is dropped unsettled becomes a gap for each server that the emitter meets.
-//! A silent server that lacks only kept messages can be [dispensable](State::find_dispensable), and then counts as not listed.
+//! A silent server that lacks only kept messages counts as not listed while these are [logged elsewhere](State::find_logged_elsewhere).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl Retention {
         let mut receipt = Receipt { targeted: state.recipients.len(), ..Receipt::default() };
         for recipient in &mut state.recipients {
             if !is_kept {
-                recipient.peer.is_dispensable.store(false, Ordering::Relaxed);
+                recipient.peer.is_logged_elsewhere.store(false, Ordering::Relaxed);
             }
             match recipient.peer.push(frame.clone(), 0, None, || now_ms) {
                 Ok(seq) => {
@@ -213,7 +213,7 @@ impl Retention {
         let mut state = self.state.lock();
         state.recipients.retain(|recipient| recipient.peer.state() != LinkState::Gone);
         change(&mut state);
-        state.find_dispensable();
+        state.find_logged_elsewhere();
         if state.new_lists.is_empty() && !state.is_applying_lists {
             state.settle(router);
         }
@@ -223,7 +223,7 @@ impl Retention {
 
 impl State {
     /// Marks the servers of one silent domain, if servers with logs respond in two others. Their clients get kept messages from there.
-    fn find_dispensable(&self) {
+    fn find_logged_elsewhere(&self) {
         let listed = || self.recipients.iter().map(|it| &*it.peer).filter(|peer| peer.is_listed());
         let mut silent = listed().filter(|peer| !peer.is_responsive()).peekable();
         let has_silent = silent.peek().is_some();
@@ -244,8 +244,9 @@ impl State {
                 None => peer.is_dead(),
             };
             let lacks_only_kept = || recipient.done().is_none_or(|done| done >= self.last_unkept);
-            let is_dispensable = has_copies && !peer.is_responsive() && has_replay() && lacks_only_kept();
-            peer.is_dispensable.store(is_dispensable, Ordering::Relaxed);
+            let is_logged_elsewhere =
+                has_copies && !peer.is_responsive() && has_replay() && lacks_only_kept();
+            peer.is_logged_elsewhere.store(is_logged_elsewhere, Ordering::Relaxed);
         }
     }
 
@@ -341,7 +342,7 @@ impl Recipient {
 }
 
 fn is_awaited(peer: &Peer) -> bool {
-    peer.is_listed() && !peer.is_dispensable.load(Ordering::Relaxed)
+    peer.is_listed() && !peer.is_logged_elsewhere.load(Ordering::Relaxed)
 }
 
 /// The capacity that an empty queue keeps.

@@ -185,7 +185,7 @@ impl Node {
         let servers = late
             .iter()
             .filter(|peer| {
-                lacks_frames(peer) && !peer.has_ended() && !peer.is_dispensable.load(Ordering::Relaxed)
+                lacks_frames(peer) && !peer.has_ended() && !peer.is_logged_elsewhere.load(Ordering::Relaxed)
             })
             .count();
         if servers > 0 {

@@ -21,7 +21,7 @@ pub(crate) struct PeerCounters {
     pub(crate) unordered: AtomicU64,
     /// Frames to the peer that were lost.
     pub(crate) lost_sent: AtomicU64,
-    /// The messages that an emitter has dropped while the peer was dead and dispensable. They count as lost if it returns.
+    /// The messages that an emitter has dropped for a dead peer because they were logged elsewhere. They count as lost if it returns.
     pub(crate) waived: AtomicU64,
     /// Frames from the peer that were lost.
     pub(crate) lost_received: AtomicU64,

@@ -69,7 +69,7 @@ pub(crate) struct Peer {
     /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
     pub(crate) is_second_copy: AtomicBool,
     /// In an emitter: whether the peer is silent, and two other failure domains log all that it lacks.
-    pub(crate) is_dispensable: AtomicBool,
+    pub(crate) is_logged_elsewhere: AtomicBool,
     /// No other lock is taken while this one is held.
     liveness: Mutex<Liveness>,
     /// Whether another server has found its port closed, so that this one has to probe it too.
@@ -151,7 +151,7 @@ impl Peer {
             was_in_seeds: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             is_second_copy: AtomicBool::new(false),
-            is_dispensable: AtomicBool::new(false),
+            is_logged_elsewhere: AtomicBool::new(false),
             liveness: Mutex::default(),
             wants_probe: AtomicBool::new(false),
             flushed_until: AtomicU64::new(0),

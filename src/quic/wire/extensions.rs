@@ -52,7 +52,7 @@ pub(crate) enum Extension {
     /// A forwarding connection between two such servers has one stream after its handshake, which is a [trunk](crate::quic::trunk).
     Trunk = 19,
     /// The server reads the goodbye of an idle server and the servers that a handover covers, and lists the rooms to which it has emitted.
-    NarrowDoubts = 20,
+    ScopedLosses = 20,
     /// Volatile broadcasts travel on the ordered stream, without sequence numbers.
     OrderedVolatile = 21,
     /// The server reads the [load report](super::load) of a heartbeat.
@@ -111,7 +111,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
         (Extension::SessionFlush, b""),
         (Extension::Trunk, b""),
-        (Extension::NarrowDoubts, b""),
+        (Extension::ScopedLosses, b""),
         (Extension::OrderedVolatile, b""),
         (Extension::Load, b""),
     ] {

@@ -11,7 +11,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Backup, Horizon, Host, LogFate, Record, Sighting, Site};
+use crate::engine::replay::ledger::{Backup, Horizon, Host, LivenessReport, LogFate, Record, Site};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
@@ -69,9 +69,9 @@ pub(crate) enum Kind {
     FetchRange(MessageRange),
     /// Reports that the sender could not send a broadcast to these rooms. It has no response.
     Unsent(Vec<u64>),
-    /// As [`FetchWithEmitters`](Self::FetchWithEmitters), and also requests a [`Part::Sighting`] for each of the `absent` servers. It needs
+    /// As [`FetchWithEmitters`](Self::FetchWithEmitters), and also requests a [`Part::LivenessReport`] for each of the `absent` servers. It needs
     /// [`Extension::Witness`](crate::quic::wire::extensions::Extension::Witness).
-    FetchWithSightings {
+    FetchWithLiveness {
         version: u64,
         emitters_version: u64,
         alive: Vec<InstanceId>,
@@ -84,7 +84,7 @@ pub(crate) enum Kind {
     /// Announces that the sender is shutting down, and has a backup. It has no response.
     BackedUp(Backup),
     /// Announces that the sender's handover includes the messages of these silent servers. It has no response. This variant and the next
-    /// one need [`Extension::NarrowDoubts`](crate::quic::wire::extensions::Extension::NarrowDoubts).
+    /// one need [`Extension::ScopedLosses`](crate::quic::wire::extensions::Extension::ScopedLosses).
     Covered(Vec<InstanceId>),
     /// Requests a [`Part::Loss`] for each room to which the receiver has emitted after a stamp, or while it was alone. [`Part::Accepted`]
     /// follows if no other room can be affected.
@@ -111,17 +111,17 @@ pub(crate) enum Part {
     SingleHostUntil(Stamp),
     /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
     Host(Host),
-    Sighting(Sighting),
+    LivenessReport(LivenessReport),
     /// The sender's messages after this stamp have a copy in another domain. This variant and the later ones need
     /// [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
     SingleDomainUntil(Stamp),
     /// The site of the preceding [`Server`](Self::Server).
     ServerSite(Site),
-    /// The site of the preceding [`Sighting`](Self::Sighting).
-    SightingSite(Site),
+    /// The site of the preceding [`LivenessReport`](Self::LivenessReport).
+    LivenessSite(Site),
     BackedUp(Backup),
     /// The servers that the handover of the preceding [`Server`](Self::Server) has covered. It needs
-    /// [`Extension::NarrowDoubts`](crate::quic::wire::extensions::Extension::NarrowDoubts).
+    /// [`Extension::ScopedLosses`](crate::quic::wire::extensions::Extension::ScopedLosses).
     Covered(Vec<InstanceId>),
 }
 

@@ -45,7 +45,7 @@ impl Replay {
             if let Some(peer) = self.linked_peer(server)
                 && let Some(fetched) =
                     self.fetch_queries(&peer, &backfill.queries, &backfill.responders).await
-                && self.close_doubts(&peer).await.is_some()
+                && self.fetch_room_list(&peer).await.is_some()
             {
                 self.lock().apply(Input::Responded { round, server, fetched });
                 return;
@@ -96,14 +96,14 @@ impl Replay {
     }
 
     /// Asks a server that was apart for the rooms to which it has emitted.
-    async fn close_doubts(&self, peer: &Arc<Peer>) -> Option<()> {
+    async fn fetch_room_list(&self, peer: &Arc<Peer>) -> Option<()> {
         let id = instance_of(peer);
-        while self.state.read(|state| state.ledger.doubt(id).is_some()) {
+        while self.state.read(|state| state.ledger.pending_room_list(id).is_some()) {
             // Many rounds can be waiting for this server, and one list serves all.
             let _turn = peer.rooms_request.lock().await;
-            let Some(doubt) = self.state.read(|state| state.ledger.doubt(id)) else { break };
-            let response = self.response_to(peer, Kind::Rooms { after: doubt.heard_until }).await?;
-            self.lock().close_doubt(id, doubt, response.is_accepted.then_some(response.losses));
+            let Some(pending) = self.state.read(|state| state.ledger.pending_room_list(id)) else { break };
+            let response = self.response_to(peer, Kind::Rooms { after: pending.heard_until }).await?;
+            self.lock().accept_room_list(id, pending, response.is_accepted.then_some(response.losses));
         }
         Some(())
     }

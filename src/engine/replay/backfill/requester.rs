@@ -7,7 +7,7 @@ use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Cause, Host, Ledger, Record, Sighting};
+use crate::engine::replay::ledger::{Cause, Host, Ledger, LivenessReport, Record};
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
@@ -22,7 +22,7 @@ pub(crate) struct Response {
     pub(super) status: Option<Status>,
     pub(super) is_accepted: bool,
     records: Vec<Record>,
-    sightings: Vec<Sighting>,
+    liveness_reports: Vec<LivenessReport>,
     pub(crate) losses: Vec<(RoomKey, Loss)>,
     /// Each with its age in milliseconds.
     pub(crate) messages: Vec<(Message, u32)>,
@@ -46,16 +46,16 @@ impl Response {
             }
             Part::SingleHostUntil(stamp) => self.single_host_until = Some(stamp),
             Part::Host(host) => self.records.last_mut().into_iter().for_each(|it| it.host = Some(host)),
-            Part::Sighting(sighting) => self.sightings.push(sighting),
+            Part::LivenessReport(report) => self.liveness_reports.push(report),
             Part::SingleDomainUntil(stamp) => self.single_domain_until = Some(stamp),
             Part::ServerSite(site) => {
                 if let Some(record) = self.records.last_mut() {
                     record.site = Some(site);
                 }
             }
-            Part::SightingSite(site) => {
-                if let Some(sighting) = self.sightings.last_mut() {
-                    sighting.site = Some(site);
+            Part::LivenessSite(site) => {
+                if let Some(report) = self.liveness_reports.last_mut() {
+                    report.site = Some(site);
                 }
             }
             Part::Covered(servers) => {
@@ -84,7 +84,7 @@ impl State {
         let others = alive.iter().copied().filter(|server| *server != id);
         let alive = others.chain([self.own]).chain(self.ledger.unreachable()).collect();
         if peer.knows(Extension::Witness) {
-            Kind::FetchWithSightings {
+            Kind::FetchWithLiveness {
                 version,
                 emitters_version,
                 alive,
@@ -98,11 +98,11 @@ impl State {
         }
     }
 
-    /// Takes the status, the sightings and the records out of a response, and merges them.
+    /// Takes the status, the liveness reports and the records out of a response, and merges them.
     pub(super) fn merge_response(&mut self, from: &PeerView<'_>, response: &mut Response) {
         let Some(status) = response.status.take() else { return };
         let PeerView { id, observation, .. } = *from;
-        self.merge(id, status, take(&mut response.sightings), take(&mut response.records));
+        self.merge(id, status, take(&mut response.liveness_reports), take(&mut response.records));
         let until = response.single_host_until.filter(|_| !self.handover.is_draining);
         self.ledger.place(id, until.map(|until| Host { ip: observation.place.ip, until }));
         self.ledger.observe(id, observation);
@@ -123,7 +123,7 @@ impl State {
         &mut self,
         from: InstanceId,
         status: Status,
-        sightings: Vec<Sighting>,
+        liveness_reports: Vec<LivenessReport>,
         mut records: Vec<Record>,
     ) {
         self.observe(from, status.stamp);
@@ -137,9 +137,9 @@ impl State {
         let is_unseen = |ledger: &Ledger, id, end: Option<Stamp>| {
             u64::from(settled > Stamp::ZERO && end > Some(settled) && !ledger.contains(id))
         };
-        for sighting in sightings.into_iter().filter(|sighting| sighting.id != self.own) {
-            self.ledger.unseen_ends += is_unseen(&self.ledger, sighting.id, sighting.lost);
-            self.ledger.sight(from, sighting, now);
+        for report in liveness_reports.into_iter().filter(|report| report.id != self.own) {
+            self.ledger.unseen_ends += is_unseen(&self.ledger, report.id, report.lost);
+            self.ledger.merge_liveness(from, report, now);
         }
         self.ledger.confirm_lost(from);
         // The rule for crashes depends on the order of the ends.

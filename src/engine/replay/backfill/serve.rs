@@ -44,11 +44,13 @@ impl Replay {
                 parts.extend(emitters(&state, emitters_version));
                 parts
             }
-            Kind::FetchWithSightings { version, emitters_version, alive, queries, absent } => {
+            Kind::FetchWithLiveness { version, emitters_version, alive, queries, absent } => {
                 let mut parts = state.response(now, has_replay, version, &alive, queries);
                 parts.extend(emitters(&state, emitters_version));
-                let sightings = state.ledger.sightings(&absent, version, now);
-                parts.extend(sightings.into_iter().map(|sighting| Outgoing::Part(Part::Sighting(sighting))));
+                let liveness_reports = state.ledger.liveness_reports(&absent, version, now);
+                parts.extend(
+                    liveness_reports.into_iter().map(|report| Outgoing::Part(Part::LivenessReport(report))),
+                );
                 parts
             }
             Kind::Journals(after) => state.journals(after, self.router.config.limits.max_frame_bytes),
@@ -148,16 +150,16 @@ impl Replay {
                     let (host, site, covered) =
                         (record.host, record.site, std::mem::take(&mut record.covered));
                     batch.push(Part::Server(record));
-                    if !covered.is_empty() && to.knows(Extension::NarrowDoubts) {
+                    if !covered.is_empty() && to.knows(Extension::ScopedLosses) {
                         bytes += size_of_val(&covered[..]);
                         batch.push(Part::Covered(covered));
                     }
                     batch.extend(host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
                     batch.extend(site.filter(|_| has_sites).map(Part::ServerSite));
                 }
-                Outgoing::Part(Part::Sighting(sighting)) => {
-                    batch.push(Part::Sighting(sighting));
-                    batch.extend(sighting.site.filter(|_| has_sites).map(Part::SightingSite));
+                Outgoing::Part(Part::LivenessReport(report)) => {
+                    batch.push(Part::LivenessReport(report));
+                    batch.extend(report.site.filter(|_| has_sites).map(Part::LivenessSite));
                 }
                 Outgoing::Part(part) => batch.push(part),
                 // The response has a longer header than the broadcast had.

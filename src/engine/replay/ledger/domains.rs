@@ -11,7 +11,7 @@ use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
 /// Within this time after a link has ended, in microseconds, the other servers have said whether they still have one.
-const SIGHTED_US: u64 = 1_000_000;
+const REPORTED_US: u64 = 1_000_000;
 /// Within this time, in microseconds, a change of a Service has passed the DNS caches and reached a lookup.
 const LISTED_US: u64 = 45_000_000;
 
@@ -152,7 +152,7 @@ impl Ledger {
         }
     }
 
-    /// A server has responded, and its sightings are merged. So it has no link to the instances that are still lost, and cross-domain mode may end.
+    /// A server has responded, and its liveness reports are merged. So it has no link to the instances that are still lost, and cross-domain mode may end.
     pub(crate) fn confirm_lost(&mut self, by: InstanceId) {
         // A server without a name may be on the same machine.
         let named = self.instances.get(&by).filter(|it| it.counted_place().is_some());
@@ -200,7 +200,7 @@ impl Ledger {
     /// A server that goes silent during its shutdown was most likely killed, so it gets no resume window.
     pub(crate) fn check_leaving(&mut self, now: Stamp) {
         let is_silent =
-            |it: &Instance| it.backup.is_some() && !it.is_linked && now.us_since(it.gone) >= SIGHTED_US;
+            |it: &Instance| it.backup.is_some() && !it.is_linked && now.us_since(it.gone) >= REPORTED_US;
         for id in self.alive().filter(|id| is_silent(&self.instances[id])).collect::<Vec<_>>() {
             self.presume_crash(id, now);
         }
@@ -304,7 +304,7 @@ impl Instance {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Sighting;
+    use super::super::LivenessReport;
     use super::*;
 
     /// Server `n` has the address 10.0.0.`n`.
@@ -430,9 +430,10 @@ mod tests {
     #[test]
     fn a_silent_server_counts_as_crashed_only_if_it_cannot_be_flushing() {
         let site = ledger(&[1]).instances[&id(1)].site;
-        let silent = Sighting { id: id(1), is_linked: false, ran_until: Stamp(1), lost: None, site };
-        let replicated = Sighting { site: site.map(|it| Site { is_cross_domain: false, ..it }), ..silent };
-        for (case, replication_mode, by, sighting, also_silent, has_crashed) in [
+        let silent = LivenessReport { id: id(1), is_linked: false, ran_until: Stamp(1), lost: None, site };
+        let replicated =
+            LivenessReport { site: site.map(|it| Site { is_cross_domain: false, ..it }), ..silent };
+        for (case, replication_mode, by, report, also_silent, has_crashed) in [
             ("with its neighbour", ReplicationMode::CrossDomain, 3, silent, 2, true),
             ("with another domain", ReplicationMode::CrossDomain, 3, silent, 4, false),
             ("another mode here", ReplicationMode::Replicated, 3, silent, 1, false),
@@ -441,7 +442,7 @@ mod tests {
                 "lost there",
                 ReplicationMode::CrossDomain,
                 3,
-                Sighting { lost: Some(Stamp(5)), ..silent },
+                LivenessReport { lost: Some(Stamp(5)), ..silent },
                 1,
                 false,
             ),
@@ -449,7 +450,7 @@ mod tests {
                 "linked there",
                 ReplicationMode::CrossDomain,
                 3,
-                Sighting { is_linked: true, ..silent },
+                LivenessReport { is_linked: true, ..silent },
                 1,
                 false,
             ),
@@ -459,7 +460,7 @@ mod tests {
             let mut ledger = ledger(&[1, 1, 2, 0]);
             ledger.observe(id(1), Observation { replication_mode, ..observation(1, 1) });
             ledger.set_linked(id(1), false, Stamp(10));
-            ledger.sight(id(by), sighting, Stamp(11));
+            ledger.merge_liveness(id(by), report, Stamp(11));
             let ledger = cut_off(ledger, &[1, also_silent]);
             assert_eq!(matches!(ledger.instances[&id(1)].status, Status::Ended(..)), has_crashed, "{case}");
         }

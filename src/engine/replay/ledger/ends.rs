@@ -71,7 +71,7 @@ impl Ledger {
         if !is_handed_over {
             self.count_covering_ends(id);
         }
-        self.widen_doubt(id, now);
+        self.abandon_room_list(id, now);
         match has_replay {
             _ if is_handed_over => {}
             Some(true) => {

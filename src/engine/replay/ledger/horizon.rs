@@ -29,12 +29,12 @@ pub(super) struct Horizons {
     shared: Horizon,
     missed_until: Stamp,
     /// Emptied whenever the replay lock is released.
-    doubts: Vec<Doubt>,
+    possible_losses: Vec<PossibleLoss>,
 }
 
 /// One occurrence of a cause.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Doubt {
+pub(crate) struct PossibleLoss {
     pub(crate) cause: Cause,
     /// The servers or emitters involved. None stands for this server.
     pub(crate) servers: Vec<InstanceId>,
@@ -55,7 +55,7 @@ impl Horizons {
         };
         // Each request repeats an inherited horizon. Any other cause counts even if another one has moved the horizon first.
         if has_moved || (!cause.is_inherited() && until > Stamp::ZERO) {
-            self.doubts.push(Doubt { cause, servers: servers.to_vec(), until });
+            self.possible_losses.push(PossibleLoss { cause, servers: servers.to_vec(), until });
         }
     }
 
@@ -78,7 +78,7 @@ impl Horizons {
 }
 
 impl super::Ledger {
-    /// Moves the horizon of the clients that a cause concerns to `until`. See [`Doubt`].
+    /// Moves the horizon of the clients that a cause concerns to `until`. See [`PossibleLoss`].
     pub(crate) fn record(&mut self, cause: Cause, servers: &[InstanceId], until: Stamp) {
         self.horizons.record(cause, servers, until);
     }
@@ -93,7 +93,7 @@ impl super::Ledger {
         self.horizons.missed_until
     }
 
-    pub(crate) fn take_doubts(&mut self) -> Vec<Doubt> {
-        std::mem::take(&mut self.horizons.doubts)
+    pub(crate) fn take_possible_losses(&mut self) -> Vec<PossibleLoss> {
+        std::mem::take(&mut self.horizons.possible_losses)
     }
 }

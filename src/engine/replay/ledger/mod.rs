@@ -7,15 +7,15 @@
 //! The second copy is on another [`Host`] if there is one. Then crashes on one host count as a single end, as when a pod with several
 //! workers is killed. [`ends`] has these rules, and [`domains`] extends them to named failure domains.
 //!
-//! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`sightings`] decides when
-//! a silent server counts as ended, and [`reunions`] what remains in doubt when it returns.
+//! Servers exchange their ledgers in every backfill, which is how a new server inherits the history of the cluster. [`liveness_reports`] decides when
+//! a silent server counts as ended, and [`room_lists`] which losses are possible when it returns.
 
 mod cause;
 mod domains;
 mod ends;
 mod horizon;
-mod reunions;
-mod sightings;
+mod liveness_reports;
+mod room_lists;
 
 use std::net::IpAddr;
 
@@ -25,9 +25,9 @@ pub(crate) use self::cause::{Cause, Scope};
 use self::domains::DomainEnds;
 pub(crate) use self::domains::{Backup, Lookup, Observation, Site};
 use self::horizon::Horizons;
-pub(crate) use self::horizon::{Doubt, Horizon};
-pub(crate) use self::reunions::OpenDoubt;
-pub(crate) use self::sightings::Sighting;
+pub(crate) use self::horizon::{Horizon, PossibleLoss};
+pub(crate) use self::liveness_reports::LivenessReport;
+pub(crate) use self::room_lists::PendingRoomList;
 use super::clock::Stamp;
 use crate::base::domain::{Place, ReplicationMode};
 use crate::base::hash::{HashMap, HashSet};
@@ -100,7 +100,7 @@ struct Instance {
     passed_after: Option<Stamp>,
     /// Whether it has not responded since that return.
     is_returning: bool,
-    doubt: Option<OpenDoubt>,
+    pending_room_list: Option<PendingRoomList>,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     /// Whether the ledger has applied the start of a link, and not yet its end.

@@ -52,14 +52,14 @@ fn a_crash_loses_messages_older_than_the_previous_end() {
 }
 
 #[test]
-fn a_doubt_concerns_all_clients_if_its_server_ends_before_it_has_listed_its_rooms() {
+fn a_possible_loss_concerns_all_clients_if_its_server_ends_before_it_has_listed_its_rooms() {
     for (has_listed, until) in [(true, 0), (false, 10)] {
         let mut ledger = ledger();
-        ledger.open_doubt(A, Stamp(5));
-        let outdated = ledger.doubt(A).unwrap();
-        ledger.open_doubt(A, Stamp(6));
-        let answered = if has_listed { ledger.doubt(A).unwrap() } else { outdated };
-        assert_eq!(ledger.close_doubt(A, answered), has_listed);
+        ledger.await_room_list(A, Stamp(5));
+        let outdated = ledger.pending_room_list(A).unwrap();
+        ledger.await_room_list(A, Stamp(6));
+        let answered = if has_listed { ledger.pending_room_list(A).unwrap() } else { outdated };
+        assert_eq!(ledger.accept_room_list(A, answered), has_listed);
         assert_eq!([end(&mut ledger, A, handover(9), 10), ledger.missed_until().0], [until; 2]);
     }
 }
@@ -269,8 +269,8 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
     assert!(!ledger.vouches_for(id(2)) && ledger.vouches_for(id(3)));
 }
 
-fn sighting(id: InstanceId, is_linked: bool, ran_until: u64) -> Sighting {
-    Sighting { id, is_linked, ran_until: Stamp(ran_until), lost: None, site: None }
+fn liveness_report(id: InstanceId, is_linked: bool, ran_until: u64) -> LivenessReport {
+    LivenessReport { id, is_linked, ran_until: Stamp(ran_until), lost: None, site: None }
 }
 
 /// The horizons of returning clients and of connected ones.
@@ -283,7 +283,7 @@ fn unreachable() -> Ledger {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     assert_eq!(ledger.absent(Stamp(5)), [A]);
-    ledger.sight(B, sighting(A, true, 6), Stamp(6));
+    ledger.merge_liveness(B, liveness_report(A, true, 6), Stamp(6));
     ledger.give_up(A, Stamp(10));
     assert_eq!(
         (Vec::from_iter(ledger.unreachable()), ledger.lost().count(), horizons(&ledger)),
@@ -307,7 +307,7 @@ fn a_broken_link_costs_only_the_clients_of_its_servers_at_its_start_and_its_end(
 #[test]
 fn an_unreachable_server_is_lost_when_nobody_has_had_a_link_for_the_resume_window() {
     let (mut unlinked, mut without_reporter) = (unreachable(), unreachable());
-    unlinked.sight(B, sighting(A, false, 8), Stamp(11));
+    unlinked.merge_liveness(B, liveness_report(A, false, 8), Stamp(11));
     without_reporter.set_linked(B, false, Stamp(11));
     for mut ledger in [unlinked, without_reporter] {
         ledger.check_unreachable(50, Stamp(59));
@@ -318,7 +318,7 @@ fn an_unreachable_server_is_lost_when_nobody_has_had_a_link_for_the_resume_windo
 }
 
 #[test]
-fn gossip_stands_in_for_the_sightings_of_older_servers() {
+fn gossip_stands_in_for_the_liveness_reports_of_older_servers() {
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     ledger.give_up(A, Stamp(10));
@@ -336,9 +336,9 @@ fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_repo
         let mut ledger = ledger();
         ledger.set_linked(A, false, Stamp(5));
         end(&mut ledger);
-        ledger.sight(B, sighting(A, false, 10), Stamp(15));
+        ledger.merge_liveness(B, liveness_report(A, false, 10), Stamp(15));
         assert!(!ledger.is_alive(A) && ledger.missed_until().0 == 0 && ledger.absent(Stamp(15)) == [A]);
-        ledger.sight(B, sighting(A, false, 11), Stamp(20));
+        ledger.merge_liveness(B, liveness_report(A, false, 11), Stamp(20));
         assert!(
             ledger.is_alive(A)
                 && horizons(&ledger) == [20, 0]
@@ -414,7 +414,9 @@ fn a_new_server_inherits_a_loss_with_its_stamp_and_tells_its_clients_if_that_ser
         old.records(0).filter(|_| has_heard_of_it).for_each(|record| new.merge(record, Stamp(6)));
         assert_eq!(new.unaware_of(Stamp(100)).0.contains(&A), has_heard_of_it);
         old.give_up(A, Stamp(10));
-        old.sightings(&[], 0, Stamp(12)).into_iter().for_each(|it| new.sight(B, it, Stamp(12)));
+        old.liveness_reports(&[], 0, Stamp(12))
+            .into_iter()
+            .for_each(|it| new.merge_liveness(B, it, Stamp(12)));
         assert!(
             Vec::from_iter(new.lost()) == [A]
                 && new.horizon().lost_until.0 <= 10
@@ -460,18 +462,18 @@ fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
     }
 }
 
-fn doubts(ledger: &mut Ledger) -> Vec<(Cause, Vec<InstanceId>, u64)> {
-    ledger.take_doubts().into_iter().map(|it| (it.cause, it.servers, it.until.0)).collect()
+fn possible_losses(ledger: &mut Ledger) -> Vec<(Cause, Vec<InstanceId>, u64)> {
+    ledger.take_possible_losses().into_iter().map(|it| (it.cause, it.servers, it.until.0)).collect()
 }
 
 #[test]
-fn a_harmless_end_leaves_no_doubt_and_a_second_one_names_both_servers() {
+fn a_harmless_end_leaves_no_possible_loss_and_a_second_one_names_both_servers() {
     let mut ledger = ledger();
     end(&mut ledger, A, LogFate::Crashed, 10);
-    assert_eq!(doubts(&mut ledger), []);
+    assert_eq!(possible_losses(&mut ledger), []);
     end(&mut ledger, B, LogFate::Crashed, 20);
     assert_eq!(
-        doubts(&mut ledger),
+        possible_losses(&mut ledger),
         [Cause::SecondEnd, Cause::SecondEndBeforeRound].map(|it| (it, vec![A, B], 10))
     );
 }
@@ -483,6 +485,9 @@ fn an_inherited_horizon_counts_once_and_hides_no_cause_of_this_server() {
         ledger.merge_horizon(from, Horizon { lost_until: Stamp(11), ..Horizon::default() });
     }
     ledger.give_up(A, Stamp(10));
-    assert_eq!(doubts(&mut ledger), [(Cause::InheritedLoss, vec![B], 11), (Cause::Silent, vec![A], 10)]);
+    assert_eq!(
+        possible_losses(&mut ledger),
+        [(Cause::InheritedLoss, vec![B], 11), (Cause::Silent, vec![A], 10)]
+    );
     assert_eq!(horizons(&ledger), [11, 0]);
 }

@@ -34,7 +34,7 @@ impl State {
         }
     }
 
-    /// Servers before 0.6.0 send no sightings. While one is linked, gossip shows which servers the others still reach.
+    /// Servers before 0.6.0 send no liveness reports. While one is linked, gossip shows which servers the others still reach.
     pub(crate) fn fall_back_to_gossip(&mut self, peers: &[PeerView<'_>], now: Stamp) {
         let has_older_peer = peers.iter().any(|peer| peer.is_linked() && !peer.knows(Extension::Witness));
         let gossiped = peers.iter().filter(|peer| has_older_peer && peer.state == LinkState::Unreachable);

@@ -48,7 +48,7 @@ pub(crate) enum Next {
 
 impl SessionState {
     pub(crate) fn step(&mut self, cx: &Context<'_>) -> Next {
-        if self.is_stand_in {
+        if self.is_prefetch {
             return Next::Idle;
         }
         self.expire_claims(cx.now_ms, cx);

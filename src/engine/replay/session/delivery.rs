@@ -169,7 +169,7 @@ impl SessionState {
     /// Makes every reconnect incomplete until [`report_gap`](Self::report_gap). The client's cursor passes the gap meanwhile, and this server
     /// may crash before any other has heard of it. A ticket in the format of 0.2.0 cannot have a mark.
     pub(crate) fn mark_tickets(&mut self, cx: &Context<'_>) {
-        if self.version.has_controls() && !self.is_stand_in {
+        if self.version.has_controls() && !self.is_prefetch {
             self.set_marks(true, cx);
             self.flush();
         }
@@ -203,7 +203,7 @@ impl SessionState {
             self.rooms.iter_mut().filter(|(key, room)| room.has_ticket && is_affected(**key, room))
         {
             room.proof.told = cx.now;
-            if self.is_stand_in {
+            if self.is_prefetch {
                 continue;
             }
             if let Some(catch_up) = &mut room.catch_up {

@@ -94,7 +94,7 @@ impl Gate<'_> {
             return None;
         }
         let held = members().filter(|it| has_it(it) || it.admit(message, self.is_late) == Admission::Held);
-        Some(held.filter(|session| !session.is_stand_in).map(|session| &*session.id).collect())
+        Some(held.filter(|session| !session.is_prefetch).map(|session| &*session.id).collect())
     }
 }
 

@@ -108,7 +108,7 @@ pub(crate) enum Stage {
     /// Waits for the next backfill.
     Due,
     Requested(RoundId),
-    /// A [stand-in](self::prefetch) has had the backfill.
+    /// A [prefetch session](self::prefetch) has had the backfill.
     Prefetched,
     Live,
     /// Joined without `rejoin`, while the client still has a gap here. Until this time, it keeps its old state.
@@ -207,7 +207,7 @@ pub(crate) struct SessionState {
     /// When `rejoin` last gated a room.
     last_rejoin_ms: Option<u64>,
     /// See [`prefetch`](self::prefetch).
-    is_stand_in: bool,
+    is_prefetch: bool,
 }
 
 impl Claim {
@@ -351,7 +351,7 @@ impl SessionState {
             unreported: 0,
             need: None,
             last_rejoin_ms: None,
-            is_stand_in: false,
+            is_prefetch: false,
         }
     }
 

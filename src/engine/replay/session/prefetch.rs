@@ -1,10 +1,10 @@
 //! Lets the calls of `rejoin` in a loop share one backfill (pure).
 //!
-//! Each call waits for its verdict, so each would need a round of its own. From the second call on, a *stand-in* rejoins all other rooms for
+//! Each call waits for its verdict, so each would need a round of its own. From the second call on, a *prefetch session* rejoins all other rooms for
 //! which the client has tickets. It is a session that never connects, like that of a client in a middleware, so the usual rules keep its proof
 //! current. A later call takes that proof over, and judges it.
 //!
-//! Invariant: a stand-in only fills this server's log. It sends nothing, gives no verdict, and is no member of a room.
+//! Invariant: a prefetch session only fills this server's log. It sends nothing, gives no verdict, and is no member of a room.
 
 use std::sync::Arc;
 
@@ -19,20 +19,20 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::{Context, SessionId, State};
 use crate::quic::wire::PayloadKind;
 
-/// Calls of `rejoin` are a loop while each begins within this time of the previous one. Its stand-in ends with it.
+/// Calls of `rejoin` are a loop while each begins within this time of the previous one. Its prefetch session ends with it.
 const LOOP_MS: u64 = 1_000;
 /// A verdict needs a complete round that began within this time, in microseconds. Any round will do, because the servers have sent the
-/// stand-in's messages here since its own.
+/// prefetch session's messages here since its own.
 const FRESH_US: u64 = 250_000;
 
 /// A session has at most one.
 #[derive(Clone, Copy)]
 pub(crate) struct Prefetch {
-    stand_in: SessionId,
+    prefetch_session: SessionId,
     began: Stamp,
 }
 
-/// The target of a stand-in, which can read what its client can.
+/// The target of a prefetch session, which can read what its client can.
 struct Nobody {
     kind: PayloadKind,
     opens_envelopes: bool,
@@ -46,22 +46,23 @@ impl State {
         }
         let (sessions, cx) = self.sessions();
         let Some(session) = sessions.get_mut(id).filter(|session| !session.claims.is_empty()) else { return };
-        let stand_in = session.stand_in(&cx);
-        let rooms: Vec<_> = stand_in.rooms.iter().map(|(key, room)| (*key, room.name.clone())).collect();
-        let prefetch = Prefetch { stand_in: sessions.insert(stand_in), began: cx.now };
+        let prefetch_session = session.prefetch_session(&cx);
+        let rooms: Vec<_> =
+            prefetch_session.rooms.iter().map(|(key, room)| (*key, room.name.clone())).collect();
+        let prefetch = Prefetch { prefetch_session: sessions.insert(prefetch_session), began: cx.now };
         for (key, _) in &rooms {
-            self.sessions.set_member(*key, prefetch.stand_in, true);
+            self.sessions.set_member(*key, prefetch.prefetch_session, true);
             self.output(Output::Subscribe(*key));
         }
         self.prefetches.insert(id, prefetch);
-        self.with_session(prefetch.stand_in, |stand_in, _| {
-            rooms.iter().for_each(|(_, name)| stand_in.joined(name));
+        self.with_session(prefetch.prefetch_session, |prefetch_session, _| {
+            rooms.iter().for_each(|(_, name)| prefetch_session.joined(name));
         });
     }
 
-    /// Gives rooms that a client has just rejoined the proof of its stand-in. The others get a round as usual.
+    /// Gives rooms that a client has just rejoined the proof of its prefetch session. The others get a round as usual.
     pub(super) fn take_prefetched(&mut self, id: SessionId, names: &[RoomName]) {
-        let Some(&Prefetch { stand_in, began }) = self.prefetches.get(&id) else { return };
+        let Some(&Prefetch { prefetch_session, began }) = self.prefetches.get(&id) else { return };
         let (sessions, cx) = self.sessions();
         let Some(session) = sessions.get_mut(id) else { return };
         let is_due = |room: &Room| room.stage == Stage::Joining && room.catch_up.is_some();
@@ -71,8 +72,10 @@ impl State {
         let mut proofs = Vec::new();
         let mut taken = Vec::new();
         for key in &keys {
-            let Some(room) = sessions.get_mut(stand_in).and_then(|it| it.rooms.remove(key)) else { continue };
-            sessions.set_member(*key, stand_in, false);
+            let Some(room) = sessions.get_mut(prefetch_session).and_then(|it| it.rooms.remove(key)) else {
+                continue;
+            };
+            sessions.set_member(*key, prefetch_session, false);
             taken.push(*key);
             is_spoiled |= room.proof.has_holes();
             proofs.extend(room.proof.progress.filter(|progress| is_current(progress, &cx)));
@@ -109,8 +112,9 @@ impl State {
     }
 
     fn end_prefetch(&mut self, id: SessionId) {
-        let stand_in = self.prefetches.remove(&id).and_then(|it| self.sessions.remove(it.stand_in));
-        for key in stand_in.iter().flat_map(|session| session.rooms.keys()) {
+        let prefetch_session =
+            self.prefetches.remove(&id).and_then(|it| self.sessions.remove(it.prefetch_session));
+        for key in prefetch_session.iter().flat_map(|session| session.rooms.keys()) {
             self.output(Output::Unsubscribe(*key));
         }
     }
@@ -130,7 +134,7 @@ impl SessionState {
         self.last_rejoin_ms.is_some_and(|at_ms| now_ms < at_ms + LOOP_MS)
     }
 
-    fn stand_in(&self, cx: &Context<'_>) -> Self {
+    fn prefetch_session(&self, cx: &Context<'_>) -> Self {
         let target = Nobody { kind: self.target.kind(), opens_envelopes: self.target.opens_envelopes() };
         let request = ResumeRequest {
             version: Version::Current,
@@ -139,15 +143,15 @@ impl SessionState {
             is_partial: false,
             is_malformed: false,
         };
-        let mut stand_in = Self::new(&self.ns, "", request, Box::new(target), cx);
-        stand_in.is_stand_in = true;
-        stand_in.rooms =
+        let mut prefetch_session = Self::new(&self.ns, "", request, Box::new(target), cx);
+        prefetch_session.is_prefetch = true;
+        prefetch_session.rooms =
             self.claims.iter().map(|(key, claim)| (*key, claim.clone().redeem(Stamp::ZERO))).collect();
-        stand_in
+        prefetch_session
     }
 }
 
-/// Whether a call can rely on the progress of a stand-in. An overdue one only lets it return `pending`, and a round of its own follows.
+/// Whether a call can rely on the progress of a prefetch session. An overdue one only lets it return `pending`, and a round of its own follows.
 fn is_current(progress: &Progress, cx: &Context<'_>) -> bool {
     let is_fresh = cx.now.us_since(cx.settled) < FRESH_US && !cx.ledger.has_unlinked();
     progress.is_overdue || (progress.is_complete && is_fresh && !progress.omits_server && !progress.is_fenced)

@@ -134,7 +134,7 @@ impl Sessions {
                 && room.proof.progress.as_ref().is_some_and(|it| it.is_overdue && !it.is_complete)
         };
         let in_rounds = self.in_rounds().into_iter().filter_map(|id| self.by_id.get(&id));
-        let waiting = in_rounds.filter(|it| !it.is_stand_in && it.rooms.values().any(is_overdue));
+        let waiting = in_rounds.filter(|it| !it.is_prefetch && it.rooms.values().any(is_overdue));
         (self.by_id.len(), waiting.count())
     }
 

@@ -2,8 +2,8 @@
 
 mod drops;
 mod messages;
+mod partition_heal;
 mod peers;
-mod reunions;
 mod schedule;
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use super::backfill::rounds::Input;
 use super::boundary::{Output, Settings};
 use super::clock::{LogicalClock, Stamp};
-use super::ledger::{Cause, Doubt, Horizon, Ledger, Scope};
+use super::ledger::{Cause, Horizon, Ledger, PossibleLoss, Scope};
 use super::log::ReplayLog;
 use super::session::SessionState;
 use super::session::table::Sessions;
@@ -40,8 +40,8 @@ impl State {
         if std::mem::replace(&mut self.reported_version, self.ledger.version) != self.ledger.version {
             self.output(Output::ReportCrashes);
         }
-        for doubt in self.ledger.take_doubts() {
-            self.explain(doubt);
+        for loss in self.ledger.take_possible_losses() {
+            self.explain(loss);
         }
         std::mem::take(&mut self.outputs)
     }
@@ -116,7 +116,10 @@ impl State {
             self.ledger.clock_jumped(now);
             if before == ClockSync::Unsynced {
                 // Its messages so far may be older than positions that the cluster has given out.
-                if !(self.emitters.is_empty() && self.serving_since_us.is_none() && self.doubt_own_rooms()) {
+                if !(self.emitters.is_empty()
+                    && self.serving_since_us.is_none()
+                    && self.add_loss_to_own_rooms())
+                {
                     self.ledger.record(Cause::ClockBehind, &[], now);
                 }
             } else if before == ClockSync::Synced {
@@ -163,8 +166,8 @@ impl State {
         (&mut self.sessions, cx)
     }
 
-    fn explain(&mut self, doubt: Doubt) {
-        let Doubt { cause, until, .. } = doubt;
+    fn explain(&mut self, loss: PossibleLoss) {
+        let PossibleLoss { cause, until, .. } = loss;
         let age_us = self.clock.peek(self.time.us).us_since(until);
         // Few clients have a position that is older than the log.
         let is_recent = age_us < self.retention_us();
@@ -180,7 +183,7 @@ impl State {
         }
         // Losses and drops have warnings of their own.
         let is_warning = cause.scope() != Scope::Direct && is_recent && !self.sessions.is_empty();
-        self.output(Output::Explain { doubt, age_us, is_warning });
+        self.output(Output::Explain { loss, age_us, is_warning });
     }
 }
 

@@ -11,7 +11,7 @@ use crate::engine::replay::clock::Stamp;
 
 /// What one server knows of an instance.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Sighting {
+pub(crate) struct LivenessReport {
     pub(crate) id: InstanceId,
     pub(crate) is_linked: bool,
     /// The instance was running at this stamp.
@@ -35,27 +35,32 @@ impl Ledger {
         self.instances.iter().filter(|(_, it)| !it.is_linked && may_run(it)).map(|(id, _)| *id).collect()
     }
 
-    /// The sightings for a response: one for each `absent` instance, and one for each that has linked or was lost since ledger version `after`.
-    pub(crate) fn sightings(&self, absent: &[InstanceId], after: u64, now: Stamp) -> Vec<Sighting> {
+    /// The liveness reports for a response: one for each `absent` instance, and one for each that has linked or was lost since ledger version `after`.
+    pub(crate) fn liveness_reports(
+        &self,
+        absent: &[InstanceId],
+        after: u64,
+        now: Stamp,
+    ) -> Vec<LivenessReport> {
         let is_news = |instance: &Instance| match instance.status {
             Status::Lost(at) => now.us_since(at) < RECENT_US || instance.counted_place().is_some(),
             _ => instance.is_linked,
         };
         let asked = absent.iter().filter_map(|id| self.instances.get_key_value(id));
         let changed = (after < self.version).then_some(&self.instances).into_iter().flatten();
-        let sighting = |(id, instance): (&InstanceId, &Instance)| Sighting {
+        let report = |(id, instance): (&InstanceId, &Instance)| LivenessReport {
             id: *id,
             is_linked: instance.is_linked,
             ran_until: instance.ran_until,
             lost: if let Status::Lost(at) = instance.status { Some(at) } else { None },
             site: instance.shared_site(),
         };
-        asked.chain(changed.filter(|(_, it)| it.version > after && is_news(it))).map(sighting).collect()
+        asked.chain(changed.filter(|(_, it)| it.version > after && is_news(it))).map(report).collect()
     }
 
-    /// Merges a sighting that the server `from` has sent. Call it before the records of the same response.
-    pub(crate) fn sight(&mut self, from: InstanceId, sighting: Sighting, now: Stamp) {
-        let Sighting { id, is_linked, ran_until, lost, site } = sighting;
+    /// Merges a liveness report that the server `from` has sent. Call it before the records of the same response.
+    pub(crate) fn merge_liveness(&mut self, from: InstanceId, report: LivenessReport, now: Stamp) {
+        let LivenessReport { id, is_linked, ran_until, lost, site } = report;
         let Some(instance) = self.instances.get_mut(&id) else {
             if let Some(at) = lost.filter(|_| self.make_room()) {
                 self.instance(id).status = Status::Lost(at);
@@ -95,7 +100,7 @@ impl Ledger {
         }
     }
 
-    /// Notes which instances gossip hears although they have no link here. It stands in for the sightings of older servers.
+    /// Notes which instances gossip hears although they have no link here. It stands in for the liveness reports of older servers.
     pub(crate) fn set_gossiped(&mut self, ids: Vec<InstanceId>, now: Stamp) {
         for id in ids.iter().copied().filter(|id| self.is_lost(*id)).collect::<Vec<_>>() {
             self.revive(id, now);
@@ -129,7 +134,7 @@ impl Ledger {
         if !self.is_alive(id) {
             return;
         }
-        self.widen_doubt(id, now);
+        self.abandon_room_list(id, now);
         if self.is_reached_by_others(id) {
             let instance = self.instance(id);
             (instance.status, instance.is_owing) = (Status::Unreachable(now), true);

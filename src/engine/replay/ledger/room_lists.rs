@@ -1,16 +1,17 @@
-//! The doubts about servers that were apart from this one, until they have listed the rooms to which they have emitted (pure).
+//! The room lists that this server awaits after a partition (pure). A server from the other side lists the rooms to which it has emitted,
+//! which limits the possible loss to their members.
 //!
-//! Invariant: no round gets the response of such a server before its list. If it ends or is given up first, the doubt concerns all clients.
+//! Invariant: no round gets the response of such a server before its list. If it ends or is given up first, all clients are told.
 
 use super::{Cause, Instance, Ledger, Status};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct OpenDoubt {
+pub(crate) struct PendingRoomList {
     /// For a server that has returned: the newest stamp that its link had brought before. `None` for one that this server had not known.
     pub(crate) heard_until: Option<Stamp>,
-    /// When it was last raised.
+    /// When the list was last requested.
     pub(crate) at: Stamp,
 }
 
@@ -24,23 +25,26 @@ impl Ledger {
         self.instances.get(&id).is_some_and(|it| it.passed_after.is_some())
     }
 
-    pub(crate) fn open_doubt(&mut self, id: InstanceId, now: Stamp) {
+    pub(crate) fn await_room_list(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
-        let heard_until = instance.doubt.map_or(instance.passed_after, |doubt| doubt.heard_until);
-        instance.doubt = Some(OpenDoubt { heard_until, at: now });
+        let heard_until =
+            instance.pending_room_list.map_or(instance.passed_after, |pending| pending.heard_until);
+        instance.pending_room_list = Some(PendingRoomList { heard_until, at: now });
     }
 
-    pub(crate) fn doubt(&self, id: InstanceId) -> Option<OpenDoubt> {
-        self.instances.get(&id)?.doubt
+    pub(crate) fn pending_room_list(&self, id: InstanceId) -> Option<PendingRoomList> {
+        self.instances.get(&id)?.pending_room_list
     }
 
-    /// Returns false if it was closed, or raised again, while the list was on its way.
-    pub(crate) fn close_doubt(&mut self, id: InstanceId, doubt: OpenDoubt) -> bool {
-        self.instances.get_mut(&id).is_some_and(|it| it.doubt.take_if(|open| *open == doubt).is_some())
+    /// Returns false if the list was abandoned, or requested again, while it was on its way.
+    pub(crate) fn accept_room_list(&mut self, id: InstanceId, pending: PendingRoomList) -> bool {
+        self.instances
+            .get_mut(&id)
+            .is_some_and(|it| it.pending_room_list.take_if(|open| *open == pending).is_some())
     }
 
-    pub(super) fn widen_doubt(&mut self, id: InstanceId, now: Stamp) {
-        if self.instance(id).doubt.take().is_some() {
+    pub(super) fn abandon_room_list(&mut self, id: InstanceId, now: Stamp) {
+        if self.instance(id).pending_room_list.take().is_some() {
             self.record(Cause::Split, &[id], now);
             self.record(Cause::Omitted, &[id], now);
         }

@@ -1,11 +1,12 @@
-//! Two servers meet after they were apart, and positions have passed each other's messages. Only the members of their rooms are told (pure).
+//! Handles the end of a partition (pure). Client positions on each side have advanced past the other side's messages, so the members of
+//! those messages' rooms are told of a loss.
 
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::State;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Cause, OpenDoubt};
+use crate::engine::replay::ledger::{Cause, PendingRoomList};
 use crate::engine::replay::verdict::{Incomplete, Loss};
 use crate::engine::router::Replica;
 use crate::quic::wire::extensions::Extension;
@@ -20,7 +21,7 @@ impl State {
     pub(crate) fn on_link_gap(&mut self, from: &PeerView<'_>) {
         let now = self.now();
         self.ledger.set_linked(from.id, from.is_linked(), now);
-        if from.knows(Extension::NarrowDoubts) && self.ledger.is_returning(from.id) {
+        if from.knows(Extension::ScopedLosses) && self.ledger.is_returning(from.id) {
             self.ask_for_rooms(from.id);
         } else {
             self.report_gap();
@@ -29,13 +30,13 @@ impl State {
 
     /// This server and a peer were both active before they knew of each other.
     pub(super) fn on_split(&mut self, from: &PeerView<'_>, now: Stamp) {
-        if !from.knows(Extension::NarrowDoubts) || !self.ledger.is_alive(from.id) {
+        if !from.knows(Extension::ScopedLosses) || !self.ledger.is_alive(from.id) {
             self.ledger.record(Cause::Split, &[from.id], now);
             self.report_gap();
         } else if self.ledger.has_returned(from.id) {
             self.ledger.record(Cause::Returned, &[from.id], now);
             self.ask_for_rooms(from.id);
-        } else if !(self.was_alone(from.added_us) && self.doubt_own_rooms()) {
+        } else if !(self.was_alone(from.added_us) && self.add_loss_to_own_rooms()) {
             self.ask_for_rooms(from.id);
         }
     }
@@ -52,13 +53,13 @@ impl State {
     }
 
     /// A server has responded with its [rooms](Self::rooms_for).
-    pub(crate) fn close_doubt(
+    pub(crate) fn accept_room_list(
         &mut self,
         from: InstanceId,
-        doubt: OpenDoubt,
+        pending: PendingRoomList,
         rooms: Option<Vec<(RoomKey, Loss)>>,
     ) {
-        if !self.ledger.close_doubt(from, doubt) {
+        if !self.ledger.accept_room_list(from, pending) {
             return;
         }
         let Some(mut rooms) = rooms else {
@@ -66,13 +67,13 @@ impl State {
             return self.report_gap();
         };
         rooms.retain(|(room, newest)| {
-            Some(newest.stamp) > doubt.heard_until
+            Some(newest.stamp) > pending.heard_until
                 || !newest.offset.is_some_and(|it| self.log.has_reached(*room, it))
         });
         let mut rooms: Vec<_> = rooms.into_iter().map(|(room, _)| room.0).collect();
         rooms.sort_unstable();
         rooms.dedup();
-        if doubt.heard_until.is_none() {
+        if pending.heard_until.is_none() {
             // No horizon covers the clients that are away.
             self.add_loss(&rooms, Incomplete::Lost);
             self.record_now(Cause::Alone, &[from]);
@@ -93,7 +94,7 @@ impl State {
     }
 
     /// Records a loss in each room to which this server has emitted. Returns false if it no longer knows all of them.
-    pub(super) fn doubt_own_rooms(&mut self) -> bool {
+    pub(super) fn add_loss_to_own_rooms(&mut self) -> bool {
         let Some(rooms) = self.log.rooms_of(self.own, Stamp::ZERO) else { return false };
         let stamp = self.add_loss(&Vec::from_iter(rooms.iter().map(|(room, _)| room.0)), Incomplete::Lost);
         self.ledger.note_copies(Replica::None, stamp);
@@ -104,7 +105,7 @@ impl State {
     fn ask_for_rooms(&mut self, id: InstanceId) {
         let now = self.next_stamp();
         self.log.whole_after = now;
-        self.ledger.open_doubt(id, now);
+        self.ledger.await_room_list(id, now);
         self.apply(Input::Checkpoint);
     }
 }
