@@ -1,4 +1,5 @@
-//! The member list that this server sends to emitters and new servers when they link, before gossip could reach them.
+//! The member list that this server sends to emitters and new servers when they link, before gossip could reach them. Membership also
+//! publishes its DNS findings here, for replay.
 //!
 //! Invariant: a server that seems dead is listed for a limited time, however often the list is passed from one new server to the next.
 
@@ -20,8 +21,18 @@ pub(crate) struct Directory {
     list: ArcSwap<List>,
     /// The peers of the emitters that have linked to this server.
     emitters: Mutex<Vec<Weak<Peer>>>,
+    /// No other lock is taken while this one is held.
+    linked_lookup: Mutex<Option<LinkedLookup>>,
     /// Receives the member list of another server, with the id of that server. Set before the first link.
     pub(crate) received: OnceLock<mpsc::Sender<(NodeId, Vec<ListedMember>)>>,
+}
+
+/// A DNS lookup of the seeds that lists only this server and those to which it has links.
+#[derive(Clone, Copy)]
+pub(crate) struct LinkedLookup {
+    pub(crate) began_ms: u64,
+    /// Whether the DNS lists every server sooner or later, as a headless Service does.
+    pub(crate) is_exhaustive: bool,
 }
 
 #[derive(Default)]
@@ -35,6 +46,15 @@ struct List {
 }
 
 impl Directory {
+    /// `None` if the latest lookup has failed, or lists a server without a link.
+    pub(crate) fn linked_lookup(&self) -> Option<LinkedLookup> {
+        *self.linked_lookup.lock()
+    }
+
+    pub(crate) fn publish_lookup(&self, lookup: Option<LinkedLookup>) {
+        *self.linked_lookup.lock() = lookup;
+    }
+
     pub(crate) fn add_emitter(&self, emitter: &Arc<Peer>) {
         let mut emitters = self.emitters.lock();
         emitters.retain(|emitter| emitter.strong_count() > 0);

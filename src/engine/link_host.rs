@@ -70,7 +70,7 @@ impl LinkHost for Engine {
     }
 
     fn replication_mode(&self) -> ReplicationMode {
-        self.router.replication_mode.get()
+        self.router.replication_mode()
     }
 
     fn load_report(&self) -> Option<LoadReport> {
@@ -144,7 +144,7 @@ impl LinkHost for Engine {
         if let Some(retention) = &self.router.retention {
             retention.acknowledged(&self.router, by, seq);
         }
-        self.router.flush_progress.notify_waiters();
+        self.router.flush.wake();
     }
 
     fn synced(&self, peer: &Peer) {

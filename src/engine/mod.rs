@@ -1,8 +1,9 @@
 //! The engine of a server: everything between its adapters and its links.
 //!
 //! [`Engine`] only holds the parts together. Each feature owns its state, registers its request handlers with [`rpc`], and does not know the
-//! engine. From the lowest part to the highest: [`stats`] counts, [`router`] sends broadcasts, [`rpc`] sends and serves requests, [`presence`], `replay`,
-//! [`flush`], [`rebalance`], [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the code that serves clients.
+//! engine. From the lowest part to the highest: [`stats`] counts, [`router`] sends broadcasts, [`rpc`] sends and serves requests,
+//! [`presence`], `replay`, [`flush`], [`rebalance`], [`forwarding`] and [`tap`] are the features, and [`adapter`] is the interface to the
+//! code that serves clients.
 
 mod adapter;
 #[cfg_attr(

@@ -8,7 +8,6 @@
 mod decision;
 
 use std::fmt;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -132,7 +131,7 @@ impl Flushes {
     fn goal(&self) -> Goal {
         let router = self.router();
         let queue = |peer: Arc<Peer>| peer.unacknowledged_message().map(|seq| (peer, seq));
-        let reported_losses = router.unflushed.lock().reported;
+        let reported_losses = router.flush.reported_losses();
         Goal {
             reported_losses,
             messages: router.counters.messages(),
@@ -151,7 +150,7 @@ impl Flushes {
         let mut deadline = std::pin::pin!(Arc::clone(&router.clock.active).sleep(timeout));
         let mut is_overdue = false;
         loop {
-            let mut progress = std::pin::pin!(router.flush_progress.notified());
+            let mut progress = std::pin::pin!(router.flush.progress());
             progress.as_mut().enable();
             let (peers, snapshot) = self.snapshot(goal, is_overdue);
             match decision::decide(&snapshot) {
@@ -188,7 +187,7 @@ impl Flushes {
         }
         let mut snapshot = Snapshot {
             servers,
-            replication_mode: router.replication_mode.get(),
+            replication_mode: router.replication_mode(),
             start,
             // A server that has left finds no others any more.
             is_overdue: is_overdue
@@ -209,7 +208,7 @@ impl Flushes {
             Some(Departure::Stopped) => true,
         };
         // After the acknowledgements, because a gap is reported before the acknowledgement that passes it.
-        snapshot.has_lost = !router.unflushed.lock().after(goal.reported_losses).is_empty();
+        snapshot.has_lost = !router.flush.losses_after(goal.reported_losses).is_empty();
         (peers, snapshot)
     }
 
@@ -219,7 +218,7 @@ impl Flushes {
             (true, false) => State::Suspect,
             (true, true) => State::Responsive,
         };
-        let log = match (peer.has_log(), peer.keeps_log()) {
+        let log = match (peer.replay.has_log(), peer.replay.keeps_log()) {
             (false, _) => Log::None,
             (true, false) => Log::HandedOver,
             (true, true) => Log::Kept,
@@ -260,12 +259,12 @@ impl Flushes {
             Failure::Starting => own(MissingReason::Starting),
             Failure::Fenced => own(MissingReason::Fenced),
             Failure::Lost => {
-                let mut losses = self.router().unflushed.lock();
-                let lost = losses.after(goal.reported_losses);
-                // A server that has left cannot repair anything, so all its later flushes fail too.
-                if self.departure.get().is_none() {
-                    losses.mark_reported();
-                }
+                let state = &self.router().flush;
+                let lost = match self.departure.get() {
+                    None => state.report_losses_after(goal.reported_losses),
+                    // A server that has left cannot repair anything, so all its later flushes fail too.
+                    Some(_) => state.losses_after(goal.reported_losses),
+                };
                 lost.into_iter().map(|node| Missing { node, reason: MissingReason::Lost }).collect()
             }
             Failure::TimedOut(servers) => {
@@ -278,15 +277,14 @@ impl Flushes {
     /// The frames for a suspect peer may expire later. That fails no further flush.
     fn mark_flushed(&self, goal: &Goal) {
         for (peer, seq) in &goal.queues {
-            peer.flushed_until.fetch_max(seq.0, Ordering::Relaxed);
+            peer.flush.mark_flushed(*seq);
         }
-        let mut losses = self.router().unflushed.lock();
-        losses.flushed_messages = losses.flushed_messages.max(goal.messages);
+        self.router().flush.mark_flushed(goal.messages);
     }
 
     /// Asks a peer to acknowledge its messages, unless it has, or a request is in flight.
     fn ask(self: &Arc<Self>, peer: &Arc<Peer>) {
-        if peer.unacknowledged_message().is_none() || peer.is_asked_to_flush.swap(true, Ordering::AcqRel) {
+        if peer.unacknowledged_message().is_none() || !peer.flush.begin_request() {
             return;
         }
         let last = peer.last();
@@ -312,8 +310,8 @@ impl Flushes {
             } else {
                 sleep(CHECK_PAUSE).await;
             }
-            peer.is_asked_to_flush.store(false, Ordering::Release);
-            flushes.router().flush_progress.notify_waiters();
+            peer.flush.end_request();
+            flushes.router().flush.wake();
         });
     }
 

@@ -82,8 +82,8 @@ impl Replay {
             legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),
             observation: Observation {
                 place: peer.place(),
-                replication_mode: peer.replication_mode.get(),
-                was_listed: peer.was_in_seeds.load(Ordering::Relaxed),
+                replication_mode: peer.replay.mode(),
+                was_listed: peer.replay.was_in_seeds(),
             },
         }
     }
@@ -166,9 +166,7 @@ impl Locked<'_> {
         } else if router.is_fenced() {
             tracing::warn!(node = %router.id, "this server is no longer fenced");
         }
-        router.replication_mode.set(mode);
-        router.flush_progress.notify_waiters();
-        router.wake_links();
+        router.announce_replication_mode(mode);
         directory.emitters().iter().for_each(|emitter| emitter.wake.notify_one());
     }
 }

@@ -135,7 +135,7 @@ impl Replay {
             state.note_stamped(&message, late_us.is_some());
         } else {
             let delay_us = late_us.map_or(0, |late_us| state.time.us.saturating_sub(late_us));
-            let age_us = delay_us.saturating_add(from.before_start_us.load(Ordering::Relaxed));
+            let age_us = delay_us.saturating_add(from.burst.before_start_us());
             state.stamp_on_arrival(&mut message, age_us, || self.router.best_replica());
         }
         let logged = if from.slot == PeerSlot::EMITTER {

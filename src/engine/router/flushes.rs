@@ -1,7 +1,6 @@
 //! Waits until the peers have acknowledged the queued messages.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Router;
@@ -48,9 +47,7 @@ impl Router {
     /// without replay.
     pub(crate) async fn drained_or_stuck(&self, period: Duration) {
         let is_behind = |peer: &Arc<Peer>| {
-            peer.is_listed()
-                && peer.is_logged_elsewhere.load(Ordering::Relaxed)
-                && !peer.has_confirmed(peer.last())
+            peer.is_listed() && peer.retention.is_logged_elsewhere() && !peer.has_confirmed(peer.last())
         };
         let began_ms = self.clock.now_ms();
         self.flushed_or_stuck(period).await;

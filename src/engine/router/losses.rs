@@ -23,8 +23,7 @@ impl Router {
 
     /// A message for a server was dropped, or one of this server was never sent.
     pub(crate) fn fail_flushes(&self, server: &NodeId) {
-        self.unflushed.lock().add(server);
-        self.flush_progress.notify_waiters();
+        self.flush.add_loss(server);
     }
 
     /// Counts and reports lost messages. `clients` is `None` for messages to the peer, and the number of local clients for messages from
@@ -39,8 +38,8 @@ impl Router {
             return;
         }
         let is_unflushed = || {
-            numbers.end > peer.flushed_until.load(Ordering::Relaxed) + 1
-                && self.counters.messages() > self.unflushed.lock().flushed_messages
+            numbers.end > peer.flush.flushed_until().0 + 1
+                && self.counters.messages() > self.flush.flushed_messages()
         };
         if outgoing && is_unflushed() && !self.flushes_without(peer) {
             self.fail_flushes(&peer.id);
@@ -66,7 +65,7 @@ impl Router {
         let liveness = peer.liveness();
         // Only a link brings heartbeats and probes, so a new server relies on the reports of the others.
         let (has_crashed, is_cross_domain) = match peer.extensions() {
-            Some(_) => (false, peer.replication_mode.get() >= ReplicationMode::CrossDomain),
+            Some(_) => (false, peer.replay.mode() >= ReplicationMode::CrossDomain),
             None => (liveness.is_crash_reported(), liveness.is_cross_domain_reported()),
         };
         // No flush waits for a silent server whose clients can get the messages from another domain, or are told.
@@ -79,7 +78,7 @@ impl Router {
     /// Returns how many messages to a peer count as lost, now that `frames` more were dropped.
     fn waive(&self, peer: &Peer, frames: u64) -> u64 {
         let waived = &peer.counters.waived;
-        if !(peer.is_dead() && peer.is_logged_elsewhere.load(Ordering::Relaxed)) {
+        if !(peer.is_dead() && peer.retention.is_logged_elsewhere()) {
             return frames + if peer.state().is_linked() { waived.swap(0, Ordering::Relaxed) } else { 0 };
         }
         if frames > 0 && waived.fetch_add(frames, Ordering::Relaxed) == 0 {
@@ -119,7 +118,7 @@ impl Router {
                 && self
                     .peers()
                     .iter()
-                    .any(|it| it.is_responsive() && it.replication_mode.get() > ReplicationMode::Independent)
+                    .any(|it| it.is_responsive() && it.replay.mode() > ReplicationMode::Independent)
             {
                 tracing::warn!(%node, messages, "messages of this emitter may be lost, because it reached only one failure domain, or only fenced servers");
             } else if peer == *node {

@@ -3,18 +3,18 @@
 //! An emit never waits, and all peer queues share one memory budget. Senders can opt into backpressure with [`Router::has_capacity`]. Above the
 //! budget, [`Router::free_memory`] evicts the oldest frames from the longest backlogs and reports them as lost.
 
+mod flush_state;
 mod flushes;
 mod losses;
 pub(crate) mod retention;
 pub(crate) mod room_events;
 pub(crate) mod taps;
 mod tracing;
-mod unflushed;
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -22,11 +22,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 #[cfg(feature = "events")]
 use smallvec::SmallVec;
-use tokio::sync::{Notify, broadcast};
+use tokio::sync::broadcast;
 
+use self::flush_state::FlushState;
 use self::retention::Retention;
 use self::room_events::RoomEventBus;
-use self::unflushed::UnflushedLosses;
 use crate::base::clock::Clock;
 use crate::base::domain::{AtomicReplicationMode, Domain, Place, ReplicationMode};
 use crate::base::event::{DropReason, Event};
@@ -130,19 +130,13 @@ pub(crate) struct Router {
     /// Whether this is a server without peers.
     is_alone: AtomicBool,
     /// Replay derives it from its ledger.
-    pub(crate) replication_mode: AtomicReplicationMode,
-    /// While the DNS lists only this server and those to which it has links: when that lookup began. Otherwise 0.
-    pub(crate) all_listed_linked_ms: AtomicU64,
-    /// Whether the DNS lists every server sooner or later, as a headless Service does.
-    pub(crate) is_dns_exhaustive: AtomicBool,
+    replication_mode: AtomicReplicationMode,
     /// Held while `peers` is changed.
     changes: Mutex<()>,
     /// Held while frames are evicted to free memory.
     freeing: Mutex<()>,
     pub(crate) counters: Counters,
-    pub(crate) unflushed: Mutex<UnflushedLosses>,
-    /// Wakes the flushes of a server.
-    pub(crate) flush_progress: Notify,
+    pub(crate) flush: FlushState,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) room_events: RoomEventBus,
     pub(crate) taps: taps::Taps,
@@ -172,13 +166,10 @@ impl Router {
             retention: config.is_emitter.then(Retention::default),
             is_alone: AtomicBool::new(!config.is_emitter),
             replication_mode: AtomicReplicationMode::default(),
-            all_listed_linked_ms: AtomicU64::new(0),
-            is_dns_exhaustive: AtomicBool::new(false),
             changes: Mutex::default(),
             freeing: Mutex::new(()),
             counters: Counters::default(),
-            unflushed: Mutex::default(),
-            flush_progress: Notify::new(),
+            flush: FlushState::default(),
             events: broadcast::channel(config.event_buffer).0,
             room_events: RoomEventBus::new(config.event_buffer),
             taps: taps::Taps::default(),
@@ -282,6 +273,17 @@ impl Router {
         Place::count_domains(linked.map(|peer| peer.place()).chain([self.place()]))
     }
 
+    pub(crate) fn replication_mode(&self) -> ReplicationMode {
+        self.replication_mode.get()
+    }
+
+    /// Changes the mode, and tells the waiting flushes and the peers.
+    pub(crate) fn announce_replication_mode(&self, mode: ReplicationMode) {
+        self.replication_mode.set(mode);
+        self.flush.wake();
+        self.wake_links();
+    }
+
     pub(crate) fn is_fenced(&self) -> bool {
         self.replication_mode.get() == ReplicationMode::Fenced
     }
@@ -310,7 +312,7 @@ impl Router {
             return Replica::OtherDomain;
         }
         let peers = self.peers.load();
-        let may_keep_log = |peer: &Peer| peer.keeps_log() || peer.extensions().is_none();
+        let may_keep_log = |peer: &Peer| peer.replay.keeps_log() || peer.extensions().is_none();
         let with_logs = peers.iter().flatten().filter(|peer| may_keep_log(peer) && peer.may_have_clients());
         with_logs.map(|peer| self.distance(peer)).max().unwrap_or_default()
     }

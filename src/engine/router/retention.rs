@@ -83,7 +83,7 @@ impl Retention {
         let mut receipt = Receipt { targeted: state.recipients.len(), ..Receipt::default() };
         for recipient in &mut state.recipients {
             if !is_kept {
-                recipient.peer.is_logged_elsewhere.store(false, Ordering::Relaxed);
+                recipient.peer.retention.set_logged_elsewhere(false);
             }
             match recipient.peer.push(frame.clone(), 0, None, || now_ms) {
                 Ok(seq) => {
@@ -232,7 +232,7 @@ impl State {
         let domain = named.next();
         let is_inside = |place| domain.is_some_and(|domain| domain.shares_domain(place));
         let has_log = |peer: &&Peer| {
-            let mode = peer.replication_mode.get();
+            let mode = peer.replay.mode();
             peer.is_responsive() && matches!(mode, ReplicationMode::Replicated | ReplicationMode::CrossDomain)
         };
         let outside = listed().filter(has_log).map(Peer::place).filter(|place| !is_inside(*place));
@@ -240,13 +240,13 @@ impl State {
         for recipient in &self.recipients {
             let peer = &recipient.peer;
             let has_replay = || match peer.extensions() {
-                Some(_) => peer.replication_mode.get() > ReplicationMode::Independent,
+                Some(_) => peer.replay.mode() > ReplicationMode::Independent,
                 None => peer.is_dead(),
             };
             let lacks_only_kept = || recipient.done().is_none_or(|done| done >= self.last_unkept);
             let is_logged_elsewhere =
                 has_copies && !peer.is_responsive() && has_replay() && lacks_only_kept();
-            peer.is_logged_elsewhere.store(is_logged_elsewhere, Ordering::Relaxed);
+            peer.retention.set_logged_elsewhere(is_logged_elsewhere);
         }
     }
 
@@ -268,10 +268,10 @@ impl State {
         // A server without replay has no replication mode of its own.
         let highest = |peer: &Peer| {
             let neighbours = self.listed().filter(|it| it.peer.place().shares_domain(peer.place()));
-            neighbours.map(|it| it.peer.replication_mode.get()).max().unwrap_or_default()
+            neighbours.map(|it| it.peer.replay.mode()).max().unwrap_or_default()
         };
-        let is_named = self.listed().any(|it| it.peer.replication_mode.get() > ReplicationMode::Independent);
-        let replication_mode = |peer: &Peer| match peer.replication_mode.get() {
+        let is_named = self.listed().any(|it| it.peer.replay.mode() > ReplicationMode::Independent);
+        let replication_mode = |peer: &Peer| match peer.replay.mode() {
             ReplicationMode::Independent if is_named => highest(peer),
             replication_mode => replication_mode,
         };
@@ -342,7 +342,7 @@ impl Recipient {
 }
 
 fn is_awaited(peer: &Peer) -> bool {
-    peer.is_listed() && !peer.is_logged_elsewhere.load(Ordering::Relaxed)
+    peer.is_listed() && !peer.retention.is_logged_elsewhere()
 }
 
 /// The capacity that an empty queue keeps.
@@ -432,7 +432,7 @@ mod tests {
         emitter.emit(1);
         emitter.acknowledge(&first);
         first.close();
-        second.set_listed(false);
+        second.retention.set_listed(false);
         emitter.retention().expire(&emitter.0, 0);
         assert!(!emitter.is_flushed());
         emitter.acknowledge(&emitter.meet());
@@ -492,7 +492,7 @@ mod tests {
         ] {
             let emitter = Emitter::new();
             let servers = [emitter.meet(), emitter.meet()];
-            servers[0].replication_mode.set(replication_mode);
+            servers[0].replay.note_mode(replication_mode);
             emitter.emit(1);
             servers.iter().for_each(|server| emitter.acknowledge(server));
             assert_eq!(emitter.is_flushed(), replication_mode == ReplicationMode::Independent);

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Context;
@@ -63,7 +62,7 @@ impl Membership {
             lists.extend(new);
             if lists.is_empty() {
                 let crashed = self.peers.servers.values().filter(|it| it.peer.liveness().is_port_closed());
-                crashed.for_each(|entry| entry.peer.set_listed(false));
+                crashed.for_each(|entry| entry.peer.retention.set_listed(false));
             } else if has_changed {
                 self.apply_lists(&lists, ctx);
             }
@@ -146,16 +145,18 @@ impl Membership {
                     earliest(entry.listing_expires_ms, listing.expires_ms).filter(|_| !listing.is_live);
             }
             let is_needed = listing.is_some_and(is_second_copy);
-            peer.is_second_copy.store(is_needed, Ordering::Relaxed);
+            peer.retention.set_second_copy(is_needed);
             let is_needed = is_needed && has_replay;
             match listing {
-                Some(Listing { is_live: true, .. }) => peer.set_listed(true),
+                Some(Listing { is_live: true, .. }) => peer.retention.set_listed(true),
                 // ICMP errors are rate-limited, so this emitter may be the only process that has found the port closed.
-                _ if peer.liveness().is_port_closed() && !is_needed => peer.set_listed(false),
+                _ if peer.liveness().is_port_closed() && !is_needed => peer.retention.set_listed(false),
                 // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
                 _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}
-                away if away.map_or(0, |listing| listing.lists) < exhaustive => peer.set_listed(false),
-                _ if is_needed => peer.set_listed(true),
+                away if away.map_or(0, |listing| listing.lists) < exhaustive => {
+                    peer.retention.set_listed(false)
+                }
+                _ if is_needed => peer.retention.set_listed(true),
                 _ => {}
             }
         }
@@ -169,8 +170,8 @@ impl Membership {
                 self.peers.expect(&server.instance(), ctx);
                 if let Some(entry) = self.peers.servers.get_mut(&server.id) {
                     entry.listing_expires_ms = listing.expires_ms;
-                    entry.peer.is_second_copy.store(is_second_copy(listing), Ordering::Relaxed);
-                    entry.peer.set_listed(is_second_copy(listing) && has_replay);
+                    entry.peer.retention.set_second_copy(is_second_copy(listing));
+                    entry.peer.retention.set_listed(is_second_copy(listing) && has_replay);
                     entry.peer.without_link(LinkState::Dead);
                 }
             }

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::Ordering;
 
 use super::{Deps, Membership, Stage};
+use crate::engine::directory::LinkedLookup;
 use crate::engine::servers;
 use crate::gossip::discovery::{Answer, Seed};
 use crate::gossip::readiness::{ISLAND_MS, UNLISTED_MS};
@@ -62,8 +62,12 @@ impl Membership {
         let is_inherited = || self.router().rooms.routes.is_open(servers().room(MISSES_HOSTS));
         self.misses_hosts = !silent.is_empty()
             && (self.misses_hosts || is_inherited() || self.unlinked().iter().any(is_missed));
-        self.router().is_dns_exhaustive.store(self.deps.discovery.lists_own, Ordering::Relaxed);
-        self.router().all_listed_linked_ms.store(self.all_listed_linked_ms().unwrap_or(0), Ordering::Relaxed);
+        let is_exhaustive = self.deps.discovery.lists_own;
+        let began_ms = self.all_listed_linked_ms().filter(|began_ms| *began_ms > 0);
+        self.deps
+            .engine
+            .directory
+            .publish_lookup(began_ms.map(|began_ms| LinkedLookup { began_ms, is_exhaustive }));
     }
 
     /// Why the seeds cannot lead to the cluster, once cached answers no longer explain that.
@@ -133,14 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn the_router_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
+    fn the_directory_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
         simulate(async |network, []| {
             let dns = Arc::new(Dns::default());
             let builder =
                 server(&network, 1).seeds(["peers:1"]).resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
             let node = builder.start().await.unwrap();
             let router = &node.engine().router;
-            let began_ms = || router.all_listed_linked_ms.load(Ordering::Relaxed);
+            let began_ms = || node.engine().directory.linked_lookup().map_or(0, |it| it.began_ms);
             for answer in [Some(node.local_addr()), None] {
                 *dns.0.lock() = answer;
                 while (began_ms() > 0) != answer.is_some() {

@@ -87,7 +87,7 @@ impl Peers {
                 peer.note(Evidence::End(EndSignal::Replacement));
                 if self.engine.router.config.is_emitter {
                     // The new incarnation gets the retained messages.
-                    peer.set_listed(false);
+                    peer.retention.set_listed(false);
                 }
             }
             self.evict(old);

@@ -265,13 +265,12 @@ impl Membership {
 
     /// Notes which servers the seeds list. For these, a later answer without them shows that they have gone.
     fn note_seeded(&self) {
-        let mut new =
-            self.peers.servers.values().filter(|it| !it.peer.was_in_seeds.load(Ordering::Relaxed)).peekable();
+        let mut new = self.peers.servers.values().filter(|it| !it.peer.replay.was_in_seeds()).peekable();
         if self.router().config.domain.is_some() && new.peek().is_some() {
             let listed = self.deps.discovery.addresses();
             // The seeds may have fewer ports than a pod has workers.
             for entry in new.filter(|entry| listed.iter().any(|it| it.ip() == entry.peer.advertise.ip())) {
-                entry.peer.was_in_seeds.store(true, Ordering::Relaxed);
+                entry.peer.replay.note_in_seeds();
             }
         }
     }

@@ -5,7 +5,6 @@
 pub(crate) mod batches;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -184,9 +183,7 @@ impl Node {
         // One slow server can use up the time in which the links to all others would have closed. More time does not help a crashed one.
         let servers = late
             .iter()
-            .filter(|peer| {
-                lacks_frames(peer) && !peer.has_ended() && !peer.is_logged_elsewhere.load(Ordering::Relaxed)
-            })
+            .filter(|peer| lacks_frames(peer) && !peer.has_ended() && !peer.retention.is_logged_elsewhere())
             .count();
         if servers > 0 {
             tracing::warn!(node = %self.id(), servers, "left before these servers had acknowledged everything: raise ROOMCAST_DRAIN_TIMEOUT if they are slow");

@@ -209,7 +209,7 @@ impl Reader {
         let longest = host.config().silence_limit / SILENCE_TICKS;
         // The pause, and twice as long for the next frames.
         let burst_ms = u64::try_from(3 * longest.as_millis()).unwrap_or(u64::MAX);
-        self.peer.burst_until_ms.store(host.clock().now_ms().saturating_add(burst_ms), Ordering::Relaxed);
+        self.peer.burst.extend_to(host.clock().now_ms().saturating_add(burst_ms));
         self.backpressure.pause(longest, || host.congestion()).await;
         // This time was no silence of the emitter.
         self.peer.mark_heard(host.clock().now_ms());
@@ -316,7 +316,7 @@ impl Reader {
         match header {
             Header::Heartbeat(heartbeat) => {
                 let mode = frame.get(used).copied().map(ReplicationMode::from_byte);
-                self.peer.replication_mode.set(mode.unwrap_or_default());
+                self.peer.replay.note_mode(mode.unwrap_or_default());
                 let load = frame.get(used + 1..).and_then(LoadReport::decode);
                 self.peer.load.record(load, self.host.clock().now_ms());
                 self.heartbeat(&heartbeat);
@@ -364,7 +364,7 @@ impl Reader {
             self.late_us = None;
             early_us = 0;
         }
-        self.peer.before_start_us.store(early_us, Ordering::Relaxed);
+        self.peer.burst.backdate(early_us);
     }
 
     /// The `late_us` for [`LinkHost::deliver`]. A command carries its own timestamp, because it must not disconnect clients that certainly

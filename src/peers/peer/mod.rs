@@ -1,10 +1,15 @@
 //! The shared state of one incarnation of another server: its frame queue, its link and its counters.
 //!
 //! Queueing a frame never waits, with or without a link. Senders that accept backpressure wait in [`Peer::has_capacity`] first.
+//!
+//! A feature keeps its state for a peer in one type of this folder, with private fields.
 
 pub(crate) mod counters;
+mod emitter;
+mod flush;
 mod forwarding;
 mod load;
+mod replay;
 mod sending;
 mod state;
 
@@ -16,13 +21,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(crate) use self::counters::{PeerCounters, Tally, count};
+use self::emitter::{PeerBurst, PeerRetention};
+use self::flush::PeerFlush;
 pub(crate) use self::forwarding::ForwardingConnection;
 use self::forwarding::PeerForwarding;
 use self::load::PeerLoad;
+use self::replay::PeerReplay;
 pub(crate) use self::sending::{Taken, WriteLimits};
 pub(crate) use self::state::LinkState;
 use crate::base::clock::offset::ClockOffset;
-use crate::base::domain::{AtomicReplicationMode, Domain, Place};
+use crate::base::domain::{Domain, Place};
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
 use crate::peers::connection::{DropCounter, Link};
@@ -51,48 +59,28 @@ pub(crate) struct Peer {
     /// None while a link uses the inbox.
     pub(super) inbox: Mutex<Option<Inbox>>,
     /// Messages that the last link held back for older ones. Taken by the next link.
-    pub(crate) held: Mutex<ReorderBuffer>,
+    pub(super) held: Mutex<ReorderBuffer>,
     /// The clock offset that the last link measured.
-    pub(crate) last_clock_offset: Mutex<ClockOffset>,
+    pub(super) last_clock_offset: Mutex<ClockOffset>,
     /// A [`LinkState`].
     state: AtomicU8,
     link: ArcSwapOption<Link>,
-    /// Whether the peer has a replay log, and whether it has begun the handover of that log.
-    has_log: AtomicBool,
-    is_handing_over: AtomicBool,
-    /// As of its last heartbeat.
-    pub(crate) replication_mode: AtomicReplicationMode,
-    /// Whether the seeds have listed its address.
-    pub(crate) was_in_seeds: AtomicBool,
-    /// See [`is_listed`](Self::is_listed).
-    is_listed: AtomicBool,
-    /// In an emitter: whether the peer seems dead, and kept messages have no second copy without it.
-    pub(crate) is_second_copy: AtomicBool,
-    /// In an emitter: whether the peer is silent, and two other failure domains log all that it lacks.
-    pub(crate) is_logged_elsewhere: AtomicBool,
     /// No other lock is taken while this one is held.
     liveness: Mutex<Liveness>,
     /// Whether another server has found its port closed, so that this one has to probe it too.
     wants_probe: AtomicBool,
-    /// The last frame that a successful flush of this server has covered.
-    pub(crate) flushed_until: AtomicU64,
-    /// Whether a flush has a request in flight.
-    pub(crate) is_asked_to_flush: AtomicBool,
-    /// Held while replay asks for the rooms to which it has emitted.
-    #[cfg(feature = "events")]
-    pub(crate) rooms_request: tokio::sync::Mutex<()>,
-    /// For an emitter: how long before the start of this server it emitted the frames that arrive now, in microseconds.
-    pub(crate) before_start_us: AtomicU64,
     /// Since when broadcasts are queued for the peer, in microseconds on the local clock.
     pub(crate) added_us: u64,
     /// The sequence number of the peer's last frame that this server has applied.
-    pub(crate) applied: AtomicU64,
+    pub(super) applied: AtomicU64,
     /// When data last arrived from the peer, in milliseconds on the local clock.
     heard_ms: AtomicU64,
-    /// Until when an emitter counts as sending a backlog, on the same clock.
-    pub(crate) burst_until_ms: AtomicU64,
     /// The clock offset that heartbeats report to the peer, in microseconds. `i64::MAX` if it is unknown.
-    pub(crate) difference_us: AtomicI64,
+    pub(super) difference_us: AtomicI64,
+    pub(crate) flush: PeerFlush,
+    pub(crate) replay: PeerReplay,
+    pub(crate) retention: PeerRetention,
+    pub(crate) burst: PeerBurst,
     pub(crate) forwarding: PeerForwarding,
     pub(crate) load: PeerLoad,
     /// Wakes the link's writer.
@@ -145,25 +133,16 @@ impl Peer {
             last_clock_offset: Mutex::default(),
             state: AtomicU8::new(LinkState::New as u8),
             link: ArcSwapOption::empty(),
-            has_log: AtomicBool::new(false),
-            is_handing_over: AtomicBool::new(false),
-            replication_mode: AtomicReplicationMode::default(),
-            was_in_seeds: AtomicBool::new(false),
-            is_listed: AtomicBool::new(true),
-            is_second_copy: AtomicBool::new(false),
-            is_logged_elsewhere: AtomicBool::new(false),
             liveness: Mutex::default(),
             wants_probe: AtomicBool::new(false),
-            flushed_until: AtomicU64::new(0),
-            is_asked_to_flush: AtomicBool::new(false),
-            #[cfg(feature = "events")]
-            rooms_request: tokio::sync::Mutex::default(),
-            before_start_us: AtomicU64::new(0),
             added_us: 0,
             applied: AtomicU64::new(0),
             heard_ms: AtomicU64::new(0),
-            burst_until_ms: AtomicU64::new(0),
             difference_us: AtomicI64::new(i64::MAX),
+            flush: PeerFlush::default(),
+            replay: PeerReplay::default(),
+            retention: PeerRetention::default(),
+            burst: PeerBurst::default(),
             forwarding: PeerForwarding::default(),
             load: PeerLoad::default(),
             wake: Notify::new(),
@@ -366,27 +345,7 @@ impl Peer {
 
     /// Whether a message to the peer is stored in a replay log that is not being handed over.
     pub(crate) fn is_replica(&self) -> bool {
-        self.keeps_log() && self.state().is_linked()
-    }
-
-    /// Whether the peer has reported a replay log.
-    pub(crate) fn has_log(&self) -> bool {
-        self.has_log.load(Ordering::Relaxed)
-    }
-
-    /// Whether the peer has a replay log that it is not handing over.
-    pub(crate) fn keeps_log(&self) -> bool {
-        self.has_log() && !self.is_handing_over.load(Ordering::Relaxed)
-    }
-
-    #[cfg(feature = "events")]
-    pub(crate) fn set_replica(&self, has_log: bool) {
-        self.has_log.fetch_or(has_log, Ordering::Relaxed);
-    }
-
-    #[cfg(feature = "events")]
-    pub(crate) fn end_replica(&self) {
-        self.is_handing_over.store(true, Ordering::Relaxed);
+        self.replay.keeps_log() && self.state().is_linked()
     }
 
     /// Evicts frames that have waited too long without a link: see [`Outbox::expire`].
@@ -408,11 +367,7 @@ impl Peer {
 
     /// False in an emitter for a server without a link that the others no longer list. Nothing waits for it, and it misses nothing.
     pub(crate) fn is_listed(&self) -> bool {
-        self.is_listed.load(Ordering::Relaxed) || self.state().is_linked()
-    }
-
-    pub(crate) fn set_listed(&self, is_listed: bool) {
-        self.is_listed.store(is_listed, Ordering::Relaxed);
+        self.retention.is_listed() || self.state().is_linked()
     }
 
     /// Evicts the oldest frames until at most `bytes` are left in the queue, or until `is_enough` is true.

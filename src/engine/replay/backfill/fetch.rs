@@ -1,7 +1,6 @@
 //! The requesting side of a backfill and of a handover.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::yield_now;
@@ -100,7 +99,7 @@ impl Replay {
         let id = instance_of(peer);
         while self.state.read(|state| state.ledger.pending_room_list(id).is_some()) {
             // Many rounds can be waiting for this server, and one list serves all.
-            let _turn = peer.rooms_request.lock().await;
+            let _turn = peer.replay.turn_to_list_rooms().await;
             let Some(pending) = self.state.read(|state| state.ledger.pending_room_list(id)) else { break };
             let response = self.response_to(peer, Kind::Rooms { after: pending.heard_until }).await?;
             self.lock().accept_room_list(id, pending, response.is_accepted.then_some(response.losses));
@@ -154,7 +153,7 @@ impl Replay {
         if let Some(status) = &response.status {
             fetched.watermark =
                 Some(fetched.watermark.map_or(status.watermark, |first| first.min(status.watermark)));
-            peer.set_replica(status.has_replay);
+            peer.replay.note_log(status.has_replay);
             self.lock().merge_response(&self.view(peer), &mut response);
         }
         for losses in response.losses.chunks(LOSSES_PER_TURN) {
@@ -185,9 +184,8 @@ impl Replay {
         if summaries.is_empty() {
             return;
         }
-        let is_sending = |emitter: &Peer| {
-            self.router.clock.now_ms() < emitter.burst_until_ms.load(Ordering::Relaxed) && is_linked(emitter)
-        };
+        let is_sending =
+            |emitter: &Peer| emitter.burst.is_under_way(self.router.clock.now_ms()) && is_linked(emitter);
         let origin_of = |emitter: &Arc<Peer>| instance_of(emitter).event_origin();
         let mut emitters = self.directory.emitters();
         let origins: Vec<_> = emitters.iter().map(origin_of).collect();

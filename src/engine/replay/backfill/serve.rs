@@ -55,7 +55,7 @@ impl Replay {
             }
             Kind::Journals(after) => state.journals(after, self.router.config.limits.max_frame_bytes),
             Kind::TakeOver { predecessors } => {
-                from.end_replica();
+                from.replay.note_handover();
                 if has_replay && !state.handover.is_draining {
                     drop(state);
                     reply.spawn(Arc::clone(self).take_over(Arc::clone(from), predecessors, reply.clone()));
@@ -93,7 +93,7 @@ impl Replay {
                 return;
             }
             Kind::HandedOver(end) => {
-                from.end_replica();
+                from.replay.note_handover();
                 return state.note_handover(instance_of(from), end, now);
             }
             Kind::EmitterLoss => {
@@ -116,11 +116,11 @@ impl Replay {
             }
         };
         // Under the lock, so that every message after the reported stamp finds this replica.
-        from.set_replica(request.has_replay);
+        from.replay.note_log(request.has_replay);
         let replica = self.router.replica(from);
         let is_outside = self.router.config.domain.is_some() && replica == Replica::OtherDomain;
         if from.knows(Extension::FailureDomain)
-            && (is_outside || self.router.replication_mode.get() >= ReplicationMode::CrossDomain)
+            && (is_outside || self.router.replication_mode() >= ReplicationMode::CrossDomain)
         {
             parts.push(Outgoing::Part(Part::SingleDomainUntil(state.ledger.single_domain_until)));
         }

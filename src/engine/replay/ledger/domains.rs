@@ -152,7 +152,8 @@ impl Ledger {
         }
     }
 
-    /// A server has responded, and its liveness reports are merged. So it has no link to the instances that are still lost, and cross-domain mode may end.
+    /// A server has responded, and its liveness reports are merged. So it has no link to the instances that are still lost, and
+    /// cross-domain mode may end.
     pub(crate) fn confirm_lost(&mut self, by: InstanceId) {
         // A server without a name may be on the same machine.
         let named = self.instances.get(&by).filter(|it| it.counted_place().is_some());

@@ -62,7 +62,7 @@ impl Replay {
         }
         if remedy.servers().is_empty() {
             state.replicas.end_copy(true);
-            self.router.flush_progress.notify_waiters();
+            self.router.flush.wake();
         } else {
             tasks::spawn(Arc::clone(self).apply_remedy(remedy, range));
         }
@@ -101,7 +101,7 @@ impl Replay {
             sleep(CHECK_PAUSE).await;
         }
         self.lock().replicas.end_copy(has_succeeded);
-        self.router.flush_progress.notify_waiters();
+        self.router.flush.wake();
     }
 
     /// Returns whether it has succeeded. It ends when one of its servers no longer responds.
