@@ -2,10 +2,8 @@
 //! `src/nodejs/tests/manual/reference.test.mjs` checks the Node.js API, the metrics, the routes and the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
 
-use support::ROOT;
+use crate::source::{body, code, constant, identifier, read};
 
 const PAGE: &str = "docs/reference.md";
 
@@ -229,7 +227,7 @@ fn every_limit_equals_its_constant_or_its_setting() {
             }
             match CONSTANTS.iter().find(|(start, ..)| label.starts_with(start)) {
                 Some((start, file, name)) => {
-                    assert_eq!(documented.0, constant(file, name), "{label}: {name} in src/{file}");
+                    assert_eq!(documented.0 as f64, constant(file, name), "{label}: {name} in src/{file}");
                     unused.remove(start);
                 }
                 None => assert!(setting.is_some(), "{label}: add its constant to CONSTANTS in {}", file!()),
@@ -262,27 +260,6 @@ fn quantity(text: &str) -> Option<(u64, Unit)> {
     Some((number * factor, unit))
 }
 
-/// Evaluates a constant in Rust or TypeScript; a duration in milliseconds. `Type::NAME` is a constant in `impl Type`.
-fn constant(file: &str, path: &str) -> u64 {
-    let file = format!("src/{file}");
-    let (source, name) = match path.split_once("::") {
-        Some((owner, name)) => (body(&file, &format!("impl {owner}")), name),
-        None => (code(&file), path),
-    };
-    let Some(definition) = source.split("const ").skip(1).find(|rest| identifier(rest) == name) else {
-        panic!("{file} has no constant {path}: if it was renamed or moved, update CONSTANTS in {}", file!());
-    };
-    let expression = definition.split(['=', ';']).nth(1).unwrap();
-    // Of a struct, the last field counts.
-    let arithmetic = expression.rsplit([':', '(']).next().unwrap().replace(['_', ' ', ')', '}'], "");
-    let number = |text: &str| -> u64 {
-        text.parse().unwrap_or_else(|_| panic!("cannot evaluate {path} in {file}: {expression}"))
-    };
-    let (product, shift) = arithmetic.split_once("<<").unwrap_or((&arithmetic, "0"));
-    let value = product.split('*').map(number).product::<u64>() << number(shift);
-    if expression.contains("from_secs") { value * 1000 } else { value }
-}
-
 /// The fields of `Config` by path, such as `link.heartbeat`, with the `Debug` output of their defaults.
 fn config_defaults() -> BTreeMap<String, String> {
     let text = format!("{:#?}", roomcast::Config::default());
@@ -305,24 +282,6 @@ fn variants(file: &str, name: &str) -> Vec<String> {
     let source = body(file, &format!("pub enum {name}"));
     let words = source.lines().map(|line| identifier(line.trim()));
     words.filter(|word| !word.is_empty()).map(|word| format!("{name}::{word}")).collect()
-}
-
-/// The text between the braces of a top-level item.
-fn body(file: &str, item: &str) -> String {
-    let source = code(file);
-    let (_, rest) =
-        source.split_once(&format!("\n{item} {{")).unwrap_or_else(|| panic!("{file} has no `{item}`"));
-    rest.split("\n}").next().unwrap().to_owned()
-}
-
-/// A source file without its comment lines.
-fn code(file: &str) -> String {
-    let source = read(file);
-    source.lines().filter(|line| !line.trim().starts_with(['/', '*'])).collect::<Vec<_>>().join("\n")
-}
-
-fn identifier(text: &str) -> &str {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap()
 }
 
 /// The documented default of each setting in the column of a language.
@@ -351,11 +310,6 @@ fn rows(text: &str, columns: &[&str]) -> Vec<BTreeMap<String, String>> {
 /// The code spans of a Markdown text.
 fn spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
-}
-
-fn read(file: &str) -> String {
-    fs::read_to_string(Path::new(ROOT).join(file))
-        .unwrap_or_else(|error| panic!("cannot read {file}: {error}"))
 }
 
 #[track_caller]
