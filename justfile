@@ -159,7 +159,7 @@ chat:
 # Tests Node.js servers alongside an old cluster, including the Postgres and MongoDB (replica set) adapters. Both databases must be running:
 # `just alongside postgres://postgres@127.0.0.1 mongodb://127.0.0.1`. CI tests only the other adapters.
 alongside POSTGRES MONGO:
-    cd src/nodejs && npm install --no-save --no-audit --no-fund @socket.io/postgres-adapter pg @socket.io/mongo-adapter mongodb && POSTGRES={{POSTGRES}} MONGO={{MONGO}} node --test tests/alongside.test.mjs
+    cd src/nodejs && npm install --no-save --no-audit --no-fund @socket.io/postgres-adapter pg @socket.io/mongo-adapter mongodb && POSTGRES={{POSTGRES}} MONGO={{MONGO}} node --test tests/alongside/alongside.test.mjs
 
 # Takes the dashboard screenshot for the docs; needs Chromium, the recipe `install`, and the chat's ports.
 picture:
