@@ -3,16 +3,24 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Platform;
 use crate::base::forks::withhold;
 use crate::quic::own_address::connect;
+use crate::quic::send_hooks::{SendHook, SendHooks};
 
 /// The probe interval and count. One probe is enough on the same machine. To a remote machine, Linux rate-limits the ICMP error to about
-/// one per second, which a QUIC retransmission can use up. More probes would fill the receive buffer of a server that is only stalled.
+/// one per second. More probes would fill the receive buffer of a server that is only stalled.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const PROBES: usize = 30;
+/// The most additional probes that go ahead of QUIC packets. Packets within [`BURST_TIME`] share one.
+const LEADING_PROBES: usize = 30;
+const BURST_TIME: Duration = Duration::from_millis(1);
 
 /// A socket that is connected to the probed port. Only a connected socket receives ICMP errors, and the QUIC socket is not connected.
 pub trait ProbeSocket: Send {
@@ -31,22 +39,62 @@ pub enum Refusal {
 
 /// Whether the machine refuses packets to the port because no process listens on it. Returns false after 3 s, or once `is_cancelled`
 /// returns true. Neither a machine that is down nor a firewall that drops packets produces a refusal.
+///
+/// With `hooks`, a probe also goes ahead of each QUIC packet to the port. Otherwise the retransmissions of a link and its trunks can use
+/// up all ICMP errors.
 pub(crate) async fn is_refused(
     platform: &dyn Platform,
     addr: SocketAddr,
+    hooks: Option<&SendHooks>,
     is_cancelled: impl Fn() -> bool,
 ) -> bool {
-    let Some(mut socket) = platform.probe_socket(addr) else { return false };
+    let Some(socket) = platform.probe_socket(addr) else { return false };
+    let prober = Prober::new(socket);
+    if let Some(hooks) = hooks {
+        hooks.add(addr, &prober);
+    }
     for _ in 0..PROBES {
         if is_cancelled() {
             return false;
         }
-        if let Some(refusal) = socket.probe() {
+        if let Some(refusal) = prober.lock().probe() {
             return refusal == Refusal::Host;
         }
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
     false
+}
+
+struct Prober {
+    socket: Box<dyn ProbeSocket>,
+    /// The socket reports a refusal only once.
+    refusal: Option<Refusal>,
+    last_sent: Instant,
+    leading_probes: usize,
+}
+
+impl Prober {
+    fn new(socket: Box<dyn ProbeSocket>) -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(Self { socket, refusal: None, last_sent: Instant::now(), leading_probes: 0 }))
+    }
+
+    fn probe(&mut self) -> Option<Refusal> {
+        if self.refusal.is_none() {
+            self.refusal = self.socket.probe();
+            self.last_sent = Instant::now();
+        }
+        self.refusal
+    }
+}
+
+impl SendHook for Mutex<Prober> {
+    fn before_send(&self) {
+        let mut prober = self.lock();
+        if prober.leading_probes < LEADING_PROBES && prober.last_sent.elapsed() >= BURST_TIME {
+            prober.leading_probes += 1;
+            prober.probe();
+        }
+    }
 }
 
 pub(super) struct UdpProbe {
@@ -112,5 +160,37 @@ mod firewall {
 
     pub(super) fn has_refused(_: &UdpSocket, _: SocketAddr) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    /// Counts its probes, and reports one refusal after the leading ones.
+    struct Counting(Arc<AtomicUsize>);
+
+    impl ProbeSocket for Counting {
+        fn probe(&mut self) -> Option<Refusal> {
+            (self.0.fetch_add(1, Ordering::Relaxed) == LEADING_PROBES).then_some(Refusal::Host)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_probe_leads_each_burst_to_its_port_up_to_the_limit() {
+        let sent = Arc::<AtomicUsize>::default();
+        let prober = Prober::new(Box::new(Counting(Arc::clone(&sent))));
+        let hooks = SendHooks::default();
+        hooks.add("10.0.0.1:1".parse().unwrap(), &prober);
+        for burst in 1..=2 * LEADING_PROBES {
+            for addr in ["10.0.0.1:2", "[::ffff:10.0.0.1]:1"] {
+                tokio::time::sleep(BURST_TIME).await;
+                (0..2).for_each(|_| hooks.run(addr.parse().unwrap()));
+            }
+            assert_eq!(sent.load(Ordering::Relaxed), burst.min(LEADING_PROBES));
+        }
+        assert_eq!([(); 2].map(|()| prober.lock().probe()), [Some(Refusal::Host); 2]);
     }
 }

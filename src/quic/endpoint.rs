@@ -22,6 +22,7 @@ use super::dial_pacing::DialPacer;
 use super::driver::{DriverPriority, Drivers};
 use super::mtu::MtuDiscovery;
 use super::release::Release;
+use super::send_hooks::SendHooks;
 use super::tls::{Identity, Tls};
 use crate::base::forks;
 
@@ -184,6 +185,7 @@ pub(crate) struct Endpoint {
     /// The idle timeout of trunks.
     pub(crate) trunk_timeout: Duration,
     pub(crate) identity: Identity,
+    pub(crate) send_hooks: Arc<SendHooks>,
     /// Whether it accepts connections. An emitter does not.
     accepts: bool,
     discovery: MtuDiscovery,
@@ -209,7 +211,8 @@ impl Endpoint {
         let mut endpoint_config = EndpointConfig::default();
         endpoint_config.max_udp_payload_size(discovery.accepted)?;
         let (release, socket) = Release::track(socket);
-        let socket = discovery.limit(socket);
+        let send_hooks = Arc::<SendHooks>::default();
+        let socket = discovery.limit(send_hooks.wrap(socket));
         let drivers = Arc::new(Drivers::default());
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, drivers.clone())?;
@@ -217,6 +220,7 @@ impl Endpoint {
             config,
             trunk_timeout,
             identity,
+            send_hooks,
             accepts,
             discovery,
             release,

@@ -11,6 +11,7 @@ pub(crate) mod mtu;
 mod offload;
 pub(crate) mod own_address;
 mod release;
+pub(crate) mod send_hooks;
 pub(crate) mod stream;
 pub(crate) mod tls;
 pub(crate) mod trunk;

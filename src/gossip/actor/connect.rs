@@ -84,7 +84,7 @@ pub(super) async fn dial_and_probe(
     let probing = async {
         sleep(PROBE_AFTER).await;
         let _permit = probes.acquire().await;
-        is_refused(platform, addr, || false).await
+        is_refused(platform, addr, None, || false).await
     };
     let is_refused = tokio::select! {
         dialled = &mut dial => return dialled,

@@ -17,6 +17,7 @@ use crate::peers::liveness::Evidence;
 use crate::peers::peer::{IDLE_HEARTBEAT_MS, Peer};
 use crate::platform::Platform;
 use crate::platform::port_probe::is_refused;
+use crate::quic::send_hooks::SendHooks;
 
 /// After this many ticks without a response, this server probes the peer's port.
 const UNANSWERED_TICKS: u32 = 2;
@@ -117,7 +118,7 @@ impl Entry {
         }
         let (peer, platform) = (Arc::clone(&self.peer), Arc::clone(platform));
         self.probe = Some(tasks::spawn_on(runtime, async move {
-            let is_closed = is_refused(&*platform, peer.advertise, || peer.link().is_some()).await;
+            let is_closed = is_refused(&*platform, peer.advertise, None, || peer.link().is_some()).await;
             peer.note(Evidence::Reprobed { is_closed });
             if is_closed {
                 tokio::time::sleep(REPROBE_PAUSE).await;
@@ -126,7 +127,13 @@ impl Entry {
     }
 
     /// Starts [`probe_port`] if the server does not respond, or another one has found its port closed. Call on every tick.
-    pub(super) fn check(&mut self, now_ms: u64, runtime: &Handle, platform: &Arc<dyn Platform>) {
+    pub(super) fn check(
+        &mut self,
+        now_ms: u64,
+        runtime: &Handle,
+        platform: &Arc<dyn Platform>,
+        hooks: &Arc<SendHooks>,
+    ) {
         let is_requested =
             self.peer.take_probe_request() && self.probe.as_ref().is_none_or(JoinHandle::is_finished);
         let Some(link) = self.peer.link() else { return };
@@ -144,10 +151,11 @@ impl Entry {
         let Some(addr) = probed_address(self.peer.advertise, link.remote()) else { return };
         let peer = Arc::clone(&self.peer);
         let platform = Arc::clone(platform);
+        let hooks = Arc::clone(hooks);
         self.probe = Some(tasks::spawn_on(runtime, async move {
             if !is_due {
                 // The link may be healthy, so its messages must not wait.
-                return probe_port(&*platform, addr, &link, &peer).await;
+                return probe_port(&*platform, &hooks, addr, &link, &peer).await;
             }
             // The remote system rejects only one packet per second, and that must be the probe rather than a message or gossip.
             let trunks = peer.forwarding.trunks();
@@ -156,7 +164,7 @@ impl Entry {
                 trunks.iter().for_each(|trunk| trunk.pause(is_paused));
             };
             pause(true);
-            probe_port(&*platform, addr, &link, &peer).await;
+            probe_port(&*platform, &hooks, addr, &link, &peer).await;
             pause(false);
             peer.wake.notify_one();
         }));
@@ -173,9 +181,9 @@ fn probed_address(advertised: SocketAddr, mut remote: SocketAddr) -> Option<Sock
 
 /// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout
 /// would detect the crash, which takes seconds.
-async fn probe_port(platform: &dyn Platform, addr: SocketAddr, link: &Link, peer: &Peer) {
+async fn probe_port(platform: &dyn Platform, hooks: &SendHooks, addr: SocketAddr, link: &Link, peer: &Peer) {
     let (_, received) = link.packets();
-    if is_refused(platform, addr, || link.packets().1 != received || link.is_closed()).await {
+    if is_refused(platform, addr, Some(hooks), || link.packets().1 != received || link.is_closed()).await {
         peer.note(Evidence::PortClosed);
         link.close(CloseCode::Silent, "nobody listens at the port");
     }

@@ -58,7 +58,7 @@ impl Membership {
             let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
-            entry.check(now_ms, &self.deps.runtime, &self.deps.platform);
+            entry.check(now_ms, &self.deps.runtime, &self.deps.platform, &self.deps.endpoint.send_hooks);
         }
         silent.into_iter().for_each(|input| self.apply(input, ctx));
         // A bootstrapping server must learn of the others quickly, even if the members that it knows are stable.
