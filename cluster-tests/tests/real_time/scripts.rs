@@ -97,6 +97,9 @@ fn the_full_run_records_only_whole_parts_of_an_unchanged_checkout() {
         assert_eq!(run(&format!("{change} && .ci/full grid && .ci/full grid")), "grid", "{change}");
     }
     assert_eq!(run("GRID='touch edit' .ci/full --again grid && rm edit && .ci/full grid"), "grid grid");
+    assert_eq!(run("GRID='touch edit' .ci/full --again grid slow-web"), "grid test-slow");
+    assert_eq!(run(".ci/full slow-web"), "test-slow");
+    assert_eq!(run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full grid"), "grid");
     // Without Kubernetes, this part leaves its last step out.
     assert_eq!(run(".ci/full kubernetes && .ci/full kubernetes"), "build-packages build-packages");
     fs::remove_dir_all(checkout).unwrap();
