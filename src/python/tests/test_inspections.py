@@ -1,6 +1,7 @@
 """The table of inspections matches the source and the pinned libraries, and a failed inspection warns once."""
 
 import ast
+import asyncio
 import importlib.metadata
 import re
 import shutil
@@ -15,6 +16,7 @@ from roomcast._errors import forget_warnings
 from roomcast._patches import inspections
 from roomcast._patches.frames import first_call
 from roomcast._patches.inspections import SEARCHES, TESTED, Inspection
+from roomcast._web.accept_queue import connect_all
 from roomcast._web.asgi import behind_known_wrappers
 from web_servers import complaints, start
 
@@ -106,6 +108,7 @@ def test_the_installed_library_has_the_declared_names(name: str) -> None:
         pytest.param("frame = sys._getframe(1)", None, 0, id="changed but not running"),
         pytest.param("def serve(number=80): return sys._getframe()\nframe = serve()", None, 1, id="renamed variable"),
         pytest.param("def run(port=80): return sys._getframe()\nframe = run()", None, 1, id="renamed function"),
+        pytest.param("def run(port=80): return sys._getframe()\nserve = run\nframe = serve()", None, 1, id="alias"),
     ],
 )
 def test_only_a_running_library_with_other_names_warns(
@@ -116,6 +119,26 @@ def test_only_a_running_library_with_other_names_warns(
         call = first_call(LIBRARY, [library.frame])
         assert (call and call.get("port")) == port
     assert len(warnings()) == count
+
+
+@pytest.mark.parametrize(("error", "count"), [(KeyError, 0), (AttributeError, 1)])
+def test_a_missing_attribute_of_a_variable_warns(error, count, warnings):
+    with LIBRARY.reading():
+        raise error
+    assert len(warnings()) == count
+
+
+@pytest.mark.usefixtures("warnings")
+@pytest.mark.parametrize(("error", "count"), [(ConnectionResetError, 0), (TypeError, 1)])
+def test_a_web_server_that_cannot_take_queued_connections_warns(error, count, caplog):
+    async def connect():
+        raise error
+
+    async def main():
+        await connect_all([connect(), connect()])
+
+    asyncio.run(main())
+    assert caplog.text.count("resets queued requests") == count
 
 
 def test_an_undeclared_variable_is_refused() -> None:

@@ -50,8 +50,15 @@ def first_call(inspection: Inspection, frames: Iterable[FrameType]) -> Call | No
 
 
 def _has_functions(inspection: Inspection) -> bool:
-    try:
-        operator.attrgetter(*inspection.functions)(sys.modules[inspection.module])
-    except AttributeError:
-        return False
+    module = sys.modules[inspection.module]
+    for name in inspection.functions:
+        try:
+            function = operator.attrgetter(name)(module)
+        except AttributeError:
+            return False
+        # A renamed function may keep its old name as an alias. A decorator's wrapper is local.
+        if getattr(function, "__module__", None) == inspection.module:
+            actual = getattr(function, "__qualname__", name)
+            if "<locals>" not in actual and actual.rpartition(".")[2] != name.rpartition(".")[2]:
+                return False
     return True

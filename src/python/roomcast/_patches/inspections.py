@@ -3,6 +3,8 @@
 `frames.py` reads the frames. `_private.py` has the private members of python-socketio.
 """
 
+import contextlib
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from .._errors import warn_once
@@ -42,6 +44,15 @@ class Inspection(NamedTuple):
     variables: tuple[str, ...]
     #: Completes "roomcast cannot inspect it, so".
     fallback: str
+
+    @contextlib.contextmanager
+    def reading(self) -> Iterator[None]:
+        """Ends a block at a variable without a value, and with a warning at a missing attribute."""
+        try:
+            with contextlib.suppress(KeyError):
+                yield
+        except AttributeError:
+            self.warn()
 
     def warn(self) -> None:
         warn_once(

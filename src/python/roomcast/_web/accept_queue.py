@@ -8,10 +8,11 @@ import contextlib
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from .. import _native
+from .._errors import warn_once
 
 
 def close_port(listeners: Iterable[Any], close: Callable[[], object]) -> list[socket.socket]:
@@ -40,7 +41,24 @@ async def adopt(connections: list[socket.socket], create_protocol: Any, tls: Any
     """Serves these connections as a server of asyncio would."""
     loop = asyncio.get_running_loop()
     late = [loop.connect_accepted_socket(create_protocol, it, ssl=tls) for it in connections]
-    # A client may have left, or fail or delay its TLS handshake.
-    connecting = asyncio.gather(*late, return_exceptions=True)
+    connecting = connect_all(late)
     with contextlib.suppress(asyncio.TimeoutError):
         await asyncio.wait_for(connecting, _native.REQUEST_SECONDS)
+
+
+def connect_all(attempts: Iterable[Awaitable[object]]) -> asyncio.Future[Any]:
+    """Hands queued connections to a web server, and warns if its interface has changed."""
+
+    def check(task: asyncio.Future[object]) -> None:
+        error = None if task.cancelled() else task.exception()
+        # Other errors are ordinary: a client may have left, or fail its TLS handshake.
+        if isinstance(error, AttributeError | TypeError):
+            warn_once(
+                "a shutdown resets queued requests with this version of the web server "
+                f"({error}). Update roomcast and the web server"
+            )
+
+    tasks = [asyncio.ensure_future(attempt) for attempt in attempts]
+    for task in tasks:
+        task.add_done_callback(check)
+    return asyncio.gather(*tasks, return_exceptions=True)

@@ -1,6 +1,5 @@
 """The WSGI servers of gevent and eventlet, which `socketio.run` uses in those modes."""
 
-import contextlib
 import socket
 from collections.abc import Callable
 from typing import Any
@@ -25,8 +24,7 @@ class Greenlets(WebServer):
         main = serving or scene.call(EVENTLET_SERVE)
         if main is None:
             return
-        # Another version may have other names.
-        with contextlib.suppress(AttributeError, KeyError):
+        with (GEVENT_SERVE if serving else EVENTLET_SERVE).reading():
             if serving:
                 _close_gevent(main["self"])
             else:

@@ -21,6 +21,7 @@ from .._patches.frames import Call, first_call
 from .._patches.inspections import HYPERCORN_SERVE, HYPERCORN_WORKER
 from .._private import Function
 from . import supervisor
+from .accept_queue import connect_all
 from .base import Found, Scene, WebServer, awaited_calls, descriptors_of, sigterm_owner, workers
 
 # How long the parent may need to set its event, if all processes get SIGTERM at once.
@@ -152,8 +153,7 @@ async def _close_ports(context: Any, serving: Call, verdict: supervisor.Verdict 
         for number, server in enumerate(serving["servers"])
         for it in await supervisor.close_server(server, verdict)
     ]
-    # A client may have left, or fail its TLS handshake.
-    connecting = asyncio.gather(*late, return_exceptions=True)
+    connecting = connect_all(late)
     _closing.add(context)
     await asyncio.sleep(_native.REQUEST_SECONDS)
     connecting.cancel()

@@ -47,8 +47,7 @@ class Sanic(WebServer):
             await server_event(app, *args, **kwargs)
             if main and is_ending:
                 verdict = functools.partial(_is_manager_ending, app) if is_supervised else None
-                # Another version may have other names.
-                with contextlib.suppress(AttributeError, KeyError):
+                with SANIC_SERVE.reading():
                     await _end_connections(main, verdict)
 
         patch("sanic.app.Sanic", _server_event=on_event, set_serving=_set_serving)

@@ -24,6 +24,7 @@ from .._patches import patch, patch_object
 from .._patches.inspections import UVICORN_RUN, UVICORN_WORKER
 from .._private import Function
 from . import supervisor
+from .accept_queue import connect_all
 from .asgi import protocol_of
 from .base import (
     BOOT_FAILURE,
@@ -221,8 +222,7 @@ async def _end_connections(server: Any, sockets: Any, served: list[Worker]) -> N
         for listener in getattr(server, "servers", ())
         for connection in await supervisor.close_server(listener, verdict)
     ]
-    # A client may have left, or fail its TLS handshake.
-    connecting = asyncio.gather(*late, return_exceptions=True)
+    connecting = connect_all(late)
     for worker in served:
         await worker.shutdown.release_clients()
     # A proxy sends no further request over a connection that has had this header.
