@@ -71,6 +71,11 @@ export function exportedSources(name: string): string[] {
     .map((value) => Function.prototype.toString.call(value));
 }
 
+/** Whether the running engine.io is missing from the module cache. */
+export function isBundled(): boolean {
+  return !loadedFiles().some((file) => /engine\.io[^\\/]*[\\/]build[\\/]server\.js$/.test(file));
+}
+
 /** A class and its bases, without `Object` and the event emitter, of which there are several copies. */
 function lineage({ prototype }: Class): Class[] {
   const base = prototype && Object.getPrototypeOf(prototype);

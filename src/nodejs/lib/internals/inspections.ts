@@ -89,7 +89,8 @@ export const INSPECTIONS = {
   streamsAdapter: {
     library: "@socket.io/redis-streams-adapter",
     subject: "the adapter class",
-    pattern: /^RedisStreamsAdapter$/,
+    // esbuild adds the underscore.
+    pattern: /^_?RedisStreamsAdapter$/,
     reads: "name",
     evidence: /\bstatic nextOffset\(/,
     fallback: "alongside assumes that it keeps requests and server events in order with broadcasts",

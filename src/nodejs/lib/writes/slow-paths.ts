@@ -1,6 +1,7 @@
 // Finds out why a busy room is not batched, and tells the engine, which logs each reason once and shows it in the status.
 
 import { type Observer, isWebSocketOpen, observerOf, takesFrames } from "../internals/batching";
+import { isBundled } from "../internals/classes";
 import type { Socket } from "../internals/types";
 import { SLOW_SHARE } from "./activity";
 import type { Message } from "./batch";
@@ -80,6 +81,12 @@ export class SlowPaths {
     }
     const name = typeof code.name === "string" ? code.name.slice(0, MAX_NAME_LENGTH) : "";
     const subject = name ? `the function "${name}"` : "an anonymous function";
+    if (action.startsWith("wraps") && isBundled()) {
+      return this.report(
+        `${subject} ${action}, or the bundled Socket.IO has changed that method`,
+        "remove the wrapper if there is one, and otherwise mark socket.io as external",
+      );
+    }
     const remedy =
       "remove it; socket.onAnyOutgoing() observes messages and except() filters recipients, both with batches";
     this.report(`${subject} ${action}`, remedy);
