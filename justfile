@@ -176,6 +176,11 @@ figures:
     target/chart-tools/bin/python docs/figures/draw.py
 alias chart := figures
 
+# Writes the tables of metrics in `docs/reference.md` from the help texts of a running server.
+metrics:
+    cluster-tests/scripts/prepare.sh node
+    node --test-name-pattern='tables of metrics' src/nodejs/tests/manual/reference.test.mjs --write
+
 # Validates the Kubernetes manifests and tests the alert rules; needs kubectl, promtool and Python.
 kubernetes:
     cluster-tests/kubernetes/check.sh
@@ -196,7 +201,7 @@ deny:
 deny-advisories:
     cargo deny check advisories
 
-# Builds a release's Linux files in `target/packages`, and tests each addon. See `docs/CONTRIBUTING.md` for prerequisites.
+# Builds a release's Linux files in `target/packages`, and tests each addon. See `docs/releasing.md` for prerequisites.
 packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":
     rm -rf target/packages
     cluster-tests/scripts/build-binaries.sh target/packages/binaries {{PLATFORMS}}

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -14,7 +14,8 @@ import { Node } from "../../dist/index.js";
 import { SECRET, metrics, until } from "../cluster.mjs";
 
 const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
-const PAGE = read("../../docs/reference.md");
+const PAGE_FILE = "../../docs/reference.md";
+const PAGE = read(PAGE_FILE);
 /** Sizes in bytes, and durations in milliseconds. */
 const UNITS = { bytes: 1, KiB: 1 << 10, MiB: 1 << 20, ms: 1, s: 1000, min: 60_000 };
 /** The prefix of options on the page, the interface that declares them, and the file that sets their defaults. */
@@ -141,23 +142,18 @@ test("the reference lists exactly the events and their arguments", () => {
   assertSame(documented, [...new Set(actual)]);
 });
 
-test("the reference lists exactly the metrics of a server, with their types and labels", async () => {
-  const text = await metrics(status);
-  const documented = rows("metric");
-  const actual = [...text.matchAll(/^# TYPE (\w+) (\w+)$/gm)].map(([, name, type]) => {
-    const series = [...text.matchAll(new RegExp(`^${name}\\{(.*)\\} `, "gm"))];
-    const labels = series.flatMap(([, labels]) => [...labels.matchAll(/(\w+)="([^"]*)"/g)]);
-    const values = labels.filter(([, label]) => !FREE_LABELS.includes(label)).map(([, , value]) => value);
-    return { name, type, labels: [...new Set(labels.map(([, label]) => label))], values };
-  });
-  assertSame(
-    documented.map((row) => `${spans(row.metric)} ${row.type} {${spans(row.labels)}}`),
-    actual.map(({ name, type, labels }) => `${name} ${type} {${labels}}`),
-  );
-  for (const { name, values } of actual.filter(({ values }) => values.length > 0)) {
-    const { description } = documented.find((row) => spans(row.metric)[0] === name);
-    const named = spans(description).filter((span) => !span.startsWith("roomcast_"));
-    assertSame(named, [...new Set(values)], `the label values of ${name}`);
+test("the tables of metrics are generated from a server's /metrics", async () => {
+  const tables = metricTables(await metrics(status));
+  let page = PAGE;
+  for (const [name, table] of Object.entries(tables)) {
+    const region = new RegExp(`(?<=<!-- just metrics: ${name} -->\n\n)(?:\\|.*\n)*`);
+    assert.ok(region.test(page), `the reference has no marker for the ${name} metrics`);
+    page = page.replace(region, () => table);
+  }
+  if (process.argv.includes("--write")) {
+    writeFileSync(join(PACKAGE, PAGE_FILE), page);
+  } else {
+    assert.ok(page === PAGE, "the metrics in docs/reference.md differ from the code: run `just metrics`");
   }
 });
 
@@ -221,6 +217,26 @@ test("the reference lists exactly the commands and their options", async () => {
 
 function read(file) {
   return readFileSync(join(PACKAGE, file), "utf8");
+}
+
+/** Turns the Prometheus text format into two Markdown tables, sorted by name. */
+function metricTables(text) {
+  const header = "| metric | type | labels | description |\n|---|---|---|---|\n";
+  const tables = { server: header, peer: header };
+  const list = (words) => [...words].map((word) => `\`${word}\``).join(", ");
+  for (const block of text.split(/^(?=# HELP)/m).sort()) {
+    const [, name, help, type] = /^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)/.exec(block);
+    const labels = new Map();
+    for (const [, label, value] of block.matchAll(/(\w+)="([^"]*)"/g)) {
+      labels.set(label, (labels.get(label) ?? new Set()).add(value));
+    }
+    const values = [...labels]
+      .filter(([label]) => !FREE_LABELS.includes(label))
+      .map(([label, values]) => ` By ${label}: ${list(values)}.`);
+    const cells = [list([name]), type, list(labels.keys()), `${help}.${values.join("")}`];
+    tables[labels.has("peer") ? "peer" : "server"] += `| ${cells.join(" | ")} |\n`;
+  }
+  return tables;
 }
 
 /** The rows of all tables that have these columns, as objects keyed by column name. */
