@@ -6,6 +6,7 @@
 import type { Host, Session } from "./host";
 import { readOffset } from "./log";
 import { nextTurn, sleep } from "../timers";
+import { Warnings } from "../warnings";
 
 /** The longest time that a session change waits for replication, in milliseconds. */
 const SYNC_INTERVAL_MS = 1000;
@@ -15,8 +16,19 @@ const HEARTBEAT_ROUNDS = 30;
 const SESSIONS_PER_TURN = 500;
 /** The size of the sessions in one update, in characters. */
 const BATCH_LENGTH = 256 * 1024;
-/** Larger sessions are not replicated. */
+/** Larger sessions are not replicated, in characters of JSON. */
 const MAX_LENGTH = 1 << 20;
+
+/** Why a session has no replica, and the remedy. */
+const PROBLEMS = {
+  size: "it is larger than 1 MiB as JSON: keep less in socket.data, or join fewer rooms",
+  json: "its socket.data cannot be converted to JSON: remove circular references and BigInt values",
+  memory: "the sessions of other servers fill a quarter of recoveryBytes here: raise that option",
+};
+type Problem = keyof typeof PROBLEMS;
+
+/** Shared, because there can be any number of namespaces. */
+const warnings = new Warnings();
 
 export interface Replica {
   session: Session;
@@ -43,6 +55,8 @@ export class Replicator {
   private server: string | undefined;
   /** The last sent form of each session, and the last round in which the session existed. */
   private readonly sent = new Map<string, { text: string; round: number }>();
+  /** The private ids of the sessions that the last complete scan could not serialize. Each is reported once. */
+  private skipped = new Set<string>();
   /** Starts at random, so that the heartbeats of many namespaces are spread out. */
   private round = Math.floor(Math.random() * HEARTBEAT_ROUNDS);
   /** The number of servers in the last round. */
@@ -93,6 +107,7 @@ export class Replicator {
     let changed: Update["changed"] = [];
     let length = 0;
     let count = 0;
+    const skipped = new Set<string>();
     for (const replica of this.sessions()) {
       // Chosen lazily: a server without clients sends nothing.
       this.server ??= await this.chooseServer();
@@ -100,11 +115,14 @@ export class Replicator {
         return;
       }
       const { pid } = replica.session;
-      const text = serialize(replica);
+      const { text, problem } = serialize(replica);
       const sent = this.sent.get(pid);
-      if (text !== undefined && sent?.text === text) {
+      if (problem) {
+        skipped.add(pid);
+        if (!this.skipped.has(pid)) warnOf(problem);
+      } else if (sent?.text === text) {
         sent.round = this.round;
-      } else if (text !== undefined) {
+      } else {
         this.sent.set(pid, { text, round: this.round });
         changed.push([pid, text]);
         length += text.length;
@@ -119,6 +137,7 @@ export class Replicator {
         await nextTurn();
       }
     }
+    this.skipped = skipped;
     const gone = [...this.sent].filter(([, { round }]) => round !== this.round).map(([pid]) => pid);
     gone.forEach((pid) => this.sent.delete(pid));
     if (this.server === undefined || this.isClosing) {
@@ -218,10 +237,11 @@ export class ReplicaStore {
     gone.forEach((pid) => this.remove(source, pid));
     for (const [pid, text] of changed) {
       this.remove(source, pid);
-      // Clients whose replica does not fit start a new session after a crash.
       if (this.length + text.length <= this.maxLength) {
         source.replicas.set(pid, text);
         this.length += text.length;
+      } else {
+        warnOf("memory");
       }
     }
     return true;
@@ -270,12 +290,18 @@ export class ReplicaStore {
   }
 }
 
-/** A replica as JSON; `undefined` if the data is too large or not serializable. The client then starts a new session after a crash. */
-function serialize(replica: Replica): string | undefined {
+function serialize(replica: Replica): { text: string; problem?: never } | { text?: never; problem: Problem } {
   try {
     const text = JSON.stringify(replica);
-    return text.length > MAX_LENGTH ? undefined : text;
+    return text.length > MAX_LENGTH ? { problem: "size" } : { text };
   } catch {
-    return undefined;
+    return { problem: "json" };
   }
+}
+
+function warnOf(problem: Problem): void {
+  warnings.warn(
+    problem,
+    `a session is not replicated, so connection state recovery cannot restore it after a crash, because ${PROBLEMS[problem]}`,
+  );
 }
