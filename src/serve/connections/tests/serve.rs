@@ -77,6 +77,18 @@ fn a_slow_upload_a_slow_handler_and_an_idle_client_keep_their_connection() {
     });
 }
 
+#[test]
+fn dropping_the_future_ends_a_connection_after_its_running_request() {
+    with_node(async |node| {
+        let (mut client, server) = connect(&node);
+        client.write_all(format!("{POST}abc").as_bytes()).await.unwrap();
+        timeout(LIMIT / 2, server.into_future()).await.unwrap_err();
+        let mut response = Vec::new();
+        timeout(10 * LIMIT, client.read_to_end(&mut response)).await.unwrap().unwrap();
+        assert!(response.ends_with(b"\r\n\r\nabc"));
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_forwarded_connection_waits_through_an_outage() {
     let (_forwarder, stream) = duplex(1);
