@@ -111,26 +111,11 @@ async fn settings_tolerate_quotes_case_and_yaml_lists() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn programs_in_other_languages_emit_over_http() {
     let Some(([a, b], clients)) = two(&[("ROOMCAST_EMIT_TOKEN", "change-me")]).await else { return };
-    let page = "docs/emit-from-elsewhere.md";
-    for (program, language, text) in
-        [("curl", "sh", "curl http"), ("python3", "python", "urlopen"), ("php", "php", "<?php")]
-    {
-        if processes::tool(program).is_none() {
-            continue;
-        }
-        let script = block(page, language, text).replace("127.0.0.1:9001", &a.admin.to_string());
-        let script = match language {
-            "sh" => script,
-            _ => format!("{program} <<'END'\n{script}\nEND"),
-        };
-        let (is_success, printed) = sh(&script).await;
+    if processes::tool("curl").is_some() {
+        let script = block("docs/emit-from-elsewhere.md", "sh", "curl http");
+        let (is_success, printed) = sh(&script.replace("127.0.0.1:9001", &a.admin.to_string())).await;
         assert!(is_success, "{printed}");
-        let from = match program {
-            "python3" => "Python",
-            "php" => "PHP",
-            other => other,
-        };
-        let message = json!([{ "room": "lobby", "text": "the shop opens", "from": from, "node": "none" }]);
+        let message = json!([{ "room": "lobby", "text": "the shop opens", "from": "curl", "node": "none" }]);
         // One client is on the server that receives the request, and one on its peer.
         for client in ["ann", "bob"] {
             clients.gets(client, "message", &message).await;

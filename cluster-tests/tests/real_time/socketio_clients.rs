@@ -228,8 +228,7 @@ async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
     let addr = hello.line("hello serves clients on http://").await.parse().unwrap();
     assert_all_received_in_order(&mut clients, "hello", addr).await;
 
-    let server = block("README.md", "rust", "Node::from_env");
-    assert_eq!(server, block("src/README.md", "rust", "Node::from_env"));
+    let server = block("src/README.md", "rust", "Node::from_env");
     let server = server.replace(
         "\"0.0.0.0:3000\").await?;",
         "\"127.0.0.1:0\").await?; println!(\"on {}\", listener.local_addr()?);",
@@ -243,7 +242,7 @@ async fn the_hello_and_tutorial_servers_handle_early_events_in_order() {
     let (file, program) = (folder.join("main.rs"), folder.join("main"));
     std::fs::write(&file, main).unwrap();
     rustc(&file, &program, &[]);
-    let readme = Process::spawn("the server of the README", Command::new(program));
+    let readme = Process::spawn("the server of the Rust guide", Command::new(program));
     let addr = readme.line("on ").await.parse().unwrap();
     assert_all_received_in_order(&mut clients, "README", addr).await;
     std::fs::remove_dir_all(folder).unwrap();

@@ -8,9 +8,9 @@ use support::pages::{Split, blocks, side};
 use support::programs::rustc;
 use support::{ROOT, folder, prepare};
 
-/// The README and the manual's pages, relative to the repository root.
+/// The README, the Rust guide and the manual's pages, relative to the repository root.
 fn pages() -> Vec<String> {
-    let mut pages = vec!["README.md".to_owned()];
+    let mut pages = vec!["README.md".to_owned(), "src/README.md".to_owned()];
     for folder in ["docs", "docs/design"] {
         let files = fs::read_dir(Path::new(ROOT).join(folder)).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());

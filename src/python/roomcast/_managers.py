@@ -337,7 +337,7 @@ class _Base:
         """Registers a handler for servers that join, change state or leave, and for lost messages.
 
         Handlers run one at a time, in the order of the events. An exception is logged. See
-        `docs/share-state.md`.
+        `docs/recipes.md`.
 
         Args:
             handler: Gets each `ClusterEvent`. With an `AsyncManager`, it may be a coroutine
@@ -368,7 +368,7 @@ class _Base:
         `AsyncManager`, a handler may be a coroutine function.
 
         Handlers run one at a time, in the order of the events, so start a task for slow work. An
-        exception is logged, and the caller gets an `IncompleteError`. See `docs/share-state.md`.
+        exception is logged, and the caller gets an `IncompleteError`. See `docs/recipes.md`.
 
         Args:
             event: The name of the event.
@@ -776,7 +776,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     ) -> None:
         """Emits an event to the `on_server_event` handlers of all other servers.
 
-        It does not wait for the handlers. It also works in a job. See `docs/share-state.md`.
+        It does not wait for the handlers. It also works in a job. See `docs/recipes.md`.
 
         Args:
             event: The name of the event.
@@ -800,7 +800,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     ) -> dict[str, Any]:
         """Calls the `on_server_event` handlers of all other servers, and collects their results.
 
-        It also works in a job. See `docs/share-state.md`.
+        It also works in a job. See `docs/recipes.md`.
 
         Args:
             event: The name of the event.
@@ -1247,7 +1247,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def emit_to_servers(self, event: str, data: Any = None, namespace: str | None = None) -> None:
         """Emits an event to the `on_server_event` handlers of all other servers.
 
-        It does not wait for the handlers. It also works in a job. See `docs/share-state.md`.
+        It does not wait for the handlers. It also works in a job. See `docs/recipes.md`.
 
         Args:
             event: The name of the event.
@@ -1271,7 +1271,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     ) -> dict[str, Any]:
         """Calls the `on_server_event` handlers of all other servers, and collects their results.
 
-        It also works in a job. See `docs/share-state.md`.
+        It also works in a job. See `docs/recipes.md`.
 
         Args:
             event: The name of the event.

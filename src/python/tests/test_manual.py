@@ -29,6 +29,10 @@ def blocks(page):
     return re.findall(r"^```python\n(.*?)^```", (REPOSITORY / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
+def shared_state_blocks():
+    return [block for block in blocks("docs/recipes.md") if "on_server_event" in block or "on_cluster_event" in block]
+
+
 def start(folder, source, **env):
     (folder / "printed.py").write_text(source)
     return serve(
@@ -82,17 +86,17 @@ def test_the_readme_has_replay_and_presence(tmp_path):
 
 def test_the_python_clients_of_the_manual_get_verdicts_and_lists(tmp_path):
     [source] = [block for block in blocks("src/python/README.md") if "keep_missed" in block]
-    [readme] = [block for block in blocks("src/python/README.md") if "keep_up" in block]
+    [client] = [block for block in blocks("docs/clients.md") if "keep_up" in block]
     [guide] = blocks("docs/replay.md")
     url = start(tmp_path, source).url
-    ann = python("-c", readme.replace("http://127.0.0.1:8000", url))
+    ann = python("-c", client.replace("http://127.0.0.1:8000", url))
     ann.wait_for("lobby is complete")
     python("-c", guide.replace('"https://chat.example"', f"{url!r}, auth={{'user': 'Bob'}}"))
     ann.wait_for("'Bob': 1")
 
 
 def test_the_guides_for_presence_and_shared_state(tmp_path):
-    source = "\n".join([AROUND, *blocks("docs/presence.md"), *blocks("docs/share-state.md")])
+    source = "\n".join([AROUND, *blocks("docs/presence.md"), *shared_state_blocks()])
     first = start(tmp_path, source, ROOMCAST_ID="first")
     [ann] = js_clients(first.url, presence="people", auth={"user": "Ann"})
     ann.call("vote")
@@ -108,7 +112,7 @@ def test_the_guides_for_presence_and_shared_state(tmp_path):
 
 
 def test_shared_state_survives_a_reload_of_gunicorn(tmp_path):
-    source = [AROUND, *blocks("docs/share-state.md"), "app = socketio.ASGIApp(sio, on_startup=load_votes)", "async def nothing(): pass"]
+    source = [AROUND, *shared_state_blocks(), "app = socketio.ASGIApp(sio, on_startup=load_votes)", "async def nothing(): pass"]
     (tmp_path / "printed.py").write_text("\n".join([*source, "import time; time.sleep(2)"]))
     server = serve(
         "gunicorn", "printed:app", "--pythonpath", tmp_path, "--worker-class=uvicorn_worker.UvicornWorker", "--graceful-timeout=120"

@@ -1,4 +1,4 @@
-"""Runs every web server in the README's table through the same scenes."""
+"""Runs every web server in the table of `docs/python-servers.md` through the same scenes."""
 
 import contextlib
 import json
@@ -9,7 +9,7 @@ from urllib.error import HTTPError
 
 import pytest
 import websocket
-from harness import DEADLINE_SECONDS, TESTS, cluster_name, free_port, js_clients, until
+from harness import DEADLINE_SECONDS, REPOSITORY, cluster_name, free_port, js_clients, until
 from web_servers import SETUPS, complaints, slow, start
 
 CLUSTER = cluster_name("scenes")
@@ -77,8 +77,8 @@ def say_on_each_worker(server):
     return texts, list(members.values())
 
 
-def test_the_table_has_the_web_servers_of_the_readme():
-    section = (TESTS.parent / "README.md").read_text().partition("## Web servers")[2].partition("\n## ")[0]
+def test_the_table_has_the_web_servers_of_the_manual():
+    section = (REPOSITORY / "docs/python-servers.md").read_text().partition("## Supported web servers")[2].partition("\n## ")[0]
     assert re.findall(r"^\| (\w+)", section, re.MULTILINE)[1:] == list(TABLE)
 
 

@@ -37,8 +37,7 @@ def blocks(page: str, language: str) -> Iterator[Block]:
 
 class Reader:
     def __init__(self, home: Path, language: str) -> None:
-        # The later sections are about other programs.
-        page, _ = (REPOSITORY / "docs/tutorial.md").read_text().split("## Your own server")
+        page = (REPOSITORY / "docs/tutorial.md").read_text()
         self.ports = {port: str(free_port()) for port in set(re.findall(PORT, page))}
         self.remaining = list(blocks(self._with_ports(page), language))
         self._home = home

@@ -18,6 +18,8 @@ class Client:
 
     It buffers events until the test takes them. If its server ends, it reconnects to the next
     running one. It acknowledges each event without data, unless `socket` has a handler for it.
+    Clients are numbered from 0 in the order of their creation, and their errors also name their
+    current server.
 
     Example:
         ```python
@@ -426,6 +428,8 @@ class Cluster:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
         If the server is still running, it is killed first. If its host is off, it is powered on.
+        The host's other servers stay down.
+
         While any server is cut off or frozen, this waits only for the start, because the restarted
         server may not become ready.
 

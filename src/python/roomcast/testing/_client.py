@@ -29,6 +29,8 @@ class AsyncClient:
 
     It buffers events until the test takes them. If its server ends, it reconnects to the next
     running one. It acknowledges each event without data, unless `socket` has a handler for it.
+    Clients are numbered from 0 in the order of their creation, and their errors also name their
+    current server.
 
     Example:
         ```python

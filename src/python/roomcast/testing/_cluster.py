@@ -432,6 +432,8 @@ class AsyncCluster:
         """Starts a server again under its id, at another address, and waits until it is ready.
 
         If the server is still running, it is killed first. If its host is off, it is powered on.
+        The host's other servers stay down.
+
         While any server is cut off or frozen, this waits only for the start, because the restarted
         server may not become ready.
 
