@@ -16,7 +16,7 @@ trap 'rm -rf "$scratch"' EXIT
 # A new release is a draft until it has its first files.
 gh release view "$tag" >/dev/null 2>&1 ||
     gh release create "$tag" --draft --verify-tag --title "roomcast $VERSION" \
-        --notes "README.md says how to install these files, and CHANGELOG.md lists the changes."
+        --notes "docs/install.md says how to install these files, and CHANGELOG.md lists the changes."
 attached=$(gh release view "$tag" --json assets --jq '.assets[] | select(.state == "uploaded") | .name')
 
 is_attached() {

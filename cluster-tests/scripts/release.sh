@@ -32,11 +32,9 @@ test=$(block docs/test-a-split.md '#[tokio::test]')
 install=$(block README.md allow-git | sed "s#[$]repo#$url#")
 pip_install=$(block README.md subdirectory= | sed "s#[$]repo#$url#")
 cp src/python/tests/apps/installed.py "$folder"
-python3 -m venv "$folder/venv"
-# shellcheck disable=SC1091 # The line above creates the file.
-(cd "$folder" && . venv/bin/activate && CARGO_TARGET_DIR=$target eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
+(cd "$folder" && export CARGO_TARGET_DIR=$target && eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
 (cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo test --test split --target-dir "$target")
-mkdir "$folder/node" && cd "$folder/node" && npm init -y >/dev/null && eval "$install"
+mkdir "$folder/node" && cd "$folder/node" && eval "$install"
 timeout 60 node -e '
   const { Node, createAdapter } = require("roomcast");
   const start = (...seeds) => new Node({ listen: "127.0.0.1:0", secret: "5f".repeat(32), seeds });

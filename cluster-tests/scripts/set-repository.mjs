@@ -1,5 +1,6 @@
 // `node set-repository.mjs URL`, in the root of a clone, writes the repository's URL into all tracked files and the manifests, and the
 // current version into the URLs of a release's files. Run it again after a move, or a change of the version.
+// For a repository on GitHub, it also links the README to the site on GitHub Pages.
 
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -28,6 +29,7 @@ for (const file of execFileSync("git", search, { encoding: "utf8" }).split("\0")
   );
 }
 
+edit("README.md", linkSite);
 edit("Cargo.toml", (text) => addToTable(text, "repository", `"${url}"`));
 edit("src/python/pyproject.toml", (text) => addToTable(text, "urls", `{ Repository = "${url}" }`));
 for (const [file, directory] of [["package.json"], [MANIFEST, "src/nodejs"]]) {
@@ -43,6 +45,16 @@ function edit(file, change) {
     writeFileSync(file, changed);
     console.log(file);
   }
+}
+
+/** @type {(readme: string) => string} */
+function linkSite(readme) {
+  const [, , host, owner, name] = url.split("/");
+  const link = `[The site](https://${owner}.github.io/${name}/) has these pages with search, and the API references.\n\n`;
+  return readme.replace(
+    /(?<=^## Documentation\n\n)(\[The site\].*\n\n)?/m,
+    host === "github.com" ? link : "",
+  );
 }
 
 /**

@@ -45,7 +45,7 @@ try_command() {
 
 try_npm() {
     echo '{}' >package.json
-    commands README.md allow-remote | run
+    commands docs/install.md allow-remote | run
     [[ $platform == linux-* ]] || commands docs/install.md --save-optional | sed "s/darwin-arm64/$platform/" | run
     npm install socket.io-client
     # As in a Docker build: from the lock file, with an empty cache.
@@ -73,12 +73,12 @@ try_pip() {
     "$PYTHON" -m venv venv
     PATH=$bin:$PATH
     if [[ $platform == linux-*64 ]] && compgen -G "$files/*-manylinux_2_17_$(uname -m).whl" >/dev/null; then
-        commands README.md .whl | run
+        commands docs/install.md .whl | run
     else
-        # Another system, or a build for this machine's glibc: only the platform tag differs from the README's.
+        # Another system, or a build for this machine's glibc: only the platform tag differs from the manual's.
         pip download --no-index --no-deps --find-links "$files" roomcast
         local wheels=(*.whl)
-        commands README.md .whl | sed "s/manylinux.*\.whl/${wheels[0]##*-}/" | run
+        commands docs/install.md .whl | sed "s/manylinux.*\.whl/${wheels[0]##*-}/" | run
     fi
     pip install requests
     cp "$ROOT/src/python/tests/apps/installed.py" .

@@ -41,14 +41,10 @@ test("the package runs no script, and takes no addon from a registry", () => {
 });
 
 test("the manual's download URLs have the current version", () => {
-  for (const page of [
-    "README.md",
-    "docs/install.md",
-    "docs/tutorial.md",
-    "src/nodejs/README.md",
-    "src/python/README.md",
-  ]) {
+  const guides = ["docs/install.md", "src/nodejs/README.md", "src/python/README.md"];
+  for (const page of [...guides, "README.md", "docs/tutorial.md"]) {
     const urls = readFileSync(join(REPOSITORY, page), "utf8").match(/\/releases\/download\/\S+/g);
+    if (!urls && !guides.includes(page)) continue;
     assert.deepEqual([...new Set(urls.join().match(/\d+\.\d+\.\d+/g))], [manifest.version], page);
   }
 });

@@ -1,4 +1,4 @@
-// The commands of the README and of the Dockerfile install the package from git and from a release. The build and the registry are stubs.
+// The commands of the manual and of the Dockerfile install the package from git and from a release. The build and the registry are stubs.
 // Only `ROOMCAST_SLOW=1` runs them, because the first run downloads the oldest and the newest npm.
 
 import assert from "node:assert/strict";
@@ -40,19 +40,16 @@ const read = (file) => readFileSync(join(REPOSITORY, file), "utf8");
 const installBlock = (page, text = "git+") =>
   [...read(page).matchAll(/^```\w*\n(.*?)^```/gms)].find(([, code]) => code.includes(text))[1];
 
-test("both READMEs give the same installation commands", () => {
-  const commands = (page) =>
-    installBlock(page)
-      .replace(/ +#.*/g, "")
-      .replace(/"?git\+.*/, "URL");
-  assert.equal(commands("src/nodejs/README.md"), commands("README.md"));
+test("the package's README and the installation page give the same commands", () => {
+  const commands = (page) => installBlock(page, "/releases/").replace(/ +#.*/g, "");
+  assert.equal(commands("src/nodejs/README.md"), commands("docs/install.md"));
 });
 
 // `skip` is not used, because `ROOMCAST_REQUIRE_ALL=1` treats a skipped test as a missing tool.
 if (process.env.ROOMCAST_SLOW === "1") {
   test("no page restricts a project that already allows URLs and git", async () => {
-    const pages = ["README.md", "docs/tutorial.md", "src/nodejs/README.md"];
-    const lines = pages.flatMap((page) => read(page).match(/^.*>> \.npmrc.*/gm));
+    const pages = ["README.md", "docs/install.md", "docs/tutorial.md", "src/nodejs/README.md"];
+    const lines = pages.flatMap((page) => read(page).match(/^.*>> \.npmrc.*/gm) ?? []);
     // The defaults of npm 11.
     const settings = "allow-remote=all\nallow-git=all\n";
     const project = makeFolder({ "package.json": "{}", ".npmrc": settings });
@@ -75,10 +72,13 @@ if (process.env.ROOMCAST_SLOW === "1") {
   );
 
   test(
-    "the README's commands, a later `npm ci` and the Dockerfile each install a release's file",
+    "the manual's commands, a later `npm ci` and the Dockerfile each install a release's file",
     { concurrency: true },
     async (t) => {
-      const install = installBlock("README.md", "/releases/").replace(REPOSITORY_URL, await serveRelease(t));
+      const install = installBlock("docs/install.md", "/releases/").replace(
+        REPOSITORY_URL,
+        await serveRelease(t),
+      );
       const registry = await startRegistry(t);
       await Promise.all(
         [OLDEST, NEWEST].map((version) =>

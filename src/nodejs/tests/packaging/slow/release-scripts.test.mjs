@@ -56,9 +56,23 @@ test("the repository's URL is filled in, and follows a move and a new version", 
   setRepository(clone, second);
   assert.equal(read(clone, "others.md"), `${first}-demo ${first}.js ${second}.`);
   assert.deepEqual(grep(clone, second), [...filled, "others.md"].sort());
-  assert.ok(read(clone, "README.md").includes(`"${second}/releases/download/v99.0.0/roomcast-99.0.0.tgz"`));
+  assert.ok(
+    read(clone, "docs/install.md").includes(`"${second}/releases/download/v99.0.0/roomcast-99.0.0.tgz"`),
+  );
   assert.deepEqual(grep(clone, `/download/v${version}/`), []);
   assert.deepEqual(read(clone, "Cargo.toml").match(/^repository.*/gm), [`repository = "${second}"`]);
+});
+
+test("the README links to the site while the repository is on GitHub", () => {
+  const clone = makeClone();
+  for (const [url, links] of [
+    ["https://github.com/ann/room", ["https://ann.github.io/room/"]],
+    ["https://github.com/bob/cast", ["https://bob.github.io/cast/"]],
+    ["https://git.example/bob/cast", null],
+  ]) {
+    setRepository(clone, url);
+    assert.deepEqual(read(clone, "README.md").match(/(?<=\[The site\]\()[^)]+/g), links);
+  }
 });
 
 test("the length of the repository's URL cannot change the formatting of a script", () => {
@@ -82,7 +96,7 @@ test("only the URL of a repository is accepted", () => {
   assert.equal(run("git", ["diff"], clone), "");
 });
 
-test("a tag has to match the version and the README's URLs", () => {
+test("a tag has to match the version and the manual's URLs", () => {
   const [clone, url] = [makeClone(), "https://git.example/ann/room"];
   const unset = checkTag(clone, `v${version}`, url);
   setRepository(clone, url);
@@ -120,7 +134,13 @@ test("a damaged file, a deleted file and a moved tag are refused", () => {
 /** A repository with the scripts, the manifests, and all files that need the URL. */
 function makeClone() {
   const clone = makeFolder();
-  for (const path of [SCRIPTS, ...MANIFESTS, "README.md", ...grep(REPOSITORY, PLACEHOLDER)]) {
+  for (const path of [
+    SCRIPTS,
+    ...MANIFESTS,
+    "README.md",
+    "docs/install.md",
+    ...grep(REPOSITORY, PLACEHOLDER),
+  ]) {
     cpSync(join(REPOSITORY, path), join(clone, path), { recursive: true });
   }
   run("sh", ["-c", "git init && git add ."], clone);
