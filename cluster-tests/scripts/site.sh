@@ -36,7 +36,7 @@ for folder in src src/nodejs src/python; do
     root=$(realpath --relative-to="$folder" .)
     sed -i -E "s|\`[^\`]*/tree/main/docs\`|[all pages]($root/README.md#documentation)|
         s|\`[^\`]*/blob/main/(docs/[^\`]*)\`|[\\1]($root/\\1)|
-        s|\`(docs/[a-zA-Z/-]+\\.md)\`|[&]($root/\\1)|g" "$pages/$folder/README.md"
+        s|\`(docs/[a-zA-Z/-]+\\.md(#[a-z0-9_-]+)?)\`|[&]($root/\\1)|g" "$pages/$folder/README.md"
 done
 # A web server would show an example's page instead of listing its folder.
 find "$pages" -name index.html -delete

@@ -77,7 +77,6 @@ nav:
       - Presence: docs/presence.md
       - Clients: docs/clients.md
       - Recipes: docs/recipes.md
-      - Share state: docs/share-state.md
       - Emit from elsewhere: docs/emit-from-elsewhere.md
       - Test a split: docs/test-a-split.md
   - Deploy:
@@ -94,8 +93,7 @@ nav:
       - Update: docs/update.md
   - Look up:
       - Contract: docs/contract.md
-      - Rare exceptions: docs/rare-exceptions.md
-      - Languages and parsers: docs/languages.md
+      - Exceptions: docs/exceptions.md
       - Reference: docs/reference.md
       - Node.js API:
           - roomcast: docs/api/nodejs/index.md
@@ -125,3 +123,4 @@ nav:
       - Protocol: docs/protocol.md
       - Client protocol: docs/client-protocol.md
       - Contributing: docs/CONTRIBUTING.md
+      - Releasing: docs/releasing.md

@@ -239,6 +239,7 @@ impl Cluster {
     }
 
     /// Partitions the network: drops all packets between the servers in `one` and the servers in `other`, until [`heal`](Self::heal).
+    /// This replaces the earlier rules of these paths.
     ///
     /// # Panics
     /// If a server index is out of range.
@@ -261,7 +262,8 @@ impl Cluster {
         self.partition([server], others)
     }
 
-    /// Delays all packets between the servers in `one` and the servers in `other` by `time`, in each direction.
+    /// Delays all packets between the servers in `one` and the servers in `other` by `time`, in each direction. This replaces the earlier
+    /// rules of these paths.
     ///
     /// # Panics
     /// If a server index is out of range.
@@ -320,7 +322,8 @@ impl Cluster {
         self.backend.kill(server);
     }
 
-    /// Starts a new incarnation of a server, with the same id. If the server is still running, it is killed first.
+    /// Starts a new incarnation of a server, with the same id. If the server is still running, it is killed first. Your server may
+    /// accept clients at another address afterwards. After a power-off, the host's other servers stay down.
     pub async fn restart(&mut self, server: usize) {
         if self.servers[server].is_running {
             self.kill(server).await;
@@ -346,7 +349,7 @@ impl Cluster {
     }
 
     /// Shuts a server down gracefully. A server with [`roomcast::serve`] runs its own shutdown, as after SIGTERM. For another server, this
-    /// closes the clients of its `Connections::of`, whose disconnect handlers run, and drains it.
+    /// closes the clients of its `Connections::of`, whose disconnect handlers run, and drains it. The server has 40 s for this.
     #[doc(alias = "drain")]
     pub async fn shut_down(&mut self, server: usize) {
         self.backend.leave(server).await;

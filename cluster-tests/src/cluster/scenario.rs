@@ -23,7 +23,7 @@ const LARGE: usize = 30;
 const LARGE_THREADS: usize = 4;
 
 /// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in
-/// `docs/rare-exceptions.md`.
+/// `docs/exceptions.md`.
 const UNCERTAIN: Duration = Duration::from_millis(3);
 
 fn without_runtime<T>(play: impl Future<Output = T>) -> T {

@@ -35,6 +35,9 @@ pub(crate) const DEFAULT_PATH: &str = "/socket.io";
 ///
 /// Payloads are JSON. The client sends one argument, or several with [`Args`]. A received event or acknowledgement yields its argument if
 /// it has exactly one, and otherwise an array of its arguments. Only a [`Browser`] receives events with binary data.
+///
+/// The client uses no TLS. Each wait panics after 20 s, so for a longer outage, call [`Cluster::sleep`](crate::Cluster::sleep) or
+/// [`Cluster::eventually`](crate::Cluster::eventually) first.
 pub struct Client {
     out: mpsc::UnboundedSender<Out>,
     events: Mutex<Events>,

@@ -17,6 +17,10 @@ export type Wait = (condition: () => boolean, describe: () => string) => Promise
 /** The maximum number of buffered events. Beyond it, `next` fails, because a test would otherwise not notice the dropped events. */
 const MAX_EVENTS = 100_000;
 
+/**
+ * A client from `Cluster.client`, which buffers events until the test takes them. Clients are numbered from 0 in the order of their creation,
+ * and their errors also name their current server, as in `s2: no event "said" came to client 1`.
+ */
 export class TestClient {
   private readonly events: [event: string, ...data: unknown[]][] = [];
   private isFull = false;
@@ -38,6 +42,7 @@ export class TestClient {
     });
   }
 
+  /** Emits an event with these arguments. */
   emit(event: string, ...data: unknown[]): void {
     this.socket.emit(event, ...data);
   }

@@ -18,7 +18,10 @@ export type { ClientSocket, TestClient } from "./client";
 export type { Served, SocketIoServer } from "./incarnation";
 export type { Rule } from "./relay";
 
-/** Starts one server: it passes `options` to `createAdapter`, and listens on a free port. */
+/**
+ * Starts one server: it passes `options` to `createAdapter`, and listens on a free port. It returns the Socket.IO server, or an object with that
+ * server as `io`. The cluster cannot close a server that the function does not return.
+ */
 export type Serve<T extends Served> = (options: RoomcastOptions) => T | Promise<T>;
 
 export interface ClusterOptions {
@@ -38,7 +41,7 @@ export interface ClusterOptions {
 export interface ClientOptions extends Record<string, unknown> {
   /** @default "/" */
   namespace?: string | undefined;
-  /** Gets the socket before it connects, as `keepUp` needs it. */
+  /** Gets the socket before it connects, as `keepUp` needs it. `prepare: keepUp` enables replay, if the server joins with `rejoin`. */
   prepare?: ((socket: any) => unknown) | undefined;
 }
 
@@ -170,7 +173,7 @@ export class Cluster<T extends Served = Served> {
     return client;
   }
 
-  /** Drops all packets between the servers in `one` and those in `other`, until `heal()`. */
+  /** Drops all packets between the servers in `one` and those in `other`, until `heal()`. It adds to earlier faults. */
   partition(one: number[], other: number[]): Promise<void> {
     return this.between(one, other, { cut: true }, "all packets are lost");
   }
@@ -183,7 +186,7 @@ export class Cluster<T extends Served = Served> {
     );
   }
 
-  /** Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal()`. */
+  /** Delays all packets between the servers in `one` and those in `other`, in each direction, until `heal()`. Other faults remain. */
   delay(one: number[], other: number[], delayMs: number): Promise<void> {
     return this.between(one, other, { delayMs }, `packets take ${delayMs} ms longer`);
   }
@@ -253,7 +256,10 @@ export class Cluster<T extends Served = Served> {
     }
   }
 
-  /** Starts a server again under its id, and powers its host on. One that still runs is killed first. */
+  /**
+   * Starts a server again under its id, at another address. One that still runs is killed first. Its host is powered on, but the host's other
+   * servers stay down.
+   */
   async restart(server: number): Promise<void> {
     this.check(server);
     if (this.servers[server]) {
@@ -305,6 +311,7 @@ export class Cluster<T extends Served = Served> {
     return this.wait(condition, () => `this did not become true: ${what}`);
   }
 
+  /** Waits for this many milliseconds, while the servers keep running. */
   sleep(ms: number): Promise<void> {
     return sleep(ms);
   }
