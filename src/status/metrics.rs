@@ -22,9 +22,9 @@ const SERVER: &[Plain<Report>] = &[
     ("failure_domains", "Failure domains among this server and its linked peers", |r| r.failure_domains as f64),
     ("replay_domains", "Named failure domains with a reachable member, of which replay needs three; 0 without replay", |r| r.replay_domains as f64),
     ("certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in seconds since the Unix epoch", |r| seconds(r.certificate_expires_unix_ms)),
-    ("clients", "Clients connected to this server", |r| r.own().map_or(0.0, |own| own.clients as f64)),
+    ("clients", "Clients whose session this server owns, counted once for each namespace", |r| r.own().map_or(0.0, |own| own.clients as f64)),
     ("forwarded_clients", "Clients whose WebSocket this server forwards to the owner of their session", |r| r.forwarded_clients as f64),
-    ("rooms", "Rooms that have clients on this server", |r| r.own().map_or(0.0, |own| own.rooms as f64)),
+    ("rooms", "Rooms with clients on this server, in Node.js and Python including each socket's own room", |r| r.own().map_or(0.0, |own| own.rooms as f64)),
     ("emitters", "Emitters linked to this server", |r| r.emitters as f64),
     ("outbox_limit_bytes", "Memory limit for all messages queued for other servers", |r| r.memory.limit as f64),
     ("outbox_memory_bytes", "Memory used by messages queued for other servers, each counted once", |r| r.memory.used as f64),
@@ -38,7 +38,7 @@ const SERVER: &[Plain<Report>] = &[
 #[rustfmt::skip]
 const LINK: &[Plain<LinkReport>] = &[
     ("links_total", "Links established to a peer since that peer started", |l| l.links as f64),
-    ("peer_rooms", "Known rooms of a peer, plus one for each of its namespaces", |l| l.rooms as f64),
+    ("peer_rooms", "Known rooms of a peer, plus one for each of its namespaces and Socket.IO servers", |l| l.rooms as f64),
     ("outbox_frames", "Frames queued for a peer that are unsent or unacknowledged", |l| l.queue_frames as f64),
     ("outbox_bytes", "Bytes queued for a peer that are unsent or unacknowledged", |l| l.queue_bytes as f64),
     ("outbox_oldest_seconds", "Age of the oldest unsent or unacknowledged frame for a peer", |l| seconds(l.queue_age_ms)),
@@ -50,12 +50,7 @@ const LINK: &[Plain<LinkReport>] = &[
 pub(super) fn text(report: &Report, is_live: bool) -> String {
     let mut page = Page(String::new());
     let build = [&*report.version, &report.cluster, &report.node];
-    page.add(
-        "build_info",
-        "Always 1; the labels identify the version, cluster and node",
-        ["version", "cluster", "node"],
-        [(build, 1.0)],
-    );
+    page.add("build_info", "Always 1", ["version", "cluster", "node"], [(build, 1.0)]);
     page.live(is_live);
     for (name, help, value) in SERVER {
         page.add(name, help, [], [([], value(report))]);
@@ -113,7 +108,7 @@ impl Page {
         let states = MemberState::ALL
             .map(MemberState::name)
             .map(|state| ([state], members.iter().filter(|member| member.state == state).count() as f64));
-        self.add("members", "Cluster members by state, including this server", ["state"], states);
+        self.add("members", "Cluster members, including this server", ["state"], states);
         let changes = report.member_changes.iter().map(|(change, count)| ([&**change], *count as f64));
         self.add(
             "member_changes_total",
@@ -143,7 +138,7 @@ impl Page {
             ["batched", "single"].map(|path| ([path], report.counter(&format!("client_deliveries_{path}"))));
         self.add(
             "client_deliveries_total",
-            "Broadcasts written to clients in Node.js and Python, by write path",
+            "Broadcasts written to clients in Node.js and Python; long-polling and Node.js's quiet rooms are not batched, and a forwarded client counts by its last hop",
             ["path"],
             paths,
         );
@@ -151,7 +146,7 @@ impl Page {
             REPLAY_VERDICTS.map(|verdict| ([verdict], report.counter(&format!("replays_{verdict}"))));
         self.add(
             "replays_total",
-            "Replays of a room to a client that reconnected, by verdict",
+            "Replay verdicts for a room, also those for connected clients",
             ["verdict"],
             verdicts,
         );
@@ -169,12 +164,12 @@ impl Page {
         let states = links.iter().flat_map(|link| {
             ["down", "syncing", "up"].map(|state| ([&*link.peer, state], flag(link.state == state)))
         });
-        self.add("link_state", "1 for the current state of the link to a peer", ["peer", "state"], states);
+        self.add("link_state", "1 for the link's current state; a syncing peer gets every broadcast, because its rooms are unknown", ["peer", "state"], states);
         let round_trips =
             links.iter().filter_map(|link| Some(([&*link.peer], link.round_trip_us? as f64 / 1e6)));
         self.add(
             "link_round_trip_seconds",
-            "Smoothed round-trip time of the link to a peer",
+            "Smoothed round-trip time to a peer; absent without a link",
             ["peer"],
             round_trips,
         );
@@ -183,15 +178,10 @@ impl Page {
             .flat_map(|link| link.drops.iter().map(|(reason, count)| ([&*link.peer, reason], *count as f64)));
         self.add("peer_drops_total", "Messages not queued for a peer: too large, volatile while the link was congested, or the peer had gone", ["peer", "reason"], drops);
         let by_type = ["peer", "direction", "type"];
-        self.add(
-            "frames_total",
-            "Frames exchanged with a peer, by direction and type",
-            by_type,
-            traffic(links, |t| t.frames),
-        );
+        self.add("frames_total", "Frames exchanged with a peer", by_type, traffic(links, |t| t.frames));
         self.add(
             "frame_bytes_total",
-            "Frame bytes exchanged with a peer, by direction and type",
+            "Frame bytes exchanged with a peer",
             by_type,
             traffic(links, |t| t.bytes),
         );
