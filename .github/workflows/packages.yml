@@ -1,6 +1,6 @@
 # Builds the npm packages, the wheels and the command line for all platforms, and tries each on a machine of its kind. A pushed tag attaches
 # them to a GitHub release. A run that is started by hand attaches nothing, and can publish on npm and PyPI, which trust this file name and
-# the environments `npm` and `pypi` instead of a token. `docs/CONTRIBUTING.md` has the steps for both.
+# the environments `npm` and `pypi` instead of a token. `docs/releasing.md` has the steps for both.
 name: packages
 
 on:

@@ -11,7 +11,7 @@ const MAX_PER_PERIOD = 1e6;
 
 /**
  * The offset is a hash of the message. If that offset is taken, a counter is added, which restarts in each period. Each server counts independently,
- * so the offsets of identical messages can differ between servers: `docs/from-redis.md` states the effect.
+ * so the offsets of identical messages can differ between servers: `docs/exceptions.md` states the effect.
  */
 export class LegacyOffsets {
   private period = 0;
