@@ -109,6 +109,8 @@ type PrivateOf<Owner extends keyof Private> = Private[Owner];
 export interface Server extends PrivateOf<"Server"> {
   engine?: Engine;
   httpServer?: HttpServer;
+  /** The main namespace. */
+  sockets: Namespace;
   /** Since Socket.IO 4.6, like connection state recovery. */
   serverSideEmitWithAck?: unknown;
   bind(engine: Engine): unknown;

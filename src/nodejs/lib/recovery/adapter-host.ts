@@ -45,6 +45,7 @@ export function hostOf(adapter: AdapterParts): Host {
       servers.length > 0 &&
       node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
     servers: () => adapter.native?.servers() ?? 1,
+    allServers: () => (nsp.server.sockets.adapter as Partial<AdapterParts>).native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {
         return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];

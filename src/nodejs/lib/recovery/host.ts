@@ -58,6 +58,8 @@ export interface Host {
   isAnyAlive(servers: string[]): boolean;
   /** The number of servers that have the namespace. */
   servers(): number;
+  /** The same for the main namespace, which every server has. */
+  allServers?(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
   ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
   /** The arguments of a message as the client gets them. */

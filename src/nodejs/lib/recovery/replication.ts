@@ -12,6 +12,8 @@ import { Warnings } from "../warnings";
 const SYNC_INTERVAL_MS = 1000;
 /** After this many rounds without a change, the replica server gets a heartbeat. */
 const HEARTBEAT_ROUNDS = 30;
+/** After this many rounds, a namespace that only this server has is reported. A new server needs time to open its namespaces. */
+const UNSHARED_ROUNDS = 5;
 /** The number of sessions that are scanned before yielding to the event loop. */
 const SESSIONS_PER_TURN = 500;
 /** The size of the sessions in one update, in characters. */
@@ -22,8 +24,10 @@ const MAX_LENGTH = 1 << 20;
 /** Why a session has no replica, and the remedy. */
 const PROBLEMS = {
   size: "it is larger than 1 MiB as JSON: keep less in socket.data, or join fewer rooms",
-  json: "its socket.data cannot be converted to JSON: remove circular references and BigInt values",
+  json: "its socket.data cannot be converted to JSON, which also prevents a move to another server: remove circular references and BigInt values",
   memory: "the sessions of other servers fill a quarter of recoveryBytes here: raise that option",
+  namespace:
+    "no other server has its namespace open, which also prevents a handover in a shutdown: call io.of(name) on every server",
 };
 type Problem = keyof typeof PROBLEMS;
 
@@ -61,12 +65,13 @@ export class Replicator {
   private round = Math.floor(Math.random() * HEARTBEAT_ROUNDS);
   /** The number of servers in the last round. */
   private serverCount = 0;
+  private unsharedRounds = 0;
   private isFirst = true;
   private isRunning = false;
   private isClosing = false;
 
   constructor(
-    private readonly host: Pick<Host, "serverId" | "ask" | "servers">,
+    private readonly host: Pick<Host, "serverId" | "ask" | "servers" | "allServers">,
     private readonly sessions: () => Iterable<Replica>,
     /** The time without a heartbeat after which the replica server drops the replicas, in milliseconds. */
     private readonly silenceMs: number,
@@ -161,7 +166,12 @@ export class Replicator {
   }
 
   private async chooseServer(): Promise<string | undefined> {
-    const servers = this.host.servers() > 1 ? await this.host.ask("holder", {}) : [];
+    const isShared = this.host.servers() > 1;
+    this.unsharedRounds = !isShared && (this.host.allServers?.() ?? 1) > 1 ? this.unsharedRounds + 1 : 0;
+    if (this.unsharedRounds === UNSHARED_ROUNDS) {
+      warnOf("namespace");
+    }
+    const servers = isShared ? await this.host.ask("holder", {}) : [];
     return servers[Math.floor(Math.random() * servers.length)];
   }
 

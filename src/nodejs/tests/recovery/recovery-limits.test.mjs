@@ -16,9 +16,10 @@ test("each reason for a session without a replica causes one warning", async (t)
     ["x".repeat(1 << 20), /larger than 1 MiB/],
     [1n, /cannot be converted to JSON/],
     ["x".repeat(1 << 19), /quarter of recoveryBytes/],
+    ["small", /no other server has its namespace/, "/tenant"],
   ];
-  for (const [index, [value, reason]] of cases.entries()) {
-    const { client, socket } = await startClient(servers[0]);
+  for (const [index, [value, reason, namespace]] of cases.entries()) {
+    const { client, socket } = await startClient(servers[0], namespace);
     t.after(() => client.close());
     socket.data.value = value;
     await until(`the warning ${reason}`, () => warnings.length > index);
