@@ -12,6 +12,7 @@ exports.Emitter =
   exports.alongside =
     undefined;
 exports.closeOnSignal =
+  exports.exemptFromRebalancing =
   exports.flush =
   exports.informPresence =
   exports.rejoin =
