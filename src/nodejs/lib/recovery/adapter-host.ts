@@ -41,9 +41,13 @@ export function hostOf(adapter: AdapterParts): Host {
     whenHeld: () => adapter.whenHeld(),
     release: (room) => adapter.release(room),
     areLinksMissing: () => node.areLinksMissing(),
-    isAnyAlive: (servers) =>
+    isAnyAlive: (servers, { orLeaving = false } = {}) =>
       servers.length > 0 &&
-      node.members().some(({ id, state }) => servers.includes(id) && state !== "dead" && state !== "leaving"),
+      node
+        .members()
+        .some(
+          ({ id, state }) => servers.includes(id) && state !== "dead" && (orLeaving || state !== "leaving"),
+        ),
     servers: () => adapter.native?.servers() ?? 1,
     allServers: () => (nsp.server.sockets.adapter as Partial<AdapterParts>).native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {

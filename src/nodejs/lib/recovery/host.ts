@@ -54,8 +54,8 @@ export interface Host {
   release(room: string): void;
   /** Whether links between servers may still be down, because this server or another one has stalled. */
   areLinksMissing(): boolean;
-  /** Whether one of these servers is running, as far as this server knows. Takes the ids that `miss` gets. */
-  isAnyAlive(servers: string[]): boolean;
+  /** Whether one of these servers is running, as far as this server knows. Takes the ids that `miss` gets. One that shuts down counts only with `orLeaving`. */
+  isAnyAlive(servers: string[], options?: { orLeaving?: boolean }): boolean;
   /** The number of servers that have the namespace. */
   servers(): number;
   /** The same for the main namespace, which every server has. */

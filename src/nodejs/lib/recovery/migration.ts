@@ -95,9 +95,10 @@ export class SessionMigration {
     }
     const isReached = best?.copyOf && found.some(({ reaches }) => reaches === best.copyOf);
     // An unresponsive server may own the session, and only the owner knows which messages the client received last.
+    // A leaving server withdraws its replicas before it hands its sessions over.
     const isWorthWaiting = best
       ? best.copyOf && (isReached || host.areLinksMissing())
-      : host.isAnyAlive(unresponsive);
+      : host.isAnyAlive(unresponsive, { orLeaving: true });
     if (isWorthWaiting && performance.now() <= end) {
       await sleep(RETRY_MS);
       return this.fetch(pid, offset, asked, end);
