@@ -46,6 +46,8 @@ export function prepareHangUp(session: Connection): void {
   prepared.add(session);
   const { transport } = session;
   if (transport?.name === "polling") {
+    // A session that the application has closed gets no more events.
+    if (session.readyState === "open") receiveWhileClosing(session);
     session.once("upgrade", () => omitCloseFrame(session));
     // JavaScript clients reconnect after a close packet, and report it as `transport close`. A `t` with letters identifies them,
     // and roomcast's own Python and Java clients, which also reconnect.
@@ -188,6 +190,17 @@ function omitCloseFrame(session: Connection): void {
     confirmations.set(server, pending.add(confirmed));
     void confirmed.then(() => pending.delete(confirmed));
     onClosed?.();
+  });
+}
+
+/** A closing session waits for up to two polls. Meanwhile, engine.io would answer a POST with status 200 and drop its messages. */
+function receiveWhileClosing(session: Connection): void {
+  // Before engine.io's listener, which may begin the closing with a message that it has delivered.
+  session.transport.prependListener("packet", ({ type, data }: { type: string; data?: unknown }) => {
+    if (type === "message" && session.readyState === "closing") {
+      session.emit("data", data);
+      session.emit("message", data);
+    }
   });
 }
 
