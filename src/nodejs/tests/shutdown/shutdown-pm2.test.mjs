@@ -133,6 +133,8 @@ if (process.env.ROOMCAST_SLOW === "1") {
         }),
       );
       await pm2("start", "apps.json");
+      // Of two applications with one script, the later one warns.
+      await until("the chat has started", () => read("chat-0") === "2" && read("chat-1") === "2");
       await pm2("start", "member.mjs", "--name", "tenant");
       await pm2(
         "start",
