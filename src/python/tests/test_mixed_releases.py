@@ -14,6 +14,7 @@ import pytest
 from features import verdicts
 from harness import DEADLINE_SECONDS, TESTS, scope, serve, until
 from released_programs import CHAT_SERVERS, TODAY, check_client, check_job, connect, environment, start_chat
+from shared_port import check_reload
 
 pytestmark = pytest.mark.slow
 
@@ -186,3 +187,9 @@ def test_a_reload_of_workers_without_settings_to_today_and_back_loses_nothing(re
         assert len(client.received("said")) == len(set(client.received("said")))
         assert set(verdicts(client, "lobby")) == {None}
     assert server.tracebacks == []
+
+
+@pytest.mark.parametrize("released", ["0_7_0"], indirect=True)
+@pytest.mark.parametrize("kind", ["threads", "uvicorn-worker"])
+def test_a_reload_of_workers_that_forward_websockets_loses_no_message(released, kind, tmp_path):
+    check_reload(kind, released, tmp_path)

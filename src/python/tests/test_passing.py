@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 import websocket
-from features import verdicts
 from harness import JsClient, WebServer, at_end, free_port, js_clients, python_clients, scope, serve, stall, until
 from pinned_ports import metric, pinned_ports
-from released_programs import CHAT_SERVERS, TODAY, environment
+from released_programs import TODAY
+from shared_port import check_reload, logged_workers, wait_for_cluster
 from web_servers import SETUPS, PinnedClient, complaints, find_workers, has_ended, link_to, make_certificate, slow
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Linux")
@@ -44,20 +44,6 @@ def start(setup: str, **env: object) -> WebServer:
     server.pids = sorted(find_workers(server, 2))
     wait_for_cluster(server)
     return server
-
-
-def wait_for_cluster(server: WebServer) -> None:
-    def is_ready() -> bool:
-        with contextlib.suppress(OSError):
-            return metric(server.status, "ready") == 2
-        return False
-
-    until(is_ready, lambda: server.output)
-
-
-def logged_workers(server: WebServer) -> list[int]:
-    wait_for_cluster(server)
-    return [int(pid) for pid in re.findall(r"(?:Started server process \[|Booting worker with pid: )(\d+)", server.output)[:2]]
 
 
 def errors(server: WebServer) -> list[str]:
@@ -344,43 +330,6 @@ def test_a_client_outlasts_its_sender_and_ends_gracefully_with_its_owner(setup: 
     assert errors(server) == []
 
 
-@pytest.mark.parametrize("first", ["today", "0_7_0"])
 @pytest.mark.parametrize("kind", slow("threads", "uvicorn-worker"))
-def test_a_reload_loses_no_message(kind: str, first: str, tmp_path: Path) -> None:
-    package = TODAY if first == "today" else os.environ.get(f"RELEASED_PYTHON_{first}")
-    if not package:
-        pytest.skip(f"the release 0.7.0 in RELEASED_PYTHON_{first}")
-    current = tmp_path / "current"
-    current.symlink_to(Path(package).resolve())
-    status = f"127.0.0.1:{free_port()}"
-    server = serve(*CHAT_SERVERS[kind], workers=2, env=environment(current, ROOMCAST_STATUS=status))
-    server.status = status
-    old = logged_workers(server)
-    clients: list[JsClient] = []
-    confirmed: set[str] = set()
-    numbers = map(str, itertools.count())
-
-    def add_clients() -> float:
-        options = {"replay": True, "reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
-        clients.extend(js_clients(server.url, 8, auth={"user": "Ann"}, **options))
-        until(lambda: all(it.transport == "websocket" and verdicts(it, "lobby") for it in clients), lambda: clients)
-        return metric(status, "passed_websockets_total" if first == "today" else "forwarded_clients")
-
-    def say() -> bool:
-        # A worker that ends may close a connection before it has read the request.
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            server.get(f"/say/{(text := next(numbers))}")
-            confirmed.add(text)
-        return all(map(has_ended, old))
-
-    until(add_clients, "a WebSocket at the wrong worker")
-    current.unlink()
-    current.symlink_to(TODAY)
-    server.signal(signal.SIGHUP)
-    until(say, "the end of the old workers")
-    for client in clients:
-        until(lambda it=client: it.connected and it.transport == "websocket" and confirmed <= set(it.received("said")), client.__repr__)
-        assert len(client.received("said")) == len(set(client.received("said")))
-        assert set(verdicts(client, "lobby")) == {None}
-    wait_for_cluster(server)
-    assert (metric(status, "forwarded_clients"), server.tracebacks) == (0, [])
+def test_a_reload_loses_no_message(kind: str, tmp_path: Path) -> None:
+    check_reload(kind, TODAY, tmp_path)
