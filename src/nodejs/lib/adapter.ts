@@ -9,8 +9,7 @@ import { hangUp } from "./shutdown/hang-up";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
-import { Recovery } from "./recovery/index";
-import { hostOf } from "./recovery/adapter-host";
+import { closeRecovery, startRecovery } from "./recovery/adapter-host";
 import { Replay } from "./replay";
 import { ESCAPE, type LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
@@ -48,23 +47,27 @@ export class RoomcastAdapter extends ServingAdapter {
   protected counted: number | undefined;
   /** The answer to the next `fetchSockets()`: see `shown`. */
   protected listed: any[] | undefined;
+  /** @internal */
+  readonly createStandby: ((nsp: object) => RoomcastAdapter) | undefined = (nsp) => new RoomcastAdapter(nsp, this.node, false, true);
 
   constructor(
     nsp: any,
     node: Node,
     private readonly ownsNode: boolean,
+    /** @internal Whether it only stores the sessions of a closed server: see `recovery/standby.ts`. */
+    readonly isStandby = false,
   ) {
     super(nsp, node);
     preventGhosts(nsp);
     node.anyServer?.add(nsp.server);
     process.nextTick(() => node.uploads.check(nsp.server));
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
-    const { connectionStateRecovery } = nsp.serverSideEmitWithAck ? nsp.server.opts : {};
+    const { connectionStateRecovery } = nsp.serverSideEmitWithAck || isStandby ? nsp.server.opts : {};
     if (connectionStateRecovery) {
-      this.recovery = new Recovery(hostOf(this), connectionStateRecovery.maxDisconnectionDuration, node.options.recoveryBytes);
+      this.recovery = startRecovery(this, connectionStateRecovery.maxDisconnectionDuration);
     }
     try {
-      this.native = node.open(nsp.name, nsp.server, this);
+      this.native = node.open(nsp.name, isStandby ? nsp : nsp.server, this);
     } catch (error) {
       // Clients choose the names of dynamic namespaces: that must not end the process, nor fill its log.
       node.warnings.warn("namespace", `the namespace ${JSON.stringify(nsp.name.slice(0, 80))} stays on this server: ${error}`);
@@ -180,7 +183,7 @@ export class RoomcastAdapter extends ServingAdapter {
     }
     if (this.recovery) {
       // Clients may have data that JSON cannot hold.
-      await this.recovery.close().catch((error) => this.node.dropped(error));
+      await closeRecovery(this, this.recovery).catch((error) => this.node.dropped(error));
     }
     if (isOver) {
       await endUpgrades(this.nsp.server);

@@ -211,7 +211,7 @@ export class Node extends EventEmitter {
         warnOfOtherInstances();
       }
     }
-    this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData };
+    this.options = { requestsTimeout, partialSockets, keepMissed, recoveryBytes, queueBytes: this.engine.queueBytes(), maxDataBytes, presenceData, maxNamespaces: sizes.maxNamespaces };
     const hasQueueLimit = queueBytes !== undefined || !!process.env.ROOMCAST_QUEUE_BYTES;
     this.unlinkedLimit = hasQueueLimit ? { bytes: this.options.queueBytes, option: "queueBytes" } : { bytes: this.engine.memoryBytes(), option: "memoryBytes" };
     this.departure = new Departure<Node>(this, this.engine.drainTimeoutMs());

@@ -166,7 +166,8 @@ export interface NodeOptions extends Omit<RoomcastOptions, "seeds"> {
 /** @internal */
 export type OwnOptions = Required<
   Pick<RoomcastOptions, "requestsTimeout" | "partialSockets" | "keepMissed" | "recoveryBytes" | "queueBytes" | "maxDataBytes" | "presenceData">
->;
+> &
+  Pick<RoomcastOptions, "maxNamespaces">;
 
 /** What an option can be: the text for its error, a test, and a function that reads it if it is given as text. */
 type Kind = [expected: string, isValid: (value: any) => boolean, read?: (text: string) => unknown];

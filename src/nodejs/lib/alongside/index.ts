@@ -21,6 +21,8 @@ import { clearTimeout, setImmediate, setTimeout } from "../timers";
 const PROBE = `${RECOVERY}probe`;
 
 export class AlongsideAdapter extends RoomcastAdapter {
+  /** A standby would miss the messages of legacy servers. */
+  override readonly createStandby = undefined;
   private legacy!: LegacyCluster;
   /** Only in the namespace `/`. */
   private monitor: ClusterMonitor | undefined;

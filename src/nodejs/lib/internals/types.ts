@@ -118,6 +118,7 @@ export interface Server extends PrivateOf<"Server"> {
 }
 
 export interface Namespace extends PrivateOf<"Namespace"> {
+  name: string;
   server: Server;
   sockets: Map<string, Socket>;
   adapter: { close(): unknown };

@@ -1,4 +1,4 @@
-// Implements the `Host` of recovery on an adapter. It is the only file of this folder that reaches the node and the engine.
+// Sets recovery up for an adapter, and implements its `Host`. It is the only file of this folder that reaches the node and the engine.
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import type { Namespace, Socket } from "../internals/types";
@@ -7,17 +7,36 @@ import { type Node, type Question, callUser } from "../node";
 import type { Packets, Payload } from "../packets";
 import { RECOVERY } from "../serving";
 import type { Host, RequestOptions } from "./host";
+import { Recovery } from "./index";
+import { type StandbyHost, Standbys } from "./standby";
 
 /** The default of `waitMs`. The option `requestsTimeout` applies only to the application's requests. */
 const DEFAULT_WAIT_MS = 5000;
+/** A server with this many namespaces, or with half of `maxNamespaces`, opens no standby. The rest is for the application. */
+const STANDBY_NAMESPACES = 8192;
 
 /** The parts of the adapter that recovery uses. */
 interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
   readonly nsp: Namespace;
-  readonly node: Pick<Node, "serverId" | "areLinksMissing" | "members" | "dropped">;
+  readonly node: Pick<
+    Node,
+    | "serverId"
+    | "areLinksMissing"
+    | "members"
+    | "dropped"
+    | "options"
+    | "departure"
+    | "receivers"
+    | "warnings"
+  >;
   readonly packets: Packets;
   readonly native: Pick<NativeNamespace, "servers"> | undefined;
   readonly isClosed: boolean;
+  readonly isStandby: boolean;
+  readonly recovery: Recovery | undefined;
+  /** Missing if a standby would not get all messages. */
+  readonly createStandby: ((nsp: object) => AdapterParts) | undefined;
+  close(): Promise<void>;
   socket(id: string): Socket | undefined;
   ask(
     op: string,
@@ -29,12 +48,26 @@ interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
   ): void;
 }
 
+/** Clients may stay disconnected for `maxMs`. */
+export function startRecovery(adapter: AdapterParts, maxMs: number): Recovery {
+  const host = hostOf(adapter);
+  const standbys = adapter.nsp.name === "/" ? new Standbys(standbyHostOf(adapter, host)) : undefined;
+  return new Recovery(host, maxMs, adapter.node.options.recoveryBytes, standbys);
+}
+
+/** Hands the sessions of a closing adapter over. The main namespace stays open for that. */
+export function closeRecovery({ nsp }: AdapterParts, recovery: Recovery): Promise<void> {
+  const closed = recovery.close();
+  return (nsp.name !== "/" && mainOf(nsp).recovery?.standbys?.track(closed)) || closed;
+}
+
 export function hostOf(adapter: AdapterParts): Host {
-  const { nsp, packets } = adapter;
+  const { nsp, packets, isStandby } = adapter;
   const node = adapter.node;
   const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts!;
-  return {
-    serverId: node.serverId(nsp.server),
+  const host: Host = {
+    serverId: node.serverId(isStandby ? nsp : nsp.server),
+    isStandby,
     // engine.io restarts its ping timeout when a packet other than the pong arrives.
     silenceMs: pingInterval + 2 * pingTimeout,
     hold: (room) => adapter.hold(room),
@@ -49,7 +82,7 @@ export function hostOf(adapter: AdapterParts): Host {
           ({ id, state }) => servers.includes(id) && state !== "dead" && (orLeaving || state !== "leaving"),
         ),
     servers: () => adapter.native?.servers() ?? 1,
-    allServers: () => (nsp.server.sockets.adapter as Partial<AdapterParts>).native?.servers() ?? 1,
+    allServers: () => mainOf(nsp).native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {
         return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];
@@ -58,6 +91,8 @@ export function hostOf(adapter: AdapterParts): Host {
         return [];
       }
     },
+    requestStandby: (deadline) =>
+      nsp.name === "/" ? undefined : mainOf(nsp).recovery?.standbys?.request(nsp.name, host.ask, deadline),
     decode: (payload, offset) => [...packets.decode(payload), offset],
     session: ({ sid, pid }) => {
       const socket = adapter.socket(sid);
@@ -72,6 +107,34 @@ export function hostOf(adapter: AdapterParts): Host {
       }
     },
   };
+  return host;
+}
+
+function standbyHostOf(adapter: AdapterParts, host: Host): StandbyHost {
+  const { nsp, node } = adapter;
+  const limit = Math.min(STANDBY_NAMESPACES, (node.options.maxNamespaces ?? Infinity) / 2);
+  return {
+    serverId: host.serverId,
+    ask: host.ask,
+    isLeaving: () => node.departure.isClosing || node.members()[0]?.state === "leaving",
+    hasCapacity: () => !!adapter.createStandby && node.receivers.size < limit,
+    open: (name) => {
+      const standby = adapter.createStandby!({
+        name,
+        server: nsp.server,
+        sockets: new Map(),
+        listenerCount: () => 0,
+      });
+      const { host, sessions } = standby.recovery!;
+      return { host, isEmpty: () => sessions.isEmpty(), close: () => standby.close() };
+    },
+    warn: (text) => node.warnings.warn("standby", text),
+  };
+}
+
+/** The adapter of the main namespace, which need not be roomcast's. */
+function mainOf({ server }: Namespace): Partial<AdapterParts> {
+  return server.sockets.adapter as Partial<AdapterParts>;
 }
 
 /** A recovery request is a server event with a reserved name. */

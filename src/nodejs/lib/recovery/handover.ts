@@ -2,14 +2,12 @@
 // the successor has confirmed it.
 
 import { SESSION_EMITTER_BYTES } from "./emitter-offsets";
-import { type Host, catchUp } from "./host";
+import { HAND_OVER_MS, type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
 import { type Origin, type Sessions, type StoredSession, isNew } from "./sessions";
 import { type TransferBatch, jsonBytes, offsetOnly } from "./transfer";
 import { performance } from "../timers";
 
-/** The time limit of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */
-const HAND_OVER_MS = 10_000;
 /** A batch of messages is sent once it exceeds this many bytes. */
 const BATCH_BYTES = 256 * 1024;
 /** The maximum number of sessions in a batch. */
@@ -68,6 +66,7 @@ export class Handover {
       const group = all.filter((stored) => stored.origin === origin);
       do {
         successor ??= (await this.host.ask("heir", {})).find((server) => !refused.has(server));
+        successor ??= await this.host.requestStandby?.(deadline);
         if (successor === undefined || performance.now() > deadline) {
           return;
         }

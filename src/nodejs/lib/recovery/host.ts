@@ -10,6 +10,8 @@ export const RESPONSE_MS = 1000;
 export const PARTITION_TIMEOUT_MS = 6000;
 /** The delay before a request to an unresponsive server is retried, in milliseconds. */
 export const RETRY_MS = 250;
+/** The time limit of a handover, in milliseconds. If it is too short for all messages, the oldest ones are lost. */
+export const HAND_OVER_MS = 10_000;
 
 /** The state that Socket.IO persists for a client. */
 export interface Session {
@@ -45,6 +47,8 @@ export interface RequestOptions {
 export interface Host {
   /** The id of the Socket.IO server, as other servers know it. */
   serverId: string;
+  /** Whether the adapter is a standby, which never has clients: see `standby.ts`. */
+  isStandby?: boolean;
   /** The connection of a client ends after this time without a sign of life, in milliseconds. */
   silenceMs: number;
   /** Subscribes to a room without a member. The messages of the last 200 ms are delivered, too. */
@@ -62,6 +66,8 @@ export interface Host {
   allServers?(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
   ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
+  /** Opens a standby of the namespace on another server, and returns its id. `deadline` is on the `performance` clock. */
+  requestStandby?(deadline: number): Promise<string | undefined> | undefined;
   /** The arguments of a message as the client gets them. */
   decode(payload: Payload, offset: string): unknown[];
   /** The session of a client that is connected or connecting. */

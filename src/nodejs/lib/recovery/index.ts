@@ -7,6 +7,7 @@
 //   take                 Transfers the session and the messages after the offset. After a crash, each server sends its part (`migration.ts`).
 //   catch up             A barrier: the response of a server follows everything that it has sent before (`host.ts`).
 //   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
+//   standby              Creates a successor for a namespace that no other server has open (`standby.ts`).
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
 import type { Socket } from "../internals/types";
@@ -19,6 +20,7 @@ import { SessionMigration } from "./migration";
 import { type Replica, ReplicaStore, Replicator } from "./replication";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
+import type { Standbys } from "./standby";
 import { LONGEST_MS } from "../timers";
 
 /** The number of expiry steps per retention period. */
@@ -44,15 +46,24 @@ export class Recovery {
 
   /** Clients may stay disconnected for `maxMs`. As in Socket.IO, `undefined` means forever. */
   constructor(
-    private readonly host: Host,
+    readonly host: Host,
     maxMs: number,
     maxBytes: number,
+    /** Only in the main namespace. */
+    readonly standbys?: Standbys,
   ) {
     maxMs = maxMs < LONGEST_MS ? maxMs : LONGEST_MS;
     // A client has everything from before the last sign of life of its connection, so it needs nothing older than this.
     const retentionMs = maxMs + host.silenceMs;
     this.log = new Log(maxBytes, host.serverId);
-    this.sessions = new Sessions(host, this.log, maxMs, maxBytes, () => this.replicator.start());
+    // A standby lasts only as long as no server could hold its replicas.
+    this.sessions = new Sessions(
+      host,
+      this.log,
+      maxMs,
+      maxBytes,
+      () => host.isStandby || this.replicator.start(),
+    );
     this.replicator = new Replicator(
       host,
       () => this.toReplicate(),
@@ -124,8 +135,11 @@ export class Recovery {
       case "take":
         return this.migration.take(data);
       case "holder":
+        return this.handover.isLeaving || this.host.isStandby ? undefined : this.host.serverId;
       case "heir":
         return this.handover.isLeaving ? undefined : this.host.serverId;
+      case "standby":
+        return this.standbys?.serve(data);
       case "hold":
         return this.handover.hold(data);
       case "inherit":
@@ -139,8 +153,13 @@ export class Recovery {
   async close(): Promise<void> {
     this.handover.isLeaving = true;
     clearInterval(this.timer);
-    await this.replicator.close();
-    await this.handover.leave();
+    const standbys = this.standbys?.close();
+    try {
+      await this.replicator.close();
+      await this.handover.leave();
+    } finally {
+      await standbys;
+    }
   }
 
   /** All sessions of this server. A client that has reconnected may not have received its missed messages, so only its offset is reliable. */

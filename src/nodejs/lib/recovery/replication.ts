@@ -26,8 +26,7 @@ const PROBLEMS = {
   size: "it is larger than 1 MiB as JSON: keep less in socket.data, or join fewer rooms",
   json: "its socket.data cannot be converted to JSON, which also prevents a move to another server: remove circular references and BigInt values",
   memory: "the sessions of other servers fill a quarter of recoveryBytes here: raise that option",
-  namespace:
-    "no other server has its namespace open, which also prevents a handover in a shutdown: call io.of(name) on every server",
+  namespace: "no other server has its namespace open: call io.of(name) on every server",
 };
 type Problem = keyof typeof PROBLEMS;
 
