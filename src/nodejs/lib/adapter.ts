@@ -48,26 +48,26 @@ export class RoomcastAdapter extends ServingAdapter {
   /** The answer to the next `fetchSockets()`: see `shown`. */
   protected listed: any[] | undefined;
   /** @internal */
-  readonly createStandby: ((nsp: object) => RoomcastAdapter) | undefined = (nsp) => new RoomcastAdapter(nsp, this.node, false, true);
+  readonly createStandby: ((nsp: object) => RoomcastAdapter) | undefined = (nsp) => new RoomcastAdapter(nsp, this.node, false, this);
 
   constructor(
     nsp: any,
     node: Node,
     private readonly ownsNode: boolean,
-    /** @internal Whether it only stores the sessions of a closed server: see `recovery/standby.ts`. */
-    readonly isStandby = false,
+    /** @internal Set if it only stores the sessions of a closed server: see `recovery/standby.ts`. A group has one server id. */
+    readonly standbyGroup: object | undefined = undefined,
   ) {
     super(nsp, node);
     preventGhosts(nsp);
     node.anyServer?.add(nsp.server);
     process.nextTick(() => node.uploads.check(nsp.server));
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
-    const { connectionStateRecovery } = nsp.serverSideEmitWithAck || isStandby ? nsp.server.opts : {};
+    const { connectionStateRecovery } = nsp.serverSideEmitWithAck || standbyGroup ? nsp.server.opts : {};
     if (connectionStateRecovery) {
       this.recovery = startRecovery(this, connectionStateRecovery.maxDisconnectionDuration);
     }
     try {
-      this.native = node.open(nsp.name, isStandby ? nsp : nsp.server, this);
+      this.native = node.open(nsp.name, standbyGroup ?? nsp.server, this);
     } catch (error) {
       // Clients choose the names of dynamic namespaces: that must not end the process, nor fill its log.
       node.warnings.warn("namespace", `the namespace ${JSON.stringify(nsp.name.slice(0, 80))} stays on this server: ${error}`);

@@ -9,6 +9,7 @@ import { RECOVERY } from "../serving";
 import type { Host, RequestOptions } from "./host";
 import { Recovery } from "./index";
 import { type StandbyHost, Standbys } from "./standby";
+import { Succession, type SuccessionHost } from "./succession";
 
 /** The default of `waitMs`. The option `requestsTimeout` applies only to the application's requests. */
 const DEFAULT_WAIT_MS = 5000;
@@ -32,7 +33,7 @@ interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
   readonly packets: Packets;
   readonly native: Pick<NativeNamespace, "servers"> | undefined;
   readonly isClosed: boolean;
-  readonly isStandby: boolean;
+  readonly standbyGroup: object | undefined;
   readonly recovery: Recovery | undefined;
   /** Missing if a standby would not get all messages. */
   readonly createStandby: ((nsp: object) => AdapterParts) | undefined;
@@ -51,23 +52,29 @@ interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
 /** Clients may stay disconnected for `maxMs`. */
 export function startRecovery(adapter: AdapterParts, maxMs: number): Recovery {
   const host = hostOf(adapter);
-  const standbys = adapter.nsp.name === "/" ? new Standbys(standbyHostOf(adapter, host)) : undefined;
-  return new Recovery(host, maxMs, adapter.node.options.recoveryBytes, standbys);
+  const shared =
+    adapter.nsp.name === "/"
+      ? {
+          standbys: new Standbys(standbyHostOf(adapter, host)),
+          succession: new Succession(successionHostOf(adapter, host)),
+        }
+      : undefined;
+  return new Recovery(host, maxMs, adapter.node.options.recoveryBytes, shared);
 }
 
 /** Hands the sessions of a closing adapter over. The main namespace stays open for that. */
 export function closeRecovery({ nsp }: AdapterParts, recovery: Recovery): Promise<void> {
   const closed = recovery.close();
-  return (nsp.name !== "/" && mainOf(nsp).recovery?.standbys?.track(closed)) || closed;
+  return (nsp.name !== "/" && successionOf(nsp)?.track(closed)) || closed;
 }
 
 export function hostOf(adapter: AdapterParts): Host {
-  const { nsp, packets, isStandby } = adapter;
+  const { nsp, packets, standbyGroup } = adapter;
   const node = adapter.node;
   const { pingInterval = 25_000, pingTimeout = 20_000 } = nsp.server.opts!;
   const host: Host = {
-    serverId: node.serverId(isStandby ? nsp : nsp.server),
-    isStandby,
+    serverId: node.serverId(standbyGroup ?? nsp.server),
+    isStandby: standbyGroup !== undefined,
     // engine.io restarts its ping timeout when a packet other than the pong arrives.
     silenceMs: pingInterval + 2 * pingTimeout,
     hold: (room) => adapter.hold(room),
@@ -92,7 +99,8 @@ export function hostOf(adapter: AdapterParts): Host {
       }
     },
     requestStandby: (deadline) =>
-      nsp.name === "/" ? undefined : mainOf(nsp).recovery?.standbys?.request(nsp.name, host.ask, deadline),
+      nsp.name === "/" ? undefined : successionOf(nsp)?.requestStandby(nsp.name, host.ask, deadline),
+    reportLoss: () => successionOf(nsp)?.reportLoss(nsp.name),
     decode: (payload, offset) => [...packets.decode(payload), offset],
     session: ({ sid, pid }) => {
       const socket = adapter.socket(sid);
@@ -115,8 +123,6 @@ function standbyHostOf(adapter: AdapterParts, host: Host): StandbyHost {
   const limit = Math.min(STANDBY_NAMESPACES, (node.options.maxNamespaces ?? Infinity) / 2);
   return {
     serverId: host.serverId,
-    ask: host.ask,
-    isLeaving: () => node.departure.isClosing || node.members()[0]?.state === "leaving",
     hasCapacity: () => !!adapter.createStandby && node.receivers.size < limit,
     open: (name) => {
       const standby = adapter.createStandby!({
@@ -128,8 +134,21 @@ function standbyHostOf(adapter: AdapterParts, host: Host): StandbyHost {
       const { host, sessions } = standby.recovery!;
       return { host, isEmpty: () => sessions.isEmpty(), close: () => standby.close() };
     },
-    warn: (text) => node.warnings.warn("standby", text),
   };
+}
+
+function successionHostOf({ node }: AdapterParts, { ask, isAnyAlive }: Host): SuccessionHost {
+  return {
+    ask,
+    isAnyAlive,
+    isLeaving: () => node.departure.isClosing || node.members()[0]?.state === "leaving",
+    hasLeftOthers: () => node.departure.isLate,
+    warn: (text) => node.warnings.warn("handover", text),
+  };
+}
+
+function successionOf(nsp: Namespace): Succession | undefined {
+  return mainOf(nsp).recovery?.shared?.succession;
 }
 
 /** The adapter of the main namespace, which need not be roomcast's. */

@@ -4,6 +4,7 @@
 import { SESSION_EMITTER_BYTES } from "./emitter-offsets";
 import { HAND_OVER_MS, type Host, catchUp } from "./host";
 import { type Message, size } from "./log";
+import type { SessionMigration } from "./migration";
 import { type Origin, type Sessions, type StoredSession, isNew } from "./sessions";
 import { type TransferBatch, jsonBytes, offsetOnly } from "./transfer";
 import { performance } from "../timers";
@@ -28,7 +29,7 @@ export class Handover {
     private readonly host: Host,
     private readonly sessions: Sessions,
     /** The running transfers of single sessions to the servers to which their clients have reconnected. */
-    private readonly transfers: Set<Promise<unknown>>,
+    private readonly migration: Pick<SessionMigration, "transfers" | "arrivals">,
   ) {}
 
   /** Serves `hold`: this server is the successor of another one. */
@@ -51,12 +52,22 @@ export class Handover {
   /** Hands all sessions over. */
   async leave(): Promise<void> {
     this.isClosed = true;
-    await this.handOverAll();
+    const arrivals = [...this.migration.arrivals];
+    let isComplete = await this.handOverAll();
+    if (arrivals.length > 0) {
+      // Their clients had just reconnected to this server. The other sessions do not wait for a slow transfer.
+      await Promise.allSettled(arrivals);
+      isComplete = await this.handOverAll();
+    }
     // Otherwise a session that is requested in the meantime would be on no server.
-    await Promise.allSettled(this.transfers);
+    await Promise.allSettled(this.migration.transfers);
+    if (!isComplete && this.sessions.all().length > 0) {
+      await this.host.reportLoss?.();
+    }
   }
 
-  private async handOverAll(): Promise<void> {
+  /** Returns whether a successor was found in time. */
+  private async handOverAll(): Promise<boolean> {
     const all = this.sessions.all();
     const deadline = performance.now() + HAND_OVER_MS;
     const refused = new Set<string>();
@@ -68,7 +79,7 @@ export class Handover {
         successor ??= (await this.host.ask("heir", {})).find((server) => !refused.has(server));
         successor ??= await this.host.requestStandby?.(deadline);
         if (successor === undefined || performance.now() > deadline) {
-          return;
+          return false;
         }
         if (await this.handOver(successor, group, deadline, origin)) {
           // Two servers with the same session would both transfer it.
@@ -80,6 +91,7 @@ export class Handover {
         }
       } while (successor === undefined);
     }
+    return true;
   }
 
   /** Returns whether the successor has accepted everything. `deadline` is on the `performance` clock. */
@@ -112,7 +124,7 @@ export class Handover {
       message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
     return sendInBatches(messages, group, deadline, lose, async (messages, stored) => {
       // Clients may have reconnected to other servers in the meantime. A stale copy of their sessions would later give them duplicates.
-      await Promise.allSettled(stored.length > 0 ? this.transfers : []);
+      await Promise.allSettled(stored.length > 0 ? this.migration.transfers : []);
       const [isTaken] = await host.ask(
         "inherit",
         sessions.toBatch(from, messages, this.stillHere(stored), emitters),

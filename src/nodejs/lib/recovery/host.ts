@@ -68,6 +68,8 @@ export interface Host {
   ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
   /** Opens a standby of the namespace on another server, and returns its id. `deadline` is on the `performance` clock. */
   requestStandby?(deadline: number): Promise<string | undefined> | undefined;
+  /** Reports that a handover has left sessions behind. */
+  reportLoss?(): Promise<void> | undefined;
   /** The arguments of a message as the client gets them. */
   decode(payload: Payload, offset: string): unknown[];
   /** The session of a client that is connected or connecting. */

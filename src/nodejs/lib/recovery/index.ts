@@ -7,7 +7,7 @@
 //   take                 Transfers the session and the messages after the offset. After a crash, each server sends its part (`migration.ts`).
 //   catch up             A barrier: the response of a server follows everything that it has sent before (`host.ts`).
 //   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
-//   standby              Creates a successor for a namespace that no other server has open (`standby.ts`).
+//   standby              Creates a successor for a namespace that no other server has open (`standby.ts`, `succession.ts`).
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 
 import type { Socket } from "../internals/types";
@@ -21,6 +21,7 @@ import { type Replica, ReplicaStore, Replicator } from "./replication";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 import type { Standbys } from "./standby";
+import type { Succession } from "./succession";
 import { LONGEST_MS } from "../timers";
 
 /** The number of expiry steps per retention period. */
@@ -43,14 +44,16 @@ export class Recovery {
   /** The time of the newest logged message at each of the last expiry steps. */
   private readonly steps: number[] = [];
   private readonly timer: NodeJS.Timeout;
+  /** Whether `close` is running. */
+  private isClosing = false;
 
   /** Clients may stay disconnected for `maxMs`. As in Socket.IO, `undefined` means forever. */
   constructor(
     readonly host: Host,
     maxMs: number,
     maxBytes: number,
-    /** Only in the main namespace. */
-    readonly standbys?: Standbys,
+    /** Only in the main namespace: the parts that all namespaces of the server share. */
+    readonly shared?: { standbys: Standbys; succession: Succession },
   ) {
     maxMs = maxMs < LONGEST_MS ? maxMs : LONGEST_MS;
     // A client has everything from before the last sign of life of its connection, so it needs nothing older than this.
@@ -72,7 +75,7 @@ export class Recovery {
     );
     this.replicas = new ReplicaStore(maxBytes / 4, retentionMs);
     this.migration = new SessionMigration(host, this.sessions, this.replicas);
-    this.handover = new Handover(host, this.sessions, this.migration.transfers);
+    this.handover = new Handover(host, this.sessions, this.migration);
     this.timer = setInterval(() => this.expire(), Math.max(1000, retentionMs / EXPIRY_STEPS)).unref();
   }
 
@@ -104,7 +107,8 @@ export class Recovery {
       // Whether this server has missed messages only shows once it is linked to the others again.
       await catchUp(this.host);
     }
-    const resumed = this.sessions.resume(pid, offset);
+    // The client's connection is closing. A resumed session would miss the handover.
+    const resumed = !this.isClosing && this.sessions.resume(pid, offset);
     if (!resumed) {
       return null;
     }
@@ -139,7 +143,7 @@ export class Recovery {
       case "heir":
         return this.handover.isLeaving ? undefined : this.host.serverId;
       case "standby":
-        return this.standbys?.serve(data);
+        return this.shared?.standbys.serve(data);
       case "hold":
         return this.handover.hold(data);
       case "inherit":
@@ -151,14 +155,17 @@ export class Recovery {
 
   /** Hands the sessions over to another server, because this one closes. */
   async close(): Promise<void> {
+    this.isClosing = true;
     this.handover.isLeaving = true;
+    this.migration.isClosed = true;
     clearInterval(this.timer);
-    const standbys = this.standbys?.close();
+    this.shared?.standbys.close();
     try {
       await this.replicator.close();
       await this.handover.leave();
     } finally {
-      await standbys;
+      await this.shared?.succession.finish();
+      this.isClosing = false;
     }
   }
 

@@ -52,6 +52,10 @@ interface RebuildRequest extends SessionQuery {
 export class SessionMigration {
   /** The running transfers of sessions to other servers. */
   readonly transfers = new Set<Promise<unknown>>();
+  /** The running transfers of sessions to this server. */
+  readonly arrivals = new Set<Promise<unknown>>();
+  /** Set when this server begins to close. It then leaves sessions where they are. */
+  isClosed = false;
 
   constructor(
     private readonly host: Host,
@@ -82,6 +86,9 @@ export class SessionMigration {
       // Its owner has closed in the meantime, and handed it over to this server.
       return;
     }
+    if (this.isClosed) {
+      return;
+    }
     // 0.1.0 servers respond with the rooms alone, and only if they have the session.
     const found = [
       own,
@@ -106,18 +113,10 @@ export class SessionMigration {
     if (!best || isReached) {
       return;
     }
-    sessions.drop(pid);
-    const since = Date.now() - LATE_MS;
-    sessions.hold(best.names!);
-    await host.whenHeld();
-    const batch = await (best.copyOf
-      ? this.rebuild({ pid, offset }, best, found, askedAt)
-      : this.takeFrom({ pid, offset }, best, askedAt));
-    if (batch) {
-      sessions.unpack(batch, since);
-    }
-    sessions.release(best.names!);
-    if (!batch && !best.copyOf) {
+    const arrival = this.receive({ pid, offset }, best, found, askedAt);
+    this.arrivals.add(arrival);
+    const hasArrived = await arrival.finally(() => this.arrivals.delete(arrival));
+    if (!hasArrived && !best.copyOf) {
       // The owner may have closed in the meantime, and handed the session over to another server.
       await this.fetch(pid, offset, [...asked, best.server], end);
     }
@@ -168,6 +167,28 @@ export class SessionMigration {
           toldAt,
         }
       : found;
+  }
+
+  /** Stores the session that `best` has reported. Returns whether it has arrived. */
+  private async receive(
+    query: SessionQuery,
+    best: FindResponse,
+    found: FindResponse[],
+    askedAt: number,
+  ): Promise<boolean> {
+    const { host, sessions } = this;
+    sessions.drop(query.pid);
+    const since = Date.now() - LATE_MS;
+    sessions.hold(best.names!);
+    await host.whenHeld();
+    const batch = await (best.copyOf
+      ? this.rebuild(query, best, found, askedAt)
+      : this.takeFrom(query, best, askedAt));
+    if (batch) {
+      sessions.unpack(batch, since);
+    }
+    sessions.release(best.names!);
+    return !!batch;
   }
 
   private async takeFrom(

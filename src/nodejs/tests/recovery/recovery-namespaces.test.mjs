@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { Emitter, closeInSlices } from "../../dist/index.js";
 import { SECRET, listen, startCluster, startConnecting, until } from "../cluster.mjs";
 
@@ -121,12 +122,49 @@ describe("a namespace that only the closing server has open", { concurrency: 3 }
     assert.equal(countAdapters([other]), 1);
   });
 
+  test("many namespaces share one search for a server, and its standbys' id", async (t) => {
+    const [home, other] = await start(t, 2);
+    const names = Array.from({ length: 20 }, (_, index) => `/game-${index}`);
+    const clients = await Promise.all(names.map((name) => connect(t, home, name)));
+    const { standbys } = other.io.of("/").adapter.recovery.shared;
+    const serve = t.mock.method(standbys, "serve");
+    home.isClosed = true;
+    await home.io.close();
+    assert.equal(serve.mock.callCount(), names.length + 1);
+    assert.equal(new Set(serve.mock.calls.map(({ result }) => result)).size, 2);
+    await Promise.all(clients.map(({ client }) => reconnect(client, other)));
+    assert.ok(clients.every(({ client }) => client.recovered));
+  });
+
+  test("a server that leaves the cluster before the handover warns", async (t) => {
+    const [home] = await start(t, 2);
+    await connect(t, home, "/game-late");
+    await home.node.drain();
+    await shutDown(home);
+    await until("the warning", () =>
+      warnings.some((text) => /"\/game-late".* raise ROOMCAST_DRAIN_TIMEOUT/.test(text)),
+    );
+  });
+
+  test("the last servers of a cluster do not warn", async (t) => {
+    const servers = await start(t, 2);
+    await Promise.all(servers.map((server, index) => connect(t, server, `/game-last-${index}`)));
+    await Promise.all(servers.map(shutDown));
+    await nextTurn();
+    assert.deepEqual(
+      warnings.filter((text) => text.includes("/game-last")),
+      [],
+    );
+  });
+
   test("standbys leave half of maxNamespaces free, and the closing server warns", async (t) => {
     const [home, other] = await start(t, 2, { roomcast: { maxNamespaces: 4 } });
     const clients = [await connect(t, home, "/game-a"), await connect(t, home, "/game-b")];
     await shutDown(home);
     assert.equal(countAdapters([other]), 2);
-    const lost = warnings.flatMap((text) => /the clients of "(.*)" start new sessions/.exec(text)?.[1] ?? []);
+    const lost = warnings.flatMap(
+      (text) => /loses sessions of "(.*)".* no other server has accepted/.exec(text)?.[1] ?? [],
+    );
     for (const { client } of clients) {
       await reconnect(client, other);
     }
