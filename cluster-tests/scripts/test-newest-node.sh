@@ -32,7 +32,8 @@ install=(npm install --no-audit --no-fund --loglevel=error)
 cd "$TEST_TREE/src/nodejs"
 rm package-lock.json
 npm pkg set 'devDependencies[socket.io]=4' 'devDependencies[socket.io-client]=4'
-"${install[@]}" --include=dev
+# A new lock file would pass for the pinned one, with which tests compare the tables of tested versions.
+"${install[@]}" --include=dev --no-package-lock
 
 cd "$work/runtime"
 # The package `node` fetches its binary in an install script, which npm 12 has to allow.
