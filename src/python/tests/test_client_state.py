@@ -91,12 +91,19 @@ def test_malformed_controls_are_ignored(value):
     assert state.receive(["~rc", control]) == state.receive(["~rc", value]) == state.receive(["~rc"]) == []
 
 
+class TextOnlyPacket(Packet):
+    """Refuses a packet only at its attachment, as python-socketio before 5.20.1 does for a wrong placeholder."""
+
+    def add_attachment(self, attachment):
+        raise ValueError("expected no binary data")
+
+
 @pytest.mark.parametrize(
     ("packet_class", "parts", "namespace", "offset"),
     [
         (Packet, ['2/chat,["~rc","AAAAAAAA.1","said",oops]'], "/chat", "AAAAAAAA.1"),
         (Packet, ['52-["~rc","AAAAAAAA.1","said",oops]', b"1", b"2"], "/", "AAAAAAAA.1"),
-        (Packet, ['51-["~rc","AAAAAAAA.1","said",{"_placeholder":true,"num":5}]', b"1"], "/", "AAAAAAAA.1"),
+        (TextOnlyPacket, ['51-["~rc","AAAAAAAA.1","said",{"_placeholder":true,"num":0}]', b"1"], "/", "AAAAAAAA.1"),
         (Packet, ['27["said",oops]'], "/", None),
         (Packet, ['2["~rc",{oops'], None, None),
         (Packet, ["9"], None, None),
