@@ -46,6 +46,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Earlier socket ids", "engine/replay/session/protocol.rs", "MAX_IDS"),
     ("Wait of `rejoin`", "engine/replay/backfill/rounds.rs", "VERDICT_MS"),
     ("Replicated session", "nodejs/lib/recovery/replication.ts", "MAX_LENGTH"),
+    ("Namespaces of a server that", "nodejs/lib/recovery/adapter-host.ts", "STANDBY_NAMESPACES"),
     ("Records of dropped messages", "engine/replay/log/losses.rs", "MAX_RECORDS"),
     ("Old records of dropped messages", "engine/replay/log/losses.rs", "MAX_OLD_RECORDS"),
     ("Unconfirmed flushes", "engine/replay/replication/replicas.rs", "MAX_SPANS"),
