@@ -65,7 +65,7 @@ const countAdapters = (servers) => servers.reduce((sum, { node }) => sum + node.
 
 describe("a namespace that only the closing server has open", { concurrency: 3 }, () => {
   test("its standby ends when its sessions have expired", async (t) => {
-    const [home, other] = await start(t, 2, { connectionStateRecovery: { maxDisconnectionDuration: 1000 } });
+    const [home, other] = await start(t, 2, { connectionStateRecovery: { maxDisconnectionDuration: 9000 } });
     await connect(t, home, "/game-1");
     await shutDown(home);
     assert.equal(countAdapters([other]), 2);
