@@ -82,6 +82,13 @@ async fn servers_of_0_7_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::of("0.7.0"), "0.7.0").await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_0_8_0_and_today_forward_to_each_other_in_both_languages() {
+    forward_to_each_other(Release::of("0.8.0"), "0.8.0").await;
+}
+
 /// The last server is the one that drains, so each version takes that place once.
 #[cfg(unix)]
 async fn forward_to_each_other(release: Release, version: &str) {
@@ -129,7 +136,19 @@ async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
 async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_7_0_and_back() {
-    let Some(released) = Release::of("0.7.0").build() else { return };
+    forwarded_clients_lose_nothing(Release::of("0.7.0")).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_8_0_and_back() {
+    forwarded_clients_lose_nothing(Release::of("0.8.0")).await;
+}
+
+#[cfg(unix)]
+async fn forwarded_clients_lose_nothing(release: Release) {
+    let Some(released) = release.build() else { return };
     let Some(_) = prepare::npm_package() else { return };
     let old_rust = released.chat.as_deref().expect("it is built for 0.3.0 and newer");
     let old_js = released.package.join("tests/roaming-server.mjs");

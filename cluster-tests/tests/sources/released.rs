@@ -10,7 +10,7 @@ use support::{ROOT, folder};
 use crate::docs::compile_code;
 
 /// The programs in `tests/released`.
-const PROGRAMS: [&str; 11] = [
+const PROGRAMS: [&str; 12] = [
     "api.rs",
     "kit.rs",
     "api_0_2_0.rs",
@@ -22,6 +22,7 @@ const PROGRAMS: [&str; 11] = [
     "kit_0_6_0.rs",
     "api_0_7_0.rs",
     "kit_0_7_0.rs",
+    "api_0_8_0.rs",
 ];
 
 /// The programs are compiled unchanged, because everything they use is stable API.
@@ -75,6 +76,7 @@ fn released_variables_routes_metrics_and_flags_are_still_in_the_reference() {
         include_str!("../released/names_0_5_0.txt"),
         include_str!("../released/names_0_6_0.txt"),
         include_str!("../released/names_0_7_0.txt"),
+        include_str!("../released/names_0_8_0.txt"),
     ];
     for line in names.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#')) {
         let is_match =

@@ -189,7 +189,7 @@ def test_a_reload_of_workers_without_settings_to_today_and_back_loses_nothing(re
     assert server.tracebacks == []
 
 
-@pytest.mark.parametrize("released", ["0_7_0"], indirect=True)
+@pytest.mark.parametrize("released", VERSIONS[VERSIONS.index("0_7_0") :], indirect=True)
 @pytest.mark.parametrize("kind", ["threads", "uvicorn-worker"])
-def test_a_reload_of_workers_that_forward_websockets_loses_no_message(released, kind, tmp_path):
+def test_a_reload_of_workers_that_forward_or_pass_websockets_loses_no_message(released, kind, tmp_path):
     check_reload(kind, released, tmp_path)
