@@ -3,6 +3,7 @@
 use super::ServerMetrics;
 use super::exchange::{Message, respond};
 use super::summary::{Delivery, Impact, Linked, Phase, Summary, digest};
+use crate::engine::rebalance;
 use crate::engine::stats::causes::RecentCause;
 use crate::engine::stats::rejections::Rejection;
 use crate::gossip::departures::Departure;
@@ -127,6 +128,17 @@ fn causes_slow_paths_and_impact_match_the_released_bytes() {
     summary.metrics.forwarded_clients = Some(41);
     let recorded = recording.check_bytes("summary", serde_json::to_vec(&summary).unwrap());
     assert_eq!(serde_json::from_slice::<Summary>(&recorded).unwrap(), summary);
+}
+
+#[test]
+fn the_rebalancing_status_matches_the_released_bytes() {
+    let mut recording = Recording::of("survey rebalancing");
+    let status = |closed| rebalance::Status { text: "why".into(), closed };
+    let summary = Summary { rebalancing: Some(status(Some(42))), linked: None, ..summary() };
+    let recorded = recording.check_bytes("summary", serde_json::to_vec(&summary).unwrap());
+    assert_eq!(serde_json::from_slice::<Summary>(&recorded).unwrap(), summary);
+    let recorded = recording.check_bytes("status between runs", serde_json::to_vec(&status(None)).unwrap());
+    assert_eq!(serde_json::from_slice::<rebalance::Status>(&recorded).unwrap(), status(None));
 }
 
 fn summary() -> Summary {

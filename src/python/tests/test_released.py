@@ -1,12 +1,16 @@
 """Programs for a release keep working. The files in `released` are never edited: a later release adds a folder of its own."""
 
+import asyncio
 import json
 import sys
+from unittest import mock
 
 import pytest
 import signatures
 from harness import free_port, python, serve, until
 from released_programs import RELEASED, TODAY, check_client, check_job, environment, start_chat
+from roomcast._forwarding.passing import Passing
+from roomcast._web import move_uvicorn
 
 needs_hosts = pytest.mark.skipif(sys.platform != "linux", reason="the loopback addresses of Linux")
 
@@ -91,3 +95,21 @@ def test_a_server_joins_the_cluster_at_its_first_emit(chat, program):
     # An emitter would list no members.
     assert json.loads(server.get(f"/say/{program}"))[0] == "live"
     until(lambda: program in chat[0].client.received("said"), lambda: chat[0].client.events)
+
+
+def test_a_passed_websocket_is_described_as_in_0_8_0(monkeypatch):
+    """During a reload, a worker of another version reads this description."""
+    recorded = json.loads((RELEASED / "v0_8_0/passed.json").read_text())
+    protocol = mock.Mock(**{"transport.is_closing.return_value": False})
+    protocol.transport.get_extra_info = {"socket": mock.Mock(getsockname=lambda: ("10.0.0.7", 80))}.get
+    protocol.request_headers.raw_items.return_value = [("sec-websocket-version", "13")]
+    monkeypatch.setattr(move_uvicorn, "is_defined_in", lambda _, module: module == move_uvicorn.PROTOCOLS)
+    monkeypatch.setattr(move_uvicorn, "behind_known_wrappers", lambda *_: mock.Mock(__self__=protocol))
+    node = mock.Mock(handlers={})
+    send = node.native.passing().send
+    send.return_value = False
+    scope = {"http_version": "1.1", **move_uvicorn._decode_scope(recorded["details"]["scope"])}
+    environ = {**recorded["environ"], "asgi.scope": scope, "asgi.receive": None, "asgi.send": None}
+    asyncio.run(Passing(node, mock.Mock(is_async=True), None, None).send("ann", environ))
+    _, port, _, text = send.call_args.args
+    assert (port, json.loads(text)) == (recorded["port"], recorded)

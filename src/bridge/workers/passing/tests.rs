@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::quic::tls::ClusterSecret;
+use crate::quic::wire::recorded::Recording;
 
 const PORT: &str = "test 127.0.0.1:80";
 
@@ -100,4 +101,10 @@ async fn a_blocked_owner_gets_a_limited_number_and_loses_none() {
         owner.passing.take(number).unwrap();
     }
     assert!(sender.pass_to(&owner, PORT, b"request").is_some());
+}
+
+/// During a reload, workers of two versions find each other's sockets by this name.
+#[test]
+fn the_socket_name_matches_the_released_bytes() {
+    Recording::of("worker passing").check_bytes("name", name(InstanceId([7; InstanceId::BYTES]), PORT));
 }

@@ -5,8 +5,13 @@
 // reconnects to the first one. Bob is a client of the second server, which closes. The files with a version have that release's additions.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { IncomingMessage, createServer } from "node:http";
+import { Socket, connect } from "node:net";
 import { test } from "node:test";
+import { Passing } from "../../dist/forwarding/passing.js";
+import { headersWithState, restoreState } from "../../dist/forwarding/request-state.js";
 import { ParserPackets } from "../../dist/parsers.js";
 import { Reader } from "../../dist/records.js";
 import { keyOfName } from "../../dist/workers.js";
@@ -16,6 +21,7 @@ import { PARSERS } from "../fixtures/parsers.mjs";
 const RECORDED = JSON.parse(readFileSync(new URL("../released/messages.json", import.meta.url)));
 const ADDED = JSON.parse(readFileSync(new URL("../released/messages-0.4.0.json", import.meta.url)));
 const ADDED_0_6_0 = JSON.parse(readFileSync(new URL("../released/messages-0.6.0.json", import.meta.url)));
+const ADDED_0_8_0 = JSON.parse(readFileSync(new URL("../released/messages-0.8.0.json", import.meta.url)));
 /** The rooms of the only client in the responses of 0.6.0. */
 const TYPED_ROOMS = ["ann", 7, "8", "\x02x"];
 const RECOVERY = "\0";
@@ -73,7 +79,7 @@ async function start(t, take, options = { connectionStateRecovery: { maxDisconne
 
 /** Asserts that every field that the released version reads is present. Times and transfer batch names only need the same type. */
 function assertReadable(value, recorded) {
-  if (typeof recorded !== "object") {
+  if (typeof recorded !== "object" || recorded === null) {
     return assert.equal(value, recorded);
   }
   assert.equal(value.length, recorded.length);
@@ -321,4 +327,118 @@ test("requests of 0.6.0 list and select rooms by their types", async (t) => {
 
 test("named workers meet under the key of 0.6.0", () => {
   assert.equal(keyOfName("chat"), ADDED_0_6_0.namedWorkerKey);
+});
+
+test("a standby is requested as in 0.8.0", async (t) => {
+  const sent = [];
+  const { adapter } = await start(t, ({ ask }, payload) => {
+    const [, , op, names] = ask;
+    const { answer } = ADDED_0_8_0.standby[sent.length] ?? {};
+    sent.push({ op, names, payload, answer });
+    return answer;
+  });
+  const { succession } = adapter.recovery.shared;
+  t.mock.method(succession.host, "isLeaving", () => true, { times: 1 });
+  const standby = await succession.requestStandby(
+    "/chat",
+    async () => ["announced"],
+    performance.now() + 5000,
+  );
+  assert.deepEqual(sent, ADDED_0_8_0.standby);
+  assert.equal(standby, JSON.parse(sent[1].answer));
+});
+
+test("requests of 0.8.0 open a standby", async (t) => {
+  let answer;
+  let end;
+  const { io, adapter } = await start(t, (head, payload) => {
+    if (head.answer) {
+      answer = JSON.parse(payload);
+    } else if (head.end) {
+      end(answer);
+    }
+  });
+  const serve = ({ op, names, payload }) =>
+    new Promise((resolve) => {
+      end = resolve;
+      const to = { kind: "Native", flags: 2, rooms: [], except: [], socket: null, attachments: [] };
+      const request = { op, names, timeout_ms: 5000, to };
+      adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: true }, Buffer.from(payload));
+    });
+  const [search, open] = ADDED_0_8_0.standby;
+  assert.equal(await serve(search), adapter.node.serverId(io));
+  assert.equal(
+    await serve(open),
+    adapter.recovery.shared.standbys.entries.get("/chat").standby.host.serverId,
+  );
+});
+
+class User {
+  name = "Ann";
+}
+
+/** One value for each kind of snapshot, as middleware could attach them to a request. */
+const ATTACHED = {
+  plain: { text: "grün", count: 7, isSet: true, none: null, unset: undefined },
+  scalars: [new Date(1000), NaN, 7n, Buffer.from("binary")],
+  collections: [new Set([1]), new Map([["one", 1]])],
+  user: new User(),
+  log: console.log,
+};
+
+test("the state of a forwarded request is written as in 0.8.0", () => {
+  const { header, socket, state } = ADDED_0_8_0.requestState;
+  const req = Object.assign(new IncomingMessage(new Socket()), ATTACHED, {
+    rawHeaders: ["Cookie", "a=1"],
+    headers: { "x-user": "Ann" },
+    socket: {
+      ...socket,
+      getProtocol: () => state.tls.protocol,
+      getCipher: () => state.tls.cipher,
+      getPeerCertificate: () => ({ raw: Buffer.from("certificate") }),
+    },
+  });
+  const [name, text] = headersWithState(req).slice(-2);
+  assert.equal(name, header);
+  assertReadable(JSON.parse(Buffer.from(text, "base64")), { ...state, socket });
+});
+
+test("the state of a request from 0.8.0 is restored", () => {
+  const { header, socket, state } = ADDED_0_8_0.requestState;
+  const req = new IncomingMessage(new Socket());
+  req.headers = {
+    cookie: "a=1",
+    [header]: Buffer.from(JSON.stringify({ ...state, socket })).toString("base64"),
+  };
+  assert.ok(restoreState(req, { user: new User(), log: console.log }));
+  const pick = (from, model) => Object.fromEntries(Object.keys(model).map((name) => [name, from[name]]));
+  assert.deepEqual(req.headers, { "x-user": "Ann" });
+  assert.deepEqual(pick(req, ATTACHED), ATTACHED);
+  assert.deepEqual(pick(req.socket, socket), socket);
+  assert.deepEqual(
+    [req.socket.getProtocol(), req.socket.getCipher()],
+    [state.tls.protocol, state.tls.cipher],
+  );
+});
+
+test("a passed WebSocket is described as in 0.8.0", { skip: process.platform !== "linux" }, async (t) => {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const client = connect(server.address().port, "127.0.0.1");
+  client.write("GET /socket.io/ HTTP/1.1\r\nHost: chat\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n");
+  const [req, socket] = await once(server, "upgrade");
+  t.after(() => {
+    client.destroy();
+    socket.destroy();
+    server.close();
+  });
+  const pass = t.mock.fn(() => false);
+  new Passing({ pass }).pass(req, socket, Buffer.from("early"), "ann");
+  const [, port, , text] = pass.mock.calls[0].arguments;
+  const request = JSON.parse(text);
+  const { passed } = ADDED_0_8_0;
+  assert.equal(port, passed.port.replace("PORT", server.address().port));
+  // The tests above check the value of the last header, which is the request's state.
+  request.rawHeaders.pop();
+  assertReadable(request, { ...passed, port, remotePort: client.localPort });
 });
