@@ -247,9 +247,13 @@ mod tests {
         let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), ..Preamble::default() };
         let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
         let flush = Preamble { is_flush: true, ..Preamble::default() };
-        for (name, preamble) in
-            [("preamble", plain), ("preamble with a receipt", poll), ("preamble of a flush", flush)]
-        {
+        for (name, preamble) in [
+            ("preamble", plain),
+            ("preamble with a receipt", poll),
+            ("preamble of a flush", flush),
+            ("preamble with a request state", Preamble { has_request_state: true, ..plain }),
+            ("preamble with a receipt and a request state", Preamble { has_request_state: true, ..poll }),
+        ] {
             let recorded = recording.check_bytes(name, preamble.encode());
             assert_eq!(Preamble::decode(&recorded[1..]), preamble);
         }
