@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::partial_answers::PartialAnswers;
 use crate::base::ids::NodeId;
 use crate::base::parse::{MAX_PORTS, each_port, list};
 use crate::base::tasks;
@@ -42,6 +43,8 @@ const FRESH_NAMES: [(Duration, &str); 4] = [
 ];
 /// The pod age at which every DNS response cached before its start has expired.
 pub(super) const CACHED_TIME: Duration = Duration::from_secs(40);
+/// How long a new server repeats a lookup that has given only its own address, because a capped answer may have omitted the others.
+const ONLY_OWN_TIME: Duration = Duration::from_secs(2);
 /// Why a server that listens on an IPv4 address cannot dial an IPv6 address.
 const ONLY_IPV6: &str = "it has only IPv6 addresses, and this server listens on IPv4 only: listen on [::]";
 /// Why a server that listens on one IPv6 address cannot dial an IPv4 address.
@@ -116,7 +119,7 @@ pub(super) enum Answer {
     None,
     /// There is no such name.
     Unknown,
-    /// The complete, possibly empty, address list. A seed that is an address needs no lookup.
+    /// An address list, which may be empty. A seed that is an address needs no lookup.
     Addresses,
 }
 
@@ -127,7 +130,7 @@ pub(crate) struct Seed {
     pub(crate) source: String,
     /// `None` if the seed is an address.
     query: Option<Query>,
-    /// The addresses from the last successful lookup. They may include this server's own.
+    /// The addresses from the last successful lookup, and from recent ones if that may be partial. They may include this server's own.
     pub(crate) addresses: BTreeSet<SocketAddr>,
     /// Whether that lookup also gave IPv6 addresses, and this server can dial only IPv4.
     pub(crate) has_ignored: bool,
@@ -142,6 +145,8 @@ pub(crate) struct Seed {
     began: Option<Instant>,
     /// Whether the DNS has said that there is no such name, and has given no address since.
     is_withdrawn: bool,
+    /// `None` if each answer is complete: for an address, a function, or the headless Service of a pod.
+    partial: Option<PartialAnswers>,
 }
 
 impl Seed {
@@ -197,6 +202,7 @@ impl Seed {
             was_looked_up: false,
             began: None,
             is_withdrawn: false,
+            partial: None,
         }
     }
 
@@ -214,8 +220,24 @@ impl Seed {
         self.name().is_some()
     }
 
+    /// The addresses that the seed has given, and has not certainly dropped. Some may repeat.
+    pub(super) fn listed(&self) -> impl Iterator<Item = &SocketAddr> {
+        self.addresses.iter().chain(self.partial.iter().flat_map(PartialAnswers::listed))
+    }
+
     fn lists(&self, host: IpAddr) -> bool {
-        self.addresses.iter().any(|addr| addr.ip() == host)
+        self.listed().any(|addr| addr.ip() == host)
+    }
+
+    /// False for a name that no longer exists. If such a name has listed the host `own`, which still exists, the DNS is at fault.
+    fn is_current(&self, own: IpAddr) -> bool {
+        !self.is_withdrawn || self.lists(own)
+    }
+
+    /// Whether the last answer may have omitted other servers. No name server caps the addresses of `localhost`.
+    fn may_be_partial(&self) -> bool {
+        self.partial.as_ref().is_some_and(|answers| !answers.is_complete())
+            && !self.addresses.iter().all(|addr| addr.ip().is_loopback())
     }
 
     /// Records a lookup result. Addresses that this server cannot dial are ignored. Each change is logged once.
@@ -240,12 +262,11 @@ impl Seed {
             Ok(found) => {
                 let ignored = count - found.len();
                 let found: BTreeSet<SocketAddr> = found.into_iter().collect();
-                let found = found.into_iter().take(MAX_ADDRESSES).collect();
-                if self.last_error.take().is_some() || found != self.addresses {
-                    tracing::info!(%node, seed = self.source, addresses = ?found, ignored, "seed resolved");
+                let has_changed = self.use_addresses(found.into_iter().take(MAX_ADDRESSES).collect());
+                if self.last_error.take().is_some() || has_changed {
+                    tracing::info!(%node, seed = self.source, addresses = ?self.addresses, ignored, "seed resolved");
                 }
-                (self.addresses, self.has_ignored) = (found, ignored > 0 && listen.is_ipv4());
-                self.is_withdrawn = false;
+                self.has_ignored = ignored > 0 && listen.is_ipv4();
                 return;
             }
             Err(error) => error.to_string(),
@@ -255,6 +276,23 @@ impl Seed {
             tracing::info!(%node, seed = self.source, error, "failed to resolve a seed");
         }
         self.last_error = Some(error);
+    }
+
+    /// Returns whether the [listed](Self::listed) addresses have changed.
+    fn use_addresses(&mut self, answer: BTreeSet<SocketAddr>) -> bool {
+        let listed = |seed: &Self| seed.listed().copied().collect::<BTreeSet<_>>();
+        let before = listed(self);
+        let was_withdrawn = std::mem::take(&mut self.is_withdrawn);
+        self.addresses = match &mut self.partial {
+            None => answer,
+            Some(answers) => {
+                if was_withdrawn {
+                    answers.forget_addresses();
+                }
+                answers.add(&answer, Instant::now())
+            }
+        };
+        listed(self) != before
     }
 }
 
@@ -298,6 +336,9 @@ impl Discovery {
         for seed in seeds.iter_mut().filter(|seed| seed.addresses.iter().any(is_useless)) {
             let addresses = std::mem::take(&mut seed.addresses).into_iter().collect();
             seed.take(Ok(addresses), &node, listen);
+        }
+        for seed in seeds.iter_mut().filter(|seed| seed.is_name() && !lists_own) {
+            seed.partial = Some(PartialAnswers::default());
         }
         Arc::new(Self {
             node,
@@ -428,12 +469,16 @@ impl Discovery {
         self.seeds.lock().iter().flat_map(|seed| &seed.addresses).copied().collect()
     }
 
-    /// The addresses to dial: those of names that no longer exist are omitted. If such a name has listed the host `own`, which still
-    /// exists, the DNS is at fault.
+    /// The addresses to dial.
     pub(super) fn current_addresses(&self, own: IpAddr) -> Vec<SocketAddr> {
         let seeds = self.seeds.lock();
-        let current = seeds.iter().filter(|seed| !seed.is_withdrawn || seed.lists(own));
-        current.flat_map(|seed| &seed.addresses).copied().collect()
+        seeds.iter().filter(|seed| seed.is_current(own)).flat_map(|seed| &seed.addresses).copied().collect()
+    }
+
+    /// The hosts that the seeds have listed, and have not certainly dropped.
+    pub(super) fn listed_hosts(&self, own: IpAddr) -> BTreeSet<IpAddr> {
+        let seeds = self.seeds.lock();
+        seeds.iter().filter(|seed| seed.is_current(own)).flat_map(Seed::listed).map(SocketAddr::ip).collect()
     }
 
     /// The addresses of the names that follow the running servers: all names in a pod, and elsewhere those that list the host `own`. The
@@ -448,12 +493,14 @@ impl Discovery {
     }
 
     /// When the oldest of the latest lookups began, and their addresses. `None` unless all configured seeds are names, and each lookup has
-    /// succeeded with fewer than [`MAX_ADDRESSES`].
+    /// given all records, and fewer than [`MAX_ADDRESSES`].
     pub(super) fn complete_answer(&self) -> Option<(Instant, Vec<SocketAddr>)> {
         let seeds = self.seeds.lock();
         let configured = || seeds.iter().filter(|seed| seed.is_configured());
-        let is_complete =
-            |seed: &Seed| seed.is_name() && seed.last_error.is_none() && seed.addresses.len() < MAX_ADDRESSES;
+        let is_complete = |seed: &Seed| {
+            let has_answer = seed.is_name() && seed.last_error.is_none();
+            has_answer && !seed.may_be_partial() && seed.addresses.len() < MAX_ADDRESSES
+        };
         // `None` is less than any time.
         let began = configured().map(|seed| seed.began.filter(|_| is_complete(seed))).min()??;
         Some((began, configured().flat_map(|seed| &seed.addresses).copied().collect()))
@@ -501,12 +548,16 @@ impl Discovery {
         let _ = self.is_swept.subscribe().wait_for(|is_swept| *is_swept).await;
     }
 
-    /// Whether the seeds lead to no other server: each is an address of this server, or its last lookup gave no other address.
+    /// Whether the seeds lead to no other server: each is an address of this server, or its lookups give no other address.
     pub(crate) fn only_own(&self, is_own: impl Fn(&SocketAddr) -> bool) -> bool {
-        self.seeds
-            .lock()
-            .iter()
-            .all(|seed| seed.answer == Answer::Addresses && seed.addresses.iter().all(&is_own))
+        let is_only_own =
+            |seed: &Seed| seed.answer == Answer::Addresses && seed.addresses.iter().all(&is_own);
+        !self.doubts_answers() && self.seeds.lock().iter().all(is_only_own)
+    }
+
+    /// Whether this server is new, and further lookups may show servers that the answers so far have omitted.
+    pub(super) fn doubts_answers(&self) -> bool {
+        self.started.elapsed() < ONLY_OWN_TIME && self.seeds.lock().iter().any(Seed::may_be_partial)
     }
 }
 
@@ -656,7 +707,20 @@ mod tests {
             Discovery::new(NodeId::new("own").unwrap(), Arc::new(Slow), seeds, [0; 4].into(), false);
         assert_eq!(discovery.first_addresses(Duration::from_secs(10)).await, [addr(1)]);
         assert_eq!(discovery.seeds()[0].last_error, None);
-        assert_eq!(discovery.complete_answer(), Some((discovery.started, vec![addr(1)])));
+        assert_eq!(discovery.seeds()[0].began, Some(discovery.started));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outside_a_pod_only_an_answer_that_has_shrunk_is_complete() {
+        let answers = [vec![addr(1)], vec![addr(1)], vec![addr(1), addr(2)], vec![addr(1)]];
+        let resolver = Script(Mutex::new([("peers".to_owned(), answers.map(Ok).into())].into()));
+        let (node, seeds) = (NodeId::new("own").unwrap(), vec![Seed::parse("peers:1").unwrap()]);
+        let discovery = Discovery::new(node, Arc::new(resolver), seeds, [0; 4].into(), false);
+        for (is_first, is_complete) in [(false, false), (true, false), (false, false), (true, true)] {
+            round(&discovery).await;
+            assert_eq!(discovery.only_own(|other| *other == addr(1)), is_first);
+            assert_eq!(discovery.complete_answer().is_some(), is_complete);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,5 +8,6 @@ pub(crate) mod departures;
 pub(crate) mod discovery;
 pub(crate) mod member;
 pub(crate) mod neighbours;
+mod partial_answers;
 pub(crate) mod readiness;
 pub(crate) mod table;

@@ -5,6 +5,7 @@
 //!
 //! A simulation that runs in [`entropy::with_seed`] has the same [`trace`] each time.
 
+mod dns;
 pub mod entropy;
 mod faults;
 mod health;
@@ -15,8 +16,6 @@ mod socket;
 pub mod trace;
 mod worker_pool;
 
-use std::collections::HashMap;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,9 +23,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use roomcast::Resolver;
 use roomcast::{ClusterSecret, Config, Incarnation, Node, NodeBuilder};
 
+pub use self::dns::Service;
+use self::dns::{Dns, SERVICE};
 use self::faults::{Cause, Faults};
 use self::health::Checks;
 use self::machine::Machine;
@@ -56,7 +56,7 @@ pub struct Simulation {
     configure: Configure,
     now: Duration,
     packets: Arc<Packets>,
-    names: Arc<Names>,
+    dns: Dns,
     secret: ClusterSecret,
     hosts: Vec<Host>,
     workers: WorkerPool,
@@ -97,14 +97,6 @@ struct Host {
     is_saturated: Arc<AtomicBool>,
 }
 
-/// The current address of each server, by its name.
-#[derive(Default)]
-struct Names {
-    addresses: Mutex<HashMap<String, SocketAddr>>,
-    /// How long the lookup of a name takes, if it is slow.
-    delays: Mutex<HashMap<String, Duration>>,
-}
-
 impl Simulation {
     /// Creates a simulation without servers. `seed` determines the random behaviour of the network and of the servers.
     pub fn new(seed: u64, configure: Configure) -> Self {
@@ -118,7 +110,7 @@ impl Simulation {
             configure,
             now: Duration::ZERO,
             packets: Arc::new(Packets::new(seed)),
-            names: Arc::default(),
+            dns: Dns::default(),
             secret: ClusterSecret::generate().expect("the system has random numbers"),
             hosts: Vec::new(),
             workers: WorkerPool::new(threads),
@@ -136,7 +128,12 @@ impl Simulation {
 
     /// Makes each lookup of a server's name take this long.
     pub fn delay_lookups(&mut self, server: usize, time: Duration) {
-        self.names.delays.lock().insert(id(server), time);
+        self.dns.delay(id(server), time);
+    }
+
+    /// Gives the servers and emitters that start from now on one seed name for all servers, instead of one for each.
+    pub fn use_service(&mut self, service: Service) {
+        self.dns.use_service(service);
     }
 
     /// Starts or restarts a server. Its seeds are the first `servers` servers.
@@ -153,7 +150,7 @@ impl Simulation {
     ) {
         assert!(!self.host(server).is_running, "server {server} runs already");
         let (incarnation, addr) = (self.next_incarnation(server), self.address(server));
-        self.names.addresses.lock().insert(id(server), addr);
+        self.dns.started(server, addr);
         let builder = self.builder(server, incarnation, servers);
         let builder = move |socket| change(builder(socket));
         let entries = Arc::clone(&self.entries);
@@ -206,20 +203,25 @@ impl Simulation {
     ) -> impl FnOnce(Arc<Socket>) -> NodeBuilder + use<> {
         let mut config = Config::default();
         (self.configure)(&mut config);
+        let seeds = if self.dns.has_service() {
+            vec![format!("{SERVICE}:{PORT}")]
+        } else {
+            (0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())).collect()
+        };
+        let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
         let mut builder = Node::builder()
             .id(id(host))
             .secret(self.secret.clone())
-            .seeds((0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())))
+            .seeds(seeds)
             .seeds(self.unused_addresses(servers))
             .config(config)
-            .resolver(Arc::clone(&self.names) as Arc<dyn Resolver>);
+            .resolver(self.dns.resolver(random_seed));
         if let Some(name) = &self.host(host).failure_domain {
             builder = builder.failure_domain(name);
         }
         if let Some(name) = &self.host(host).pool {
             builder = builder.rebalance(name);
         }
-        let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
         let wall_start_us = WALL_US.saturating_add_signed(self.host(host).wall_offset_us);
         let is_saturated = Arc::clone(&self.host(host).is_saturated);
         move |socket: Arc<Socket>| {
@@ -397,6 +399,7 @@ impl Simulation {
         let host = self.host(server);
         host.is_running = false;
         host.is_frozen = false;
+        self.dns.ended(server);
         self.faults.set(Cause::Stall(server), false, self.now);
         self.workers.on(server, move |machines| drop(machines.remove(&server)));
     }
@@ -529,17 +532,5 @@ impl Backend for Simulation {
 
     fn simulation(&mut self) -> Option<&mut Simulation> {
         Some(self)
-    }
-}
-
-#[async_trait]
-impl Resolver for Names {
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let delay = self.delays.lock().get(host).copied();
-        if let Some(delay) = delay {
-            tokio::time::sleep(delay).await;
-        }
-        let addr = self.addresses.lock().get(host).copied();
-        Ok(addr.into_iter().filter(|addr| addr.port() == port).collect())
     }
 }

@@ -13,7 +13,7 @@ use roomcast::status::{ClusterReport, DomainReport, Report};
 use roomcast::{Node, NodeBuilder, Resolver};
 use roomcast_testing::Rule;
 use roomcast_testing::backend::Backend;
-use roomcast_testing::simulation::Simulation;
+use roomcast_testing::simulation::{Service, Simulation};
 use socketioxide::SocketIo;
 
 use crate::reports::problems;
@@ -470,5 +470,34 @@ fn a_scale_down_that_kills_the_other_pods_fences_nobody() {
             pods.run(1);
             assert!(!pods.read(0, Report::collect).fenced);
         }
+    });
+}
+
+/// Starts servers outside Kubernetes, whose seed name answers with one random record.
+fn with_capped_answers(seed: u64, servers: usize) -> Deployment {
+    let mut hosts = Deployment { has_pods: false, ..Deployment::new(seed) };
+    hosts.simulation.use_service(Service { max_records: 1 });
+    for server in 0..servers {
+        hosts.simulation.start(server, 0);
+        assert!(hosts.is_ready_within(server, 3 * SECOND));
+        assert_eq!(hosts.links(server), server, "a new server is not ready alone");
+    }
+    hosts
+}
+
+#[test]
+fn a_capped_answer_makes_no_server_the_first_and_hides_no_partition() {
+    seeded::play(1..=3, |seed| {
+        let mut hosts = with_capped_answers(seed, 3);
+        hosts.run(40);
+        hosts.cut(&[0], &[1, 2]);
+        hosts.run(70);
+        for _ in 0..4 {
+            hosts.run(5);
+            assert_eq!(problems(&hosts.report(0)), ["unreachable s1 s2"]);
+        }
+        hosts.heal(&[0], &[1, 2]);
+        hosts.run(25);
+        assert_eq!(hosts.links(0), 2);
     });
 }

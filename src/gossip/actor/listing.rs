@@ -21,11 +21,11 @@ impl Membership {
         self.deps.discovery.current_addresses(self.deps.identity.advertise.ip())
     }
 
-    pub(super) fn listing(&self, seeds: &[SocketAddr]) -> Listing {
+    pub(super) fn listing(&self) -> Listing {
         let Deps { identity, discovery, .. } = &self.deps;
         let is_listed = !identity.is_emitter && discovery.lists(identity.advertise.ip());
         Listing {
-            hosts: seeds.iter().map(SocketAddr::ip).collect(),
+            hosts: discovery.listed_hosts(identity.advertise.ip()),
             is_exhaustive: is_listed && discovery.lists_own,
             expects_dials: is_listed && self.stage() == Stage::Running,
         }
@@ -140,8 +140,10 @@ mod tests {
     fn the_directory_learns_of_a_fully_linked_answer_until_a_lookup_fails() {
         simulate(async |network, []| {
             let dns = Arc::new(Dns::default());
-            let builder =
-                server(&network, 1).seeds(["peers:1"]).resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
+            let builder = server(&network, 1)
+                .pod(true)
+                .seeds(["peers:1"])
+                .resolver(Arc::clone(&dns) as Arc<dyn Resolver>);
             let node = builder.start().await.unwrap();
             let router = &node.engine().router;
             let began_ms = || node.engine().directory.linked_lookup().map_or(0, |it| it.began_ms);

@@ -89,7 +89,8 @@ impl Membership {
         self.expire(now_ms);
         self.router().log_lost(now_ms, |id| self.why_no_link(id));
         let lookup_ticks = if self.needs_seeds() { LOOKUP_TICKS_ALONE } else { LOOKUP_TICKS };
-        if self.ticks.is_multiple_of(lookup_ticks) {
+        let may_miss_servers = self.peers.is_alone() && self.deps.discovery.doubts_answers();
+        if may_miss_servers || self.ticks.is_multiple_of(lookup_ticks) {
             let unlisted = self.needs_seeds().then(|| self.deps.identity.advertise.ip());
             self.deps.discovery.look_up(&self.deps.runtime, unlisted);
         }
@@ -193,8 +194,8 @@ impl Membership {
         }
         let checks_seeds = self.needs_seeds() || self.is_sweeping() || self.ticks.is_multiple_of(SEED_TICKS);
         let seeds = checks_seeds.then(|| self.seed_addresses());
-        if let Some(seeds) = &seeds {
-            self.apply(Input::Listing(self.listing(seeds)), ctx);
+        if checks_seeds {
+            self.apply(Input::Listing(self.listing()), ctx);
         }
         let seeds = seeds.filter(|_| self.stage() == Stage::Running).map(|seeds| {
             let links = self.peers.servers.values().filter_map(|entry| entry.peer.link());

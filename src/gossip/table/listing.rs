@@ -10,9 +10,10 @@ use super::{LinkSignal, MemberEntry, MemberTable, Now};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 
-/// What the seeds list, according to their last answers.
+/// What the seeds list.
 #[derive(Clone)]
 pub(crate) struct Listing {
+    /// The hosts of their last answers, and those that a partial answer may have omitted.
     pub(crate) hosts: BTreeSet<IpAddr>,
     /// Whether they list every server, as a headless Service does. A short-lived pod may never appear in a cached answer.
     pub(crate) is_exhaustive: bool,

@@ -62,6 +62,7 @@ impl MemberTable {
     ) -> Vec<Unlinked> {
         let mut vacancies = self.dialer.vacancies();
         let is_listed = |addr: &SocketAddr| seeds.iter().any(|seed| seed.addresses.contains(addr));
+        let is_dropped = |addr: &SocketAddr| !seeds.iter().flat_map(Seed::listed).any(|it| it == addr);
         let is_fixed =
             |addr: &SocketAddr| seeds.iter().any(|seed| seed.is_fixed() && seed.addresses.contains(addr));
         let has_ended = |addr: &SocketAddr, vacancy: &Vacancy<'_>| {
@@ -70,7 +71,7 @@ impl MemberTable {
                     vacancy.failed,
                     Some((LinkError::Deserted | LinkError::Own | LinkError::Left | LinkError::Neighbour, _))
                 )
-                || vacancy.was_seed && !is_listed(addr)
+                || vacancy.was_seed && is_dropped(addr)
         };
         let entry =
             |id: Option<&NodeId>, address, absence, since_ms, vacancy: Option<&Vacancy<'_>>| Unlinked {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use roomcast::MissingReason;
+use roomcast_testing::simulation::Service;
 
 use super::server::Source;
 use super::world::{self, CLIENTS, LOBBY, World};
@@ -190,6 +191,26 @@ fn a_domain_that_is_cut_off_is_fenced_until_it_returns() {
         // The first flush reports the messages that the other servers have missed.
         assert_ne!(post(world, 0).await, Some(MissingReason::Fenced));
         assert_eq!(post(world, 0).await, None);
+    });
+}
+
+/// Some answers list only the isolated server, as if the others had gone.
+#[test]
+fn a_capped_dns_answer_ends_no_fence() {
+    seeded::play_and_sum([1], |seed| {
+        world::play_with_service(seed, NODES, Some(Service { max_records: 1 }), async |world| {
+            world.rate = 0;
+            // Meanwhile each server appears in an answer.
+            world.run(40 * SECOND).await;
+            let silence = world.isolate(0).await;
+            world.run(GIVEN_UP).await;
+            for _ in 0..8 {
+                assert_eq!(post(world, 0).await, Some(MissingReason::Fenced));
+                world.run(4 * SECOND).await;
+            }
+            world.resume(silence).await;
+            world.cluster.converged().await;
+        })
     });
 }
 

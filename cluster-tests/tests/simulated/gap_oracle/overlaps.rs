@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use roomcast_testing::Rule;
+use roomcast_testing::simulation::Service;
 
 use super::domains::NODES;
 use super::hosts::share_hosts;
@@ -23,7 +24,10 @@ fn every_verdict_is_right_when_faults_overlap() {
             4 => &["a", "b", "c", "d", "e", "f"],
             _ => &[],
         };
-        world::play_on_hosts(seed, hosts, async |world| {
+        // One name for all servers, whose answers have only some of them.
+        let max_records = 1 + (seed / 12 % 2) as usize;
+        let service = matches!(seed % 12, 0 | 9 | 10).then_some(Service { max_records });
+        world::play_with_service(seed, hosts, service, async |world| {
             if seed % 3 == 2 {
                 share_hosts(world);
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use roomcast::FlushError;
 use roomcast_testing::history::What;
-use roomcast_testing::simulation::{UnusedSeeds, trace};
+use roomcast_testing::simulation::{Service, UnusedSeeds, trace};
 use roomcast_testing::socketio::replay::{Page, Room};
 use roomcast_testing::{Cluster, Setup};
 use serde_json::{Value, json};
@@ -113,9 +113,19 @@ pub(super) fn play_on_hosts(
     hosts: &'static [&'static str],
     test: impl AsyncFnOnce(&mut World<'_>),
 ) -> Tally {
+    play_with_service(seed, hosts, None, test)
+}
+
+/// Like [`play_on_hosts`]. With a `service`, that is the only seed of all servers.
+pub(super) fn play_with_service(
+    seed: u64,
+    hosts: &'static [&'static str],
+    service: Option<Service>,
+    test: impl AsyncFnOnce(&mut World<'_>),
+) -> Tally {
     let configure: fn(&mut _) =
         if hosts.is_empty() { |it| keep(it, KEPT) } else { |it| keep(it, KEPT_ON_HOSTS) };
-    play_configured(seed, hosts, configure, test)
+    play_configured(seed, hosts, service, configure, test)
 }
 
 /// Like [`play`], with links that drop messages beyond 256 KiB.
@@ -124,7 +134,7 @@ pub(super) fn play_with_short_queues(seed: u64, test: impl AsyncFnOnce(&mut Worl
         keep(config, KEPT);
         config.memory_bytes = 256 << 10;
     };
-    play_configured(seed, &[], configure, test)
+    play_configured(seed, &[], None, configure, test)
 }
 
 fn keep(config: &mut roomcast::Config, time: Duration) {
@@ -134,6 +144,7 @@ fn keep(config: &mut roomcast::Config, time: Duration) {
 fn play_configured(
     seed: u64,
     hosts: &'static [&'static str],
+    service: Option<Service>,
     configure: fn(&mut roomcast::Config),
     test: impl AsyncFnOnce(&mut World<'_>),
 ) -> Tally {
@@ -145,7 +156,7 @@ fn play_configured(
             if seed % 8 == 7 {
                 cluster.simulation().set_unused_seeds(UnusedSeeds { closed: 40, silent: 0 });
             }
-            let mut world = World::new(cluster, hosts).await;
+            let mut world = World::new(cluster, hosts, service).await;
             test(&mut world).await;
             tally = world.finish().await;
         },
@@ -154,7 +165,7 @@ fn play_configured(
 }
 
 impl<'c> World<'c> {
-    async fn new(cluster: &'c mut Cluster, hosts: &'static [&'static str]) -> Self {
+    async fn new(cluster: &'c mut Cluster, hosts: &'static [&'static str], service: Option<Service>) -> Self {
         let has_domains = !hosts.is_empty();
         let rooms = |user| {
             [LOBBY.to_owned(), format!("user {user}")].into_iter().chain((user < 2).then(|| BUSY.to_owned()))
@@ -189,6 +200,14 @@ impl<'c> World<'c> {
         };
         for server in SERVERS / 2..SERVERS {
             world.cluster.shut_down(server).await;
+        }
+        if let Some(service) = service {
+            world.cluster.simulation().use_service(service);
+            for server in 0..SERVERS / 2 {
+                world.cluster.shut_down(server).await;
+                world.cluster.restart(server).await;
+                world.cluster.converged().await;
+            }
         }
         for server in 0..SERVERS / 2 {
             world.serve(server).await;
