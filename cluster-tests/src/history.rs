@@ -25,7 +25,7 @@ impl Entry {
     pub(crate) fn rename(&mut self, became: &HashMap<InstanceId, InstanceId>) {
         let rename = |run: &mut InstanceId| *run = *became.get(run).unwrap_or(run);
         rename(&mut self.run);
-        if let What::Delivered { from, .. } = &mut self.what {
+        if let What::Delivered { from, .. } | What::Signalled { from, .. } = &mut self.what {
             rename(from);
         }
     }
@@ -50,6 +50,15 @@ pub enum What {
     Joined(String),
     /// The client leaves a room.
     Quit(String),
+    /// The server has got a signal that another instance sent after a message to a room of the client.
+    Signalled {
+        /// The room.
+        room: String,
+        /// The instance that emitted the message.
+        from: InstanceId,
+        /// The number of the message.
+        number: u64,
+    },
     /// The client emitted a message.
     Emitted {
         /// The message's sequence number, which starts at 1 in each instance.

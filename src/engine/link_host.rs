@@ -105,6 +105,10 @@ impl LinkHost for Engine {
         false
     }
 
+    fn is_application_event(&self, id: u64) -> bool {
+        self.rpc.is_application_event(id)
+    }
+
     fn congestion(&self) -> Option<u64> {
         self.links.congestion.get().and_then(|queue| queue()).or_else(|| self.rpc.server_events.congestion())
     }

@@ -1,8 +1,8 @@
 //! The reorder buffer: holds messages back, so that a client that has just joined a room receives all messages in order (pure).
 //!
 //! The peer may have emitted a message to the room before it knew of the join. It sends this message late, after newer messages that the
-//! client receives for another reason. So the newer messages are held until the peer acknowledges a barrier, which confirms that it knows
-//! the room.
+//! client receives for another reason, and after server events whose handlers may leave the room. So those are held until the peer
+//! acknowledges a barrier, which confirms that it knows the room.
 
 use std::collections::VecDeque;
 

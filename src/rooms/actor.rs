@@ -76,7 +76,7 @@ impl Actor for RoomRegistry {
                 host.rooms().changed.notified().await;
                 if host.rooms().flush() {
                     host.wake_links();
-                    sleep(budget.spend(host.peer_count(), host.clock(), Instant::now())).await;
+                    sleep(budget.spend(host.peer_count(), Instant::now())).await;
                 }
             }
         }));

@@ -4,25 +4,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::clock::{Clock, tick_of_at_least};
-
-/// The shortest mean interval between two updates, which applies up to ten servers. Against 5 ms, it saves 6 % of the CPU time of a connect
-/// in `just bench-many-clients`.
-const MIN_INTERVAL_MS: u64 = 25;
-const SMALL_PEERS: usize = 9;
-/// In a larger cluster, the interval is at least this long for each peer. So no server sends more packets than one of ten does: 360 a
-/// second. Half of them are acknowledgements, which QUIC delays by at most 25 ms, and so cannot send with the next update.
-///
-/// With 24 servers, twice this value would save a quarter of the CPU time of a connect, but the first message to a new room would wait
-/// twice as long.
-const PEER_MS: u64 = 6;
+/// The shortest mean interval between two updates. A longer one would save little CPU time, and a client that leaves a new room within
+/// the interval misses the broadcasts that wait for the update.
+const MIN_INTERVAL: Duration = Duration::from_millis(5);
+/// In a larger cluster, the interval is this long for each peer. So no server sends more than 1,000 packets with updates a second.
+const PEER_INTERVAL: Duration = Duration::from_millis(1);
 /// Well below the 4 s after which a peer that has not reported its joins gets every broadcast.
-const MAX_INTERVAL_MS: u64 = 1_000;
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A token bucket for two updates, because a client often joins a room just after it has connected.
-///
-/// Further updates wait for a tick that all servers share, so a server reads those of its peers in fewer wake-ups. With 24 servers, that
-/// saves a tenth of the CPU time of a connect.
 #[derive(Debug, Default)]
 pub(super) struct UpdateBudget {
     /// When the bucket is full again.
@@ -31,62 +21,49 @@ pub(super) struct UpdateBudget {
 
 impl UpdateBudget {
     /// Charges an update. Returns the pause before the next one.
-    pub(super) fn spend(&mut self, peers: usize, clock: &Clock, now: Instant) -> Duration {
-        let interval = interval(peers);
+    pub(super) fn spend(&mut self, peers: usize, now: Instant) -> Duration {
         let due = self.full.map_or(now, |full| full.max(now));
-        self.full = Some(due + interval);
-        let tick = clock.next_tick(interval, now);
-        if due < tick { Duration::ZERO } else { tick - now }
+        self.full = Some(due + interval(peers));
+        due - now
     }
 }
 
 fn interval(peers: usize) -> Duration {
-    let ms = if peers <= SMALL_PEERS { MIN_INTERVAL_MS } else { PEER_MS * peers as u64 };
-    tick_of_at_least(ms.min(MAX_INTERVAL_MS))
+    PEER_INTERVAL.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)).clamp(MIN_INTERVAL, MAX_INTERVAL)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The pauses of a server that always has a change to announce, from this Unix time on.
-    fn pauses_ms(peers: usize, wall_clock_ms: u64) -> [u128; 4] {
-        let clock = Clock::new(wall_clock_ms * 1000);
+    /// The pauses of a server that always has a change to announce.
+    fn pauses_ms(peers: usize) -> [u128; 4] {
         let (mut budget, mut now) = (UpdateBudget::default(), Instant::now());
         std::array::from_fn(|_| {
-            let pause = budget.spend(peers, &clock, now);
+            let pause = budget.spend(peers, now);
             now += pause;
             pause.as_millis()
         })
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn two_updates_leave_at_once_and_further_ones_on_the_ticks_of_the_cluster() {
-        assert_eq!(pauses_ms(2, 0), [0, 25, 25, 25]);
-        assert_eq!(pauses_ms(9, 10), [0, 15, 25, 25]);
-        assert_eq!(pauses_ms(23, 100), [0, 50, 150, 150]);
-        assert_eq!(pauses_ms(23, 7 * 60_000 + 100), [0, 50, 150, 150]);
-        assert_eq!(pauses_ms(99, 599), [0, 1, 600, 600]);
-        assert_eq!(pauses_ms(800, 0), [0, 1_000, 1_000, 1_000]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn no_rhythm_of_joins_exceeds_the_budget() {
-        let (clock, start) = (Clock::new(0), Instant::now());
-        for gap in (0..300).map(Duration::from_millis) {
-            let (mut budget, mut now) = (UpdateBudget::default(), start);
-            for update in 0..100 {
-                now += budget.spend(23, &clock, now).max(gap * (update % 3));
-            }
-            assert!(now - start >= 98 * interval(23), "{gap:?}");
-        }
+    #[test]
+    fn two_updates_leave_at_once_and_further_ones_after_5_ms_or_1_ms_for_each_peer() {
+        assert_eq!(pauses_ms(2), [0, 5, 5, 5]);
+        assert_eq!(pauses_ms(23), [0, 23, 23, 23]);
+        assert_eq!(pauses_ms(1_800), [0, 1_000, 1_000, 1_000]);
     }
 
     #[test]
-    fn up_to_180_servers_cost_no_more_packets_than_ten_and_wait_at_most_8_ms_for_each() {
-        for peers in SMALL_PEERS + 1..=180 {
-            let interval_ms = interval(peers).as_millis() as usize;
-            assert!(2 * peers * 1000 / interval_ms <= 360 && interval_ms <= 8 * peers, "{peers} peers");
+    fn no_rhythm_of_joins_exceeds_the_budget_or_waits_for_more_than_the_interval() {
+        let start = Instant::now();
+        for gap in (0..50).map(Duration::from_millis) {
+            let (mut budget, mut now) = (UpdateBudget::default(), start);
+            for update in 0..100 {
+                let pause = budget.spend(23, now);
+                assert!(pause <= interval(23), "{gap:?}");
+                now += pause.max(gap * (update % 3));
+            }
+            assert!(now - start >= 99 * interval(23), "{gap:?}");
         }
     }
 }

@@ -258,7 +258,7 @@ impl Simulation {
     fn command(&mut self, from: usize, to: usize, room: RoomKey) {
         let queued = Queued::default();
         let scope = Scope { namespace: NAMESPACE, rooms: &[room][..self.rng.random_range(0..2)] };
-        self.servers[from].routes.catch_up([PeerSlot(to as u16)].into_iter(), scope, &queued);
+        self.servers[from].routes.catch_up([PeerSlot(to as u16)].into_iter(), scope, 0, &queued);
         self.send_queued(from, queued);
         self.send(from, to, Message::Command { room, after: self.emitted.len() });
     }

@@ -56,6 +56,8 @@ pub(super) type Moment = (Duration, usize);
 pub(super) struct Window {
     pub(super) joined: Moment,
     pub(super) left: Option<Moment>,
+    /// The sender and number of a message that precedes the leave, because a signal has followed it.
+    pub(super) signalled: Option<(InstanceId, u64)>,
 }
 
 pub(super) struct Emit {
@@ -154,6 +156,11 @@ impl InstanceLog {
                 let window = self.rooms.get_mut(&room).and_then(|windows| windows.last_mut());
                 window.into_iter().for_each(|window| window.left = window.left.or(Some(moment)));
             }
+            What::Signalled { room, from, number } => {
+                if let Some(window) = self.rooms.get_mut(&room).and_then(|windows| windows.last_mut()) {
+                    window.signalled = Some((from, number));
+                }
+            }
             What::Emitted { number, began, room, queued, dropped } => {
                 self.rooms_emitted.entry(room.clone()).or_default().push(number);
                 self.emits.insert(number, Emit { number, began, at, index, room, queued, dropped });
@@ -181,7 +188,7 @@ impl InstanceLog {
     fn join(&mut self, room: String, joined: Moment) {
         let windows = self.rooms.entry(room).or_default();
         if windows.last().is_none_or(|window| window.left.is_some()) {
-            windows.push(Window { joined, left: None });
+            windows.push(Window { joined, left: None, signalled: None });
         }
     }
 }

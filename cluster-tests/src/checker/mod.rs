@@ -11,6 +11,7 @@
 //!    join, if the network has just delayed a message between the two servers, or if the sender was stalled during the join.
 //! 5. **Both sides report a loss.** If a client missed a message, its own server has reported a gap, too.
 //! 6. **Requests complete.** A request's result names every server that was listed throughout, either with its clients or as missing.
+//! 7. **A signal follows earlier messages.** A client that leaves a room at a signal has the messages that its sender emitted before.
 //!
 //! When an instance ends or a client leaves a room, the last messages may be missing. This does not excuse a missing message if a later one
 //! arrived, or if it was emitted before its server began a graceful shutdown.
@@ -294,7 +295,7 @@ impl Pair<'_> {
                 let ordered = self.sender.ordered.get(room);
                 let ordered = ordered.filter(|at| lobby.is_none_or(|lobby| lobby.joined.0 < at.0));
                 let joined = ordered.map_or(window.joined, |at| window.joined.min(*at));
-                let window = &Window { joined, left: window.left };
+                let window = &Window { joined, ..*window };
                 let meant: Vec<&Emit> = emits().filter(|emit| window.has(emit)).collect();
                 // A client that left and rejoined may have missed the messages that arrived in between.
                 let has_arrived = |emit: &&&Emit| {
@@ -334,7 +335,10 @@ impl Pair<'_> {
     fn may_be_last(&self, emit: &Emit, window: &Window) -> bool {
         let is_owed = self.sender.shutdown_began.is_some_and(|began| emit.at < began) && self.from != self.to;
         let sender_end = self.sender.end.filter(|_| !is_owed);
-        let ends = [sender_end, self.receiver.end, window.left.map(|(left, _)| left)];
+        let is_signalled =
+            window.signalled.is_some_and(|(from, last)| from == self.from && emit.number <= last);
+        let left = window.left.filter(|_| !is_signalled).map(|(left, _)| left);
+        let ends = [sender_end, self.receiver.end, left];
         ends.into_iter().flatten().any(|end| end < emit.at + TAIL_WINDOW)
     }
 

@@ -10,7 +10,7 @@ use rand::RngExt;
 use roomcast::Node;
 
 use super::{Cluster, MESSAGE_BYTES, Postmortem, Server, Setup};
-use crate::agent::{Answer, Ask, LOBBY, Listed, WATCHED};
+use crate::agent::{Answer, Ask, JobStep, LOBBY, Listed, WATCHED};
 use crate::backend::Backend;
 use crate::history::Entry;
 use crate::simulation::Simulation;
@@ -145,6 +145,16 @@ impl Cluster {
     /// Makes a server request the lobby's clients from all servers. The responses are checked at the end.
     pub async fn fetch_sockets(&mut self, server: usize) {
         self.backend.ask(server, Ask::FetchSockets);
+    }
+
+    /// Makes a server play its part in a job, whose result goes to `room`.
+    pub async fn job(&mut self, server: usize, room: &str, step: JobStep) {
+        // The client leaves the room, so a restart does not rejoin it.
+        if let JobStep::Finish(member, _) = step {
+            self.servers[member].rooms.remove(room);
+        }
+        self.backend.ask(server, Ask::Job(room.to_owned(), step));
+        self.collect_entries();
     }
 
     /// Makes a server watch the presence of [`WATCHED`]. Its lists are checked at the end.

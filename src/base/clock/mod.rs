@@ -95,12 +95,6 @@ impl Clock {
     }
 }
 
-/// The shortest interval of at least `ms`, up to a minute, whose [ticks](Clock::next_tick) coincide on all servers.
-pub(crate) fn tick_of_at_least(ms: u64) -> Duration {
-    let cycle_ms = TICK_CYCLE_US / 1000;
-    Duration::from_millis((ms..cycle_ms).find(|ms| cycle_ms.is_multiple_of(*ms)).unwrap_or(cycle_ms))
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::time::advance;

@@ -327,7 +327,15 @@ impl Rpc {
     /// Queues broadcasts that the request must not overtake. These are earlier broadcasts to rooms in which the peers have not reported any
     /// members yet. Otherwise a client could leave a room, or be disconnected, before it gets a message that was emitted before.
     fn catch_up(&self, peers: &[Arc<Peer>], header: &RequestHeader<'_>) {
+        let mut since_us = 0;
         let names = match header.op {
+            Op::ServerEvent if header.is_application_event() => {
+                let Some(previous_us) = self.server_events.closely_follows(self.router.clock.now_us()) else {
+                    return;
+                };
+                since_us = previous_us;
+                &[][..]
+            }
             // Not for messages to the whole namespace. Each of them would cause the broadcasts to all rooms to be sent to every server.
             Op::Deliver if header.to.rooms.is_empty() => return,
             Op::Deliver => &[][..],
@@ -344,7 +352,7 @@ impl Rpc {
         let rooms: SmallVec<[RoomKey; 4]> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
         let scope = Scope { namespace: ns.everyone(), rooms: &rooms };
         let slots = peers.iter().map(|peer| peer.slot);
-        self.router.rooms.routes.catch_up(slots, scope, &Pushes::new(&self.router));
+        self.router.rooms.routes.catch_up(slots, scope, since_us, &Pushes::new(&self.router));
     }
 
     /// Sends a response or a control message for a request. `None` stands for this server. Fails if the frame is too large, but not if the
@@ -364,7 +372,9 @@ impl Rpc {
                     limits.max_frame_bytes = self.router.max_message_bytes;
                 }
                 let frame = Frame::new(header, body, &limits, &self.router.budget)?;
-                let _ = peer.push(frame, 0, None, || self.router.clock.now_ms());
+                // With a position in the emit order, so that a late broadcast is sorted before a later response.
+                let number = self.router.rooms.routes.next_number();
+                let _ = peer.push(frame, number, None, || self.router.clock.now_ms());
             }
         }
         Ok(())
@@ -512,6 +522,11 @@ impl Rpc {
             tracing::warn!(node = %self.router.id,
                 "rejected a request, because too many are open: send fewer queries and server events with a response at a time");
         }
+    }
+
+    /// Whether the outgoing request with this id is a server event of the application.
+    pub(super) fn is_application_event(&self, id: u64) -> bool {
+        self.pending.lock().class(id) == Some(Class::Event)
     }
 
     /// The numbers of outgoing and of incoming requests in flight.

@@ -15,6 +15,8 @@ use crate::quic::wire::{BroadcastHeader, Op};
 pub(in crate::engine) enum Class {
     /// An emit that waits for acknowledgements, with the hash of its recipients. At the limit, the target with the most loses its oldest.
     Acks { target: u64 },
+    /// A server event of the application. It shares the capacity of the queries.
+    Event,
     /// Any other request of the application. At the limit, it is rejected.
     Query,
     /// A request for a flush, for replay, or for the witness of a crash.
@@ -67,6 +69,7 @@ impl Class {
             Op::ServerEvent if to.ns == SERVERS || names.iter().any(|name| name.starts_with('\x01')) => {
                 Self::Internal
             }
+            _ if op.is_application_event(names) => Self::Event,
             _ => Self::Query,
         }
     }
@@ -74,7 +77,7 @@ impl Class {
     fn index(self) -> usize {
         match self {
             Self::Acks { .. } => 0,
-            Self::Query => 1,
+            Self::Event | Self::Query => 1,
             Self::Internal => 2,
             Self::Own => 3,
         }
@@ -101,6 +104,10 @@ impl<K: Ord + Copy, V> OpenRequests<K, V> {
         self.entries.get(&key).map(|entry| &entry.value)
     }
 
+    pub(super) fn class(&self, key: K) -> Option<Class> {
+        self.entries.get(&key).map(|entry| entry.class)
+    }
+
     pub(super) fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.values().map(|entry| &entry.value)
     }
@@ -116,7 +123,7 @@ impl<K: Ord + Copy, V> OpenRequests<K, V> {
         let evicted = match class {
             _ if self.entries.contains_key(&key) => return Err(Rejected),
             Class::Acks { .. } if count >= self.limit => Some(self.evict().ok_or(Rejected)?),
-            Class::Query if count >= self.limit => return Err(Rejected),
+            Class::Event | Class::Query if count >= self.limit => return Err(Rejected),
             Class::Internal if count >= self.limit.max(DEFAULT_MAX_REQUESTS) => return Err(Rejected),
             _ => None,
         };

@@ -28,6 +28,9 @@ const EVENT_BYTES: usize = 1024;
 /// Dropped events are reported together, this long after the first.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
+/// Two events within this time, in microseconds, can reach another server before the handler of the first has run.
+const CLOSE_US: u64 = 20_000;
+
 /// The future of a handler. It returns the response, or an error text.
 pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
@@ -39,6 +42,8 @@ pub(crate) struct ServerEvents {
     /// In registration order.
     handlers: Mutex<Vec<Registered>>,
     last_id: AtomicU64,
+    /// When this server last sent an event of the application. 0 before the first one.
+    last_sent_us: AtomicU64,
     load: Arc<Mutex<Load>>,
 }
 
@@ -81,8 +86,18 @@ impl ServerEvents {
         Self {
             handlers: Mutex::default(),
             last_id: AtomicU64::new(0),
+            last_sent_us: AtomicU64::new(0),
             load: Arc::new(Mutex::new(Load { max_requests, memory_bytes: MEMORY_BYTES, ..Load::default() })),
         }
+    }
+
+    /// Records that an event is sent now. Returns when the previous one was sent, if that was just before.
+    ///
+    /// The first handler may join a room, and the second leave it. The receiver then has no open room for which to hold the second event
+    /// back, so the broadcasts in between have to be sent without a route. Doing so for all events would end routing for many applications.
+    pub(super) fn closely_follows(&self, now_us: u64) -> Option<u64> {
+        let previous_us = self.last_sent_us.swap(now_us, Ordering::Relaxed);
+        (previous_us > 0 && now_us <= previous_us + CLOSE_US).then_some(previous_us)
     }
 
     #[cfg(feature = "bridge")]

@@ -65,6 +65,10 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
     /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
     fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
+    /// Whether the request with this id, which this server has sent, is a server event of the application.
+    fn is_application_event(&self, _id: u64) -> bool {
+        false
+    }
     /// `Some` while many delivered messages wait for the application, with a number that changes whenever it takes some.
     fn congestion(&self) -> Option<u64> {
         None

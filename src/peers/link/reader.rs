@@ -380,13 +380,15 @@ impl Reader {
 
     /// Whether a message has to be held, because a local client has just joined a room: see [`ReorderBuffer`].
     fn must_wait(&mut self, header: &Header<'_>) -> bool {
-        // Commands need not be held, because a server sends earlier messages before a command.
-        let is_for_clients = || match header {
+        // The application may react to a server event, or to a response to one, by leaving the room. Commands need not be held, because a
+        // server sends earlier messages before a command.
+        let follows_broadcasts = || match header {
             Header::Broadcast(_) => true,
-            Header::Request(request) => request.op == Op::Deliver,
+            Header::Request(request) => request.op == Op::Deliver || request.is_application_event(),
+            Header::Response { id } | Header::End { id, .. } => self.host.is_application_event(*id),
             _ => false,
         };
-        self.held.is_waiting() || (is_for_clients() && self.send_barrier())
+        self.held.is_waiting() || (follows_broadcasts() && self.send_barrier())
     }
 
     /// Has the writer send a barrier if the peer may not know all rooms of this server. Returns whether it did.

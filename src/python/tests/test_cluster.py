@@ -155,6 +155,22 @@ def test_server_events_arrive_in_order_and_are_answered(cluster):
     cluster.servers[1].wait_for("ZeroDivisionError")
 
 
+def test_a_short_lived_room_gets_its_result_before_a_server_event(cluster, tmp_path):
+    for member, worker in zip(cluster.servers, [*cluster.servers[1:], cluster.servers[0]], strict=True):
+        client = cluster.client(member)
+        expected = []
+        for job in range(5):
+            room = f"job {job} of {member.id}"
+            arguments = [client.sid, room, str(tmp_path / room)]
+            finished = worker.control.begin_call("do", "finish_job", *arguments)
+            worker.wait_for(f"waits for {room}")
+            member.do("begin_job", *arguments)
+            finished()
+            until(lambda client=client, job=job: client.received("result").count("end") > job, lambda client=client: client.events)
+            expected += [room, "end"]
+        assert client.received("result") == expected
+
+
 def test_a_cancelled_handler_does_not_stop_later_ones(cluster):
     for sender in cluster.servers[:2]:
         sender.do("emit_to_servers", "cancel")

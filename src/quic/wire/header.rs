@@ -270,6 +270,11 @@ impl Op {
         matches!(self, Self::Deliver | Self::Join | Self::Leave | Self::Disconnect)
     }
 
+    /// See [`RequestHeader::is_application_event`].
+    pub(crate) fn is_application_event(self, names: &[&str]) -> bool {
+        self == Self::ServerEvent && !names.iter().any(|name| name.starts_with([RESERVED, REPLAY]))
+    }
+
     /// The name in traces.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -327,10 +332,14 @@ impl RequestHeader<'_> {
         !self.names.iter().any(|name| name.starts_with(RESERVED) || is_replay(name))
     }
 
+    /// Whether this is a server event of the application, and not one of roomcast's own.
+    pub(crate) fn is_application_event(&self) -> bool {
+        self.op.is_application_event(&self.names)
+    }
+
     /// Whether this can make clients join rooms: a join command, or an application's server event, through its handler.
     pub(crate) fn may_join(&self) -> bool {
-        let is_internal = || self.names.iter().any(|name| name.starts_with([RESERVED, REPLAY]));
-        self.op == Op::Join || (self.op == Op::ServerEvent && !is_internal())
+        self.op == Op::Join || self.is_application_event()
     }
 
     /// How long clients or handlers may take to respond. `None` for no limit.

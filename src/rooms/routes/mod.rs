@@ -76,6 +76,8 @@ pub(crate) struct Routes {
     sent: AtomicU64,
     /// The size of the late-join buffer, in bytes.
     recent_bytes: AtomicUsize,
+    /// The emit time of the newest broadcast in that buffer. It spares a burst of server events the locks of all shards.
+    last_buffered_us: AtomicU64,
 }
 
 impl Routes {
@@ -86,6 +88,7 @@ impl Routes {
             peers: Mutex::default(),
             sent: AtomicU64::new(0),
             recent_bytes: AtomicUsize::new(0),
+            last_buffered_us: AtomicU64::new(0),
         }
     }
 
@@ -111,6 +114,7 @@ impl Routes {
     }
 
     fn record(&self, shards: &mut Locked<'_>, rooms: &[RoomKey], record: &Arc<Record>) {
+        self.last_buffered_us.fetch_max(record.at_us, Ordering::Relaxed);
         let mut bytes = record.frame.len() + RECORD_BYTES;
         for room in rooms {
             let late_join = &mut shards.shard_mut(*room).late_join;
@@ -261,25 +265,30 @@ impl Routes {
         is_known
     }
 
-    /// Queues the earlier broadcasts that a command must not overtake: those to the rooms of `scope` that were not sent to these peers,
-    /// because the peers had not reported members.
+    /// Queues the earlier broadcasts that a command must not overtake: those to the rooms of `scope` since `since_us` that were not
+    /// sent to these peers, because the peers had not reported members.
     pub(crate) fn catch_up(
         &self,
         slots: impl Iterator<Item = PeerSlot>,
         scope: Scope<'_>,
+        since_us: u64,
         queues: &impl Queues,
     ) {
+        if self.last_buffered_us.load(Ordering::Relaxed) < since_us {
+            return;
+        }
         let peers = self.peers.lock();
         let shards = if scope.rooms.is_empty() { self.lock_all() } else { self.lock(scope.rooms) };
         for slot in slots.filter(|slot| queues.notices_late(*slot)) {
             // A peer whose rooms are unknown has received every broadcast.
             let Some(peer) = peers.get(&slot).filter(|peer| peer.is_known) else { continue };
+            let since_us = since_us.max(peer.complete_us);
             // Evicted broadcasts are counted as lost later, when the peer reports its members.
             if scope.rooms.is_empty() {
-                let _ = shards.deliver_all(slot, Some(scope.namespace), peer.complete_us, queues);
+                let _ = shards.deliver_all(slot, Some(scope.namespace), since_us, queues);
             } else {
                 let mut missed = Vec::new();
-                let _ = shards.find(scope.rooms, peer.complete_us, slot, &mut missed);
+                let _ = shards.find(scope.rooms, since_us, slot, &mut missed);
                 deliver(slot, missed, queues);
             }
         }

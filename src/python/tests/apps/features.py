@@ -256,6 +256,30 @@ def fork():
     return os.getpid()
 
 
+async def begin_job(sid, room, path):
+    """Joins the room after others have used up the budget for announcements, and starts the worker with a file."""
+    for name in [f"{room} a", f"{room} b", room]:
+        await done(sio.enter_room(sid, name))
+    open(path, "w").close()
+
+
+async def finish_job(sid, room, path):
+    print("waits for", room, flush=True)
+    while not os.path.exists(path):
+        time.sleep(0.0001)
+    await done(sio.emit("result", room, to=room))
+    await done(manager.emit_to_servers("job done", [sid, room]))
+
+
+async def end_job(sid, room):
+    if manager.is_connected(sid, "/"):
+        await done(sio.leave_room(sid, room))
+        await done(sio.emit("result", "end", to=sid))
+
+
+manager.on_server_event("job done")(lambda _, data: end_job(*data) if IS_ASYNC else run(end_job, *data))
+
+
 async def send_notes(count):
     for number in range(count):
         await done(manager.emit_to_servers("note", number))
