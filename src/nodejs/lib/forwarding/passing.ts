@@ -6,7 +6,7 @@ import { recognizer } from "../internals/recognize";
 import type { NodeRequest, NodeSocket } from "../internals/types";
 import type { NativePassing } from "../native";
 import type { Connection } from "./engine-io";
-import { findHandle } from "./forwarder";
+import { deferClose, findHandle } from "./forwarder";
 import { headersWithState, setRemote } from "./request-state";
 
 /** The listener with which an HTTP server begins to parse a connection. */
@@ -60,6 +60,7 @@ export class Passing {
     if (!this.native.pass(id, port, handle.fd, JSON.stringify(request))) {
       return false;
     }
+    deferClose(handle);
     // Unlike `end`, this only closes the descriptor of this process.
     socket.destroy();
     return true;

@@ -271,6 +271,13 @@ export interface HttpServer extends NodeHttpServer {
   _connections?: number;
 }
 
+/** The handle of a plain connection that has a descriptor. */
+export interface SocketHandle {
+  fd: number;
+  readStop?(): void;
+  close(onClosed?: () => void): void;
+}
+
 interface Handle {
   fd?: number;
   bytesWritten?: number;

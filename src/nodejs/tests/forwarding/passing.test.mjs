@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import cluster from "node:cluster";
 import { once } from "node:events";
-import { readdirSync } from "node:fs";
+import { readFileSync, readdirSync } from "node:fs";
 import { connect } from "node:net";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -42,6 +42,25 @@ function listen({ http }) {
 
 const countConnections = ({ http }) => new Promise((done) => http.getConnections((_, count) => done(count)));
 const countFiles = (worker) => readdirSync(`/proc/${worker.process.pid}/fd`).length;
+
+/** The inodes of the files that the event loops of a worker poll. The engine's own pollers are edge-triggered, and libuv's are not. */
+function polledInodes({ process: { pid } }) {
+  const EDGE_TRIGGERED = 0x8000_0000;
+  return readdirSync(`/proc/${pid}/fdinfo`)
+    .flatMap((fd) => [
+      ...readIfOpen(`/proc/${pid}/fdinfo/${fd}`).matchAll(/^tfd:.*events:\s+(\w+).*ino:(\w+)/gm),
+    ])
+    .filter(([, events]) => parseInt(events, 16) < EDGE_TRIGGERED)
+    .map(([, , inode]) => parseInt(inode, 16));
+}
+
+function readIfOpen(path) {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return "";
+  }
+}
 
 /** Opens a connection to the sender, and returns the function that begins the upgrade on it. */
 async function reachSender({ owner, sender, port, id }) {
@@ -93,6 +112,24 @@ describe("workers that share a port", { skip: process.platform !== "linux" && "n
         [...io.sockets.sockets.values()].filter(({ conn }) => tracked.has(conn.transport.socket._socket))
           .length;
       assert.equal((await owner.run(countDirect)) + (await sender.run(countDirect)) === 12, isOn);
+    });
+  }
+
+  for (const way of ["passed", "forwarded"]) {
+    // The variable has an effect with libuv 1.45 to 1.48, as in Node.js 20.
+    test(`the event loop of a sender stops polling a ${way} connection`, async (t) => {
+      const env = { UV_USE_IO_URING: "1", ROOMCAST_PASS_WEBSOCKETS: String(way === "passed") };
+      const site = await startWorkers(t, env);
+      const { sender } = site;
+      const upgrade = await reachSender(site);
+      const inode = await sender.run(({ fs, tracked }) => fs.fstatSync([...tracked][0]._handle.fd).ino);
+      await until("the sender polls it", () => polledInodes(sender).includes(inode));
+      const webSocket = upgrade();
+      await probe(webSocket);
+      ["5", "40"].forEach((packet) => webSocket.send(packet));
+      assert.match(String((await once(webSocket, "message"))[0]), /^40/);
+      await sender.run(() => new Promise((done) => setImmediate(done)));
+      assert.equal(polledInodes(sender).includes(inode), false);
     });
   }
 
