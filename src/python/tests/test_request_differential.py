@@ -11,6 +11,7 @@ import pytest
 import websocket
 from harness import APPS, DEADLINE_SECONDS, WebServer, free_port, serve, until
 from languages import SECRET
+from roomcast._forwarding.environ import uri_of
 from web_servers import GUNICORN, UVICORN, Link, PinnedClient, ask, find_workers, link_to, slow
 
 Headers = dict[str, str]
@@ -107,6 +108,48 @@ def test_no_handler_runs_in_the_context_of_another_client(servers: dict[str, Web
     for name, client in reversed(clients):
         client.send("41")
         assert printed_after(server, f"{client.sid} has left as") == str(name)
+
+
+@pytest.mark.parametrize("mode", ["threading", *slow("gevent")], indirect=True)
+@pytest.mark.parametrize("prefix", ["chat", "chat/", "/", "//chat", "https://chat.example/a b?c#d", "*", "café"])
+def test_a_client_is_served_behind_any_prefix_of_a_proxy(servers: dict[str, WebServer], prefix: str) -> None:
+    for server in servers.values():
+        for transport in ["polling", "websocket"]:
+            client = PinnedClient(server, *server.pids, transport, {"X-Forwarded-Prefix": prefix})
+            assert client.call("describe")["SCRIPT_NAME"] == prefix
+            client.close()
+
+
+@pytest.mark.parametrize("passes", ["false", *slow("true")])
+def test_a_client_is_served_with_a_root_path_without_a_slash(passes: str) -> None:
+    env = {"MODE": "asgi", "ROOMCAST_PASS_WEBSOCKETS": passes}
+    server = serve("uvicorn", "requests_seen:app", *UVICORN, "--root-path", "chat", workers=2, env=env)
+    server.pids = sorted(find_workers(server, 2))
+    for transport in ["polling", "websocket"]:
+        client = PinnedClient(server, *server.pids, transport)
+        assert client.call("describe")["PATH_INFO"] == "chat/socket.io/"
+        client.close()
+
+
+@pytest.mark.parametrize(
+    ("entries", "path"),
+    [
+        ({"SCRIPT_NAME": "/chat", "PATH_INFO": "/socket.io/"}, "/chat/socket.io/"),
+        ({"SCRIPT_NAME": "chat", "PATH_INFO": "/socket.io/"}, "/chat/socket.io/"),
+        ({"SCRIPT_NAME": "/chat/", "PATH_INFO": "/socket.io/"}, "/chat/socket.io/"),
+        ({"SCRIPT_NAME": "/chat/", "PATH_INFO": "socket.io/"}, "/chat/socket.io/"),
+        ({"SCRIPT_NAME": "/", "PATH_INFO": "/socket.io/"}, "/socket.io/"),
+        ({"SCRIPT_NAME": "/socket.io"}, "/socket.io"),
+        ({"SCRIPT_NAME": None, "PATH_INFO": ""}, "/"),
+        ({"SCRIPT_NAME": "/a b?c#d%", "PATH_INFO": "/"}, "/a%20b%3Fc%23d%25/"),
+        ({"SCRIPT_NAME": "/é".encode().decode("latin-1"), "PATH_INFO": "/"}, "/%C3%A9/"),
+        ({"SCRIPT_NAME": "/€", "PATH_INFO": "/"}, "/%E2%82%AC/"),
+        ({"PATH_INFO": "é/", "wsgi.async": True}, "/%C3%A9/"),
+        ({"PATH_INFO": "/\udcff/", "wsgi.async": True}, "/%3F/"),
+    ],
+)
+def test_a_forwarded_request_has_an_absolute_path(entries: dict[str, Any], path: str) -> None:
+    assert uri_of({**entries, "QUERY_STRING": "sid=a%20b+c"}) == f"{path}?sid=a%20b+c"
 
 
 @pytest.mark.parametrize("mode", ["asgi", *slow("gevent")], indirect=True)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from http.client import responses
 from typing import Any
-from urllib.parse import parse_qsl, quote
+from urllib.parse import parse_qsl
 
 from .. import _messages
 from .._node import Node
@@ -24,7 +24,7 @@ from .._web import client_address
 from .._web.wires import Wire
 from .._writes import BATCH_BYTES, Writes
 from .._writes.batch import Batch, Message, framed, is_event, unframed
-from .environ import environ_of, is_header
+from .environ import environ_of, is_header, uri_of
 from .passing import Passing
 from .receipts import PollBody
 
@@ -194,8 +194,7 @@ class Forwarding:
             for name, value in environ.items()
             if is_header(name)
         ]
-        path = quote(environ.get("SCRIPT_NAME", "") + environ["PATH_INFO"])
-        uri = f"{path}?{quote(environ['QUERY_STRING'], safe='%&=+')}"
+        uri = uri_of(environ)
         body = await self._read_body(environ)
         with self._node.lock:
             exchange = self._add(

@@ -1,4 +1,7 @@
-"""Builds the environ of a request that another server has forwarded."""
+"""Converts between an environ and the request that one server forwards to another."""
+
+import contextlib
+from urllib.parse import quote
 
 from .. import _messages
 from .._private import Environ
@@ -29,6 +32,24 @@ def environ_of(request: _messages.HttpRequest, body_bytes: int, handshake: Envir
         is_secure = environ.get("HTTP_ORIGIN", "").startswith("https:")
         environ["wsgi.url_scheme"] = "https" if is_secure else "http"
     return environ
+
+
+def uri_of(environ: Environ) -> str:
+    """Proxies and middleware set the prefix and the path in any form, or leave them out. The
+    engine accepts only an absolute path.
+    """
+
+    def quoted(name: str, safe: str) -> str:
+        text: str = environ.get(name) or ""
+        if not environ.get("wsgi.async"):
+            # WSGI has one character for each byte, unless middleware has decoded them.
+            with contextlib.suppress(UnicodeEncodeError):
+                return quote(text, safe, "latin-1")
+        return quote(text, safe, errors="replace")
+
+    parts = [quoted("SCRIPT_NAME", "/").rstrip("/"), quoted("PATH_INFO", "/")]
+    path = "".join("/" + part.removeprefix("/") for part in parts if part)
+    return f"{path or '/'}?{quoted('QUERY_STRING', '%&=+')}"
 
 
 def is_header(key: str) -> bool:
