@@ -9,7 +9,7 @@ import { hangUp } from "./shutdown/hang-up";
 import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
-import { closeRecovery, startRecovery } from "./recovery/adapter-host";
+import { closeRecovery, restoreSession, startRecovery } from "./recovery/adapter-host";
 import { Replay } from "./replay";
 import { ESCAPE, type LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
@@ -280,7 +280,7 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override async restoreSession(pid: string, offset: string): Promise<any> {
     try {
-      const session = await this.recovery?.restore(pid, offset);
+      const session = await restoreSession(this, pid, offset);
       if (session && this.node.options.keepMissed) {
         // The socket keeps its id, and must not get the replay records that still wait for its last connection.
         this.node.catchUp();

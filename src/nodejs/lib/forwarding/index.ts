@@ -12,8 +12,9 @@ import { createContext, inThisContext } from "./context";
 import { sessionId } from "./engine-io";
 import { Forwarder } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
+import { noteForwarded, noteHangUp } from "./interruptions";
 import { Passing } from "./passing";
-import { type PipeSocket, Pipes } from "./pipes";
+import { PipeSocket, Pipes } from "./pipes";
 import { restoreState, setRemote } from "./request-state";
 import { RELAYED_HEADER } from "./websocket-relay";
 import { warnSticky, watchWsEngine } from "./sticky-warning";
@@ -130,6 +131,7 @@ export class AnyServer implements InterceptorHost {
     const session = this.sessions.get(id)?.engine.clients[id];
     const webSocket = session?.transport?.socket;
     if (webSocket) {
+      noteHangUp(session);
       // That server reads no compressed frames, and some versions of engine.io ignore a packet's own option.
       wrap(
         webSocket,
@@ -171,6 +173,9 @@ export class AnyServer implements InterceptorHost {
       // Middleware would miss its objects here. A forwarding server has them, and refuses the request itself.
       req.socket.destroy();
       return undefined;
+    }
+    if (session && req.socket instanceof PipeSocket) {
+      noteForwarded(session);
     }
     const { encrypted } = (handshake?.socket ?? {}) as Partial<TLSSocket>;
     if (handshake && encrypted !== (req.socket as TLSSocket).encrypted) {

@@ -35,6 +35,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     _ids: ["adapter"],
     _onServerSideEmit: ["adapter"],
     run: ["keepMissed"],
+    _remove: [],
     _preConnectSockets: [],
     _fns: [],
   },

@@ -16,6 +16,7 @@ export interface Private {
     encoder: object;
     /** Before Socket.IO 4.6, it is set after the first adapter. */
     opts?: {
+      cleanupEmptyChildNamespaces?: boolean;
       connectionStateRecovery?: object;
       maxHttpBufferSize?: number;
       pingInterval?: number;
@@ -26,6 +27,8 @@ export interface Private {
   Namespace: {
     _ids: number;
     _onServerSideEmit(args: unknown[]): void;
+    /** With `cleanupEmptyChildNamespaces`, a child has its own version, which also closes it after its last socket. */
+    _remove?(socket: Socket): void;
     _preConnectSockets?: Map<string, Socket>;
     /** The middlewares, and the method that runs them. An emitter's namespace has neither. */
     _fns?: unknown[];
@@ -208,6 +211,7 @@ export interface WebSocket extends PrivateOf<"WebSocket"> {
   ping?(data: Buffer, mask: boolean, onWritten: () => void): unknown;
   on?(event: "pong", listener: (data: Buffer) => void): unknown;
   once?(event: "close", listener: () => void): unknown;
+  prependListener?(event: "close", listener: (code: number) => void): unknown;
   terminate?(): unknown;
 }
 

@@ -1,11 +1,14 @@
 // Sets recovery up for an adapter, and implements its `Host`. It is the only file of this folder that reaches the node and the engine.
 
 import type { BroadcastOptions } from "socket.io-adapter";
+import { isInterruptedByForwarder } from "../forwarding/interruptions";
 import type { Namespace, Socket } from "../internals/types";
+import { wrap } from "../internals/wrap";
 import type { NativeNamespace } from "../native";
 import { type Node, type Question, callUser } from "../node";
 import type { Packets, Payload } from "../packets";
 import { RECOVERY } from "../serving";
+import { isHungUp } from "../shutdown/hang-up";
 import type { Host, RequestOptions } from "./host";
 import { Recovery } from "./index";
 import { type StandbyHost, Standbys } from "./standby";
@@ -15,6 +18,9 @@ import { Succession, type SuccessionHost } from "./succession";
 const DEFAULT_WAIT_MS = 5000;
 /** A server with this many namespaces, or with half of `maxNamespaces`, opens no standby. The rest is for the application. */
 const STANDBY_NAMESPACES = 8192;
+
+/** The number of clients whose sessions are being restored, in each namespace. */
+const restoring = new WeakMap<Namespace, { count: number }>();
 
 /** The parts of the adapter that recovery uses. */
 interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
@@ -68,6 +74,39 @@ export function closeRecovery({ nsp }: AdapterParts, recovery: Recovery): Promis
   return (nsp.name !== "/" && successionOf(nsp)?.track(closed)) || closed;
 }
 
+/**
+ * Restores a session, and keeps its namespace open meanwhile. Otherwise the client would connect to a closed namespace if the last socket left,
+ * which may be the client's own previous one. Socket.IO later removes the new socket in any case, and then closes an empty namespace.
+ */
+export async function restoreSession(
+  { nsp, recovery }: AdapterParts,
+  pid: string,
+  offset: string,
+): Promise<Awaited<ReturnType<Recovery["restore"]>> | undefined> {
+  const clients = restoring.get(nsp) ?? deferCleanup(nsp);
+  clients.count += 1;
+  try {
+    return await recovery?.restore(pid, offset);
+  } finally {
+    clients.count -= 1;
+  }
+}
+
+function deferCleanup(nsp: Namespace): { count: number } {
+  const clients = { count: 0 };
+  restoring.set(nsp, clients);
+  if (nsp.server.opts?.cleanupEmptyChildNamespaces && Object.hasOwn(nsp, "_remove")) {
+    const { _remove: removeOnly }: Namespace = Object.getPrototypeOf(nsp);
+    wrap(
+      nsp,
+      "_remove",
+      (remove) => (socket) =>
+        clients.count > 0 && removeOnly ? removeOnly.call(nsp, socket) : remove(socket),
+    );
+  }
+  return clients;
+}
+
 export function hostOf(adapter: AdapterParts): Host {
   const { nsp, packets, standbyGroup } = adapter;
   const node = adapter.node;
@@ -98,13 +137,19 @@ export function hostOf(adapter: AdapterParts): Host {
         return [];
       }
     },
-    requestStandby: (deadline) =>
-      nsp.name === "/" ? undefined : successionOf(nsp)?.requestStandby(nsp.name, host.ask, deadline),
+    requestStandby: (deadline, mayBeLocal) =>
+      nsp.name === "/"
+        ? undefined
+        : successionOf(nsp)?.requestStandby(nsp.name, host.ask, deadline, mayBeLocal),
     reportLoss: () => successionOf(nsp)?.reportLoss(nsp.name),
     decode: (payload, offset) => [...packets.decode(payload), offset],
     session: ({ sid, pid }) => {
       const socket = adapter.socket(sid);
       return socket?.pid === pid ? { sid, pid, rooms: [...socket.rooms], data: socket.data } : undefined;
+    },
+    isInterrupted: ({ sid }) => {
+      const conn = adapter.socket(sid)?.conn;
+      return conn !== undefined && (isHungUp(conn) || isInterruptedByForwarder(conn));
     },
     disconnect: ({ sid, pid }) => {
       const socket = nsp.sockets.get(sid);
@@ -137,12 +182,14 @@ function standbyHostOf(adapter: AdapterParts, host: Host): StandbyHost {
   };
 }
 
-function successionHostOf({ node }: AdapterParts, { ask, isAnyAlive }: Host): SuccessionHost {
+function successionHostOf(adapter: AdapterParts, { ask, isAnyAlive }: Host): SuccessionHost {
+  const { node } = adapter;
   return {
     ask,
     isAnyAlive,
     isLeaving: () => node.departure.isClosing || node.members()[0]?.state === "leaving",
     hasLeftOthers: () => node.departure.isLate,
+    openStandby: (namespace) => adapter.recovery?.shared?.standbys.serve({ namespace }),
     warn: (text) => node.warnings.warn("handover", text),
   };
 }

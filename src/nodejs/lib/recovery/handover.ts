@@ -72,12 +72,19 @@ export class Handover {
     const deadline = performance.now() + HAND_OVER_MS;
     const refused = new Set<string>();
     let successor: string | undefined;
+    let hasTriedStandby = false;
     // Sessions that came from another server are sent with the log of that server.
     for (const origin of new Set(all.map(({ origin }) => origin))) {
       const group = all.filter((stored) => stored.origin === origin);
       do {
         successor ??= (await this.host.ask("heir", {})).find((server) => !refused.has(server));
-        successor ??= await this.host.requestStandby?.(deadline);
+        if (successor === undefined) {
+          // A standby on this server would refuse a second attempt too.
+          const mayBeLocal =
+            !hasTriedStandby && this.stillHere(all).some(({ isInterrupted }) => isInterrupted);
+          hasTriedStandby = true;
+          successor = await this.host.requestStandby?.(deadline, mayBeLocal);
+        }
         if (successor === undefined || performance.now() > deadline) {
           return false;
         }

@@ -66,14 +66,20 @@ export interface Host {
   allServers?(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
   ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
-  /** Opens a standby of the namespace on another server, and returns its id. `deadline` is on the `performance` clock. */
-  requestStandby?(deadline: number): Promise<string | undefined> | undefined;
+  /**
+   * Opens a standby of the namespace, and returns its id. `deadline` is on the `performance` clock.
+   *
+   * @param mayBeLocal - whether a server that stays opens the standby itself
+   */
+  requestStandby?(deadline: number, mayBeLocal: boolean): Promise<string | undefined> | undefined;
   /** Reports that a handover has left sessions behind. */
   reportLoss?(): Promise<void> | undefined;
   /** The arguments of a message as the client gets them. */
   decode(payload: Payload, offset: string): unknown[];
   /** The session of a client that is connected or connecting. */
   session(client: Client): Session | undefined;
+  /** Whether the connection of a disconnecting client was ended by a server, as in a deploy, and not by the client. */
+  isInterrupted?(session: Session): boolean;
   /** Ends the connection of a client as if it had closed. */
   disconnect(client: Client): void;
 }

@@ -31,6 +31,8 @@ export interface StoredSession {
   returns: number;
   /** The newest offsets of emitters on its previous servers. */
   emitters?: string[];
+  /** Set if a server has ended the connection, as in a deploy. The session then outlasts its namespace. */
+  isInterrupted?: true;
   /** Set if the session comes from another server. */
   origin?: Origin;
 }
@@ -92,6 +94,7 @@ export class Sessions {
       start,
       returns,
       emitters,
+      isInterrupted: this.host.isInterrupted?.(session) || undefined,
     });
   }
 
@@ -228,7 +231,7 @@ export class Sessions {
   ): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
-      const { session, names, until, start, returns } = stored;
+      const { session, names, until, start, returns, isInterrupted } = stored;
       const { forgottenAt } = stored.origin?.log ?? this.log;
       const emitters = stored.emitters?.length
         ? new EmitterOffsets(SESSION_EMITTERS, [...stored.emitters, ...newest]).toArray()
@@ -241,6 +244,7 @@ export class Sessions {
         start: start === undefined ? start : Math.max(start, forgottenAt),
         lostAt: this.lostAt(stored),
         returns,
+        isInterrupted,
       };
     });
     return {
@@ -268,9 +272,19 @@ export class Sessions {
     const origin = this.expected.get(from) ?? this.newOrigin(since);
     origin.seen = seen && new Map(seen.map(readOffset).map(({ server, at }) => [server, at]));
     unpack(entries, origin.log, now);
-    for (const { session, names, left, start, lostAt, returns = 0, emitters } of sessions) {
+    for (const { session, names, left, start, lostAt, returns = 0, emitters, isInterrupted } of sessions) {
       emitters?.forEach((offset) => this.transferred.add(offset));
-      this.store({ session, names, until: now + left, start, lostAt, returns, emitters, origin });
+      this.store({
+        session,
+        names,
+        until: now + left,
+        start,
+        lostAt,
+        returns,
+        emitters,
+        isInterrupted,
+        origin,
+      });
     }
   }
 

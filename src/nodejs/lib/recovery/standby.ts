@@ -1,4 +1,4 @@
-// Standbys: the successors for a dynamic namespace that only a closing server has open.
+// Standbys: the successors for a dynamic namespace that closes on the only server that has it open.
 //
 // A standby is an adapter without clients, which neither Socket.IO nor the application knows. Opening the real namespace instead would skip the
 // application's check of its name. A standby stores sessions and logs their messages, until they expire or some server opens the real namespace.

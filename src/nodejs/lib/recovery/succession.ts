@@ -16,6 +16,8 @@ export interface SuccessionHost extends Pick<Host, "ask" | "isAnyAlive"> {
   isLeaving(): boolean;
   /** Whether this server has left the cluster while other servers remained. */
   hasLeftOthers(): boolean;
+  /** Opens a standby on this server, if it has capacity, and returns its id. */
+  openStandby(namespace: string): string | undefined;
   warn(text: string): void;
 }
 
@@ -34,10 +36,18 @@ export class Succession {
   constructor(private readonly host: SuccessionHost) {}
 
   /**
-   * Opens a standby on another server, and returns its id. `ask` uses the namespace that closes. A namespace that ends with its last client gets no
-   * standby before a shutdown, because Socket.IO's own adapter forgets its sessions too.
+   * Opens a standby, and returns its id. `ask` uses the namespace that closes. In a shutdown, the standby is on another server. Otherwise the
+   * namespace has ended with its last client, and Socket.IO's own adapter would forget its sessions. Only interrupted ones then get a standby.
    */
-  async requestStandby(namespace: string, ask: Host["ask"], deadline: number): Promise<string | undefined> {
+  async requestStandby(
+    namespace: string,
+    ask: Host["ask"],
+    deadline: number,
+    mayBeLocal: boolean,
+  ): Promise<string | undefined> {
+    if (!this.host.isLeaving()) {
+      return mayBeLocal ? this.openLocalStandby(namespace) : undefined;
+    }
     while (this.host.isLeaving() && performance.now() < deadline) {
       const server = await (this.chosen ??= this.choose(deadline));
       if (server === undefined) {
@@ -60,9 +70,7 @@ export class Succession {
   async reportLoss(namespace: string): Promise<void> {
     const cause = this.host.isLeaving() && (await (this.cause ??= this.findCause()));
     if (cause) {
-      this.host.warn(
-        `connection state recovery loses sessions of ${JSON.stringify(namespace.slice(0, 80))}, and possibly of other namespaces, because ${cause}`,
-      );
+      this.warn(namespace, cause);
     }
   }
 
@@ -77,6 +85,24 @@ export class Succession {
     while (this.handovers.size > 0) {
       await Promise.allSettled(this.handovers);
     }
+  }
+
+  /** The other servers are no candidates, because the only one may be the forwarding server that shuts down. */
+  private openLocalStandby(namespace: string): string | undefined {
+    const standby = this.host.openStandby(namespace);
+    if (standby === undefined) {
+      this.warn(
+        namespace,
+        "it has ended with its last client, and this server cannot open a standby: turn off cleanupEmptyChildNamespaces",
+      );
+    }
+    return standby;
+  }
+
+  private warn(namespace: string, cause: string): void {
+    this.host.warn(
+      `connection state recovery loses sessions of ${JSON.stringify(namespace.slice(0, 80))}, and possibly of other namespaces, because ${cause}`,
+    );
   }
 
   private async choose(deadline: number): Promise<string | undefined> {

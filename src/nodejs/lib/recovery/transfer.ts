@@ -45,6 +45,8 @@ export interface WireSession {
   returns?: number;
   /** The newest offsets of emitters, up to which the client needs nothing beyond this transfer. */
   emitters?: string[];
+  /** Set if a server has ended the connection. 0.8.0 and older servers omit it. */
+  isInterrupted?: true;
   /** For a replica: when it was updated, on the owner's clock. */
   toldAt?: number;
 }

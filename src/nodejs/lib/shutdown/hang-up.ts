@@ -59,6 +59,11 @@ export function prepareHangUp(session: Connection): void {
   }
 }
 
+/** Whether this server ends the session so that its client reconnects. */
+export function isHungUp(session: Connection): boolean {
+  return prepared.has(session);
+}
+
 /** Resolves when the WebSockets that this engine.io server has hung up are confirmed or overdue. */
 export async function awaitConfirmations(engine: object | undefined): Promise<void> {
   await Promise.all((engine && confirmations.get(engine)) ?? []);
