@@ -189,7 +189,7 @@ pub(crate) struct ReplayLog {
     pub(crate) whole_after: Stamp,
     /// The [`Entry::at_ms`] of the newest message that was evicted.
     pub(crate) evicted_until_ms: Option<i64>,
-    /// The newest message to some rooms that this server itself has recorded as lost or unkept.
+    /// The newest message to some rooms that this server itself has recorded as lost, or as unkept while one of them had a member here.
     pub(crate) last_own_loss: Stamp,
 }
 

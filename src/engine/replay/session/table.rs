@@ -145,6 +145,10 @@ impl Sessions {
         self.by_id.values().any(is_behind)
     }
 
+    pub(crate) fn has_member_in(&self, rooms: &[u64]) -> bool {
+        rooms.iter().any(|room| self.members.contains_key(&RoomKey(*room)))
+    }
+
     pub(crate) fn ids(&self) -> Vec<SessionId> {
         self.by_id.keys().copied().collect()
     }

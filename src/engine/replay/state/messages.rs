@@ -41,7 +41,9 @@ impl State {
         for room in rooms {
             self.log.add_loss(RoomKey(*room), loss);
         }
-        self.log.last_own_loss = loss.stamp;
+        if reason != Incomplete::Unkept || self.sessions.has_member_in(rooms) {
+            self.log.last_own_loss = loss.stamp;
+        }
         loss.stamp
     }
 

@@ -203,12 +203,14 @@ mod tests {
     use crate::tests::simulation::simulate;
 
     #[test]
-    fn an_unkept_message_to_one_room_could_make_a_replay_incomplete() {
+    fn a_lost_message_could_make_a_replay_incomplete_but_not_an_unkept_one_to_an_empty_room() {
         simulate(async |_, [node]| {
             let replay = &node.engine().replay;
             tokio::time::sleep(Duration::from_secs(20)).await;
             assert!(replay.lock().can_complete());
             replay.lock().add_loss(&[1 << 40], Incomplete::Unkept);
+            assert!(replay.lock().can_complete());
+            replay.lock().add_loss(&[1 << 40], Incomplete::Lost);
             assert!(!replay.lock().can_complete());
             tokio::time::sleep(Duration::from_secs(11)).await;
             assert!(replay.lock().can_complete());
