@@ -50,6 +50,7 @@ spec:
               cpu: 100m
               memory: 128Mi
             # No CPU limit: it delays the messages of all clients once it is reached.
+            # If you need one, keep it well above the target of an autoscaler.
             limits:
               # For 1,000 clients, by the formula in docs/kubernetes.md.
               memory: 336Mi

@@ -18,6 +18,7 @@ spec:
         name: cpu
         container: server
         # Half of what one event loop can use. A percentage would refer to the CPU request, and add nearly idle pods if that is 100m.
+        # A CPU limit must be well above this target: a throttled pod cannot exceed its limit, so pods would be added late or never.
         target:
           type: AverageValue
           averageValue: 500m
