@@ -19,27 +19,47 @@ use crate::quic::wire::load::{Condition, LoadReport};
 const TICK: Duration = Duration::from_millis(TICK_MS);
 /// A report is stale after this time, in which an idle link has two heartbeats.
 const STALE_MS: u64 = 5_000;
+/// An overloaded server logs why it closes no client after this time.
+const EXPLAIN_WAIT_MS: u64 = 60_000;
 const FUTILE: &str = "its clients do not reach the emptier servers: turn off the load balancer's sticky cookie or other affinity, and \
                       check that it lists every server of the pool, and distributes requests instead of TCP connections";
 const VANISHED: &str = "the pool has shrunk as if the closed clients did not come back: check that clients reconnect, and that they then \
                         pass authentication, which a token from their first connect may not";
+const PAUSED: &str = "pauses after its last run";
 
 struct Driver {
     state: Arc<Rebalancing>,
     rule: Rule,
     /// The counter of closed clients at the start of the current run.
     closed_before_run: Option<u64>,
+    waiting: Option<Waiting>,
     has_warned_of_futility: bool,
     has_warned_of_setup: bool,
+}
+
+/// An uninterrupted series of [`Decision::Wait`].
+struct Waiting {
+    since_ms: u64,
+    /// A brief obstacle that recurs keeps the pool unsettled, although most ticks do not see it.
+    last_obstacle: Option<String>,
+    is_explained: bool,
 }
 
 impl Node {
     pub(super) fn start_rebalancing(&self) {
         let Some(state) = self.engine().rebalancing.get().cloned() else { return };
+        if state.pool.looks_like_switch() {
+            tracing::warn!(
+                node = %self.id(), pool = %state.pool,
+                "the option `rebalance` (ROOMCAST_REBALANCE) is the name of a pool, not a switch: rebalancing is on, but servers behind \
+                 different load balancers must not share this name, so use one such as \"web\"",
+            );
+        }
         let mut driver = Driver {
             state,
             rule: Rule::default(),
             closed_before_run: None,
+            waiting: None,
             has_warned_of_futility: false,
             has_warned_of_setup: false,
         };
@@ -86,19 +106,24 @@ impl Driver {
         let mut obstacle = describe(node.id(), condition)
             .or_else(|| absent_server(unlinked))
             .or_else(|| leaving_server(node));
-        let mut pool =
-            Pool { own: own as u64, oldest_movable_ms: sessions.oldest_movable_ms(), ..Pool::default() };
+        let mut pool = Pool { own: own as u64, ..Pool::default() };
+        let own_ip = node.inner.members.borrow().first().map(|own| own.addr.ip());
         for peer in router.peers().iter().filter(|peer| peer.link().is_some()) {
             let Some((report, at_ms)) = peer.load.last().filter(|(it, _)| it.pool == hash) else { continue };
-            pool.others.insert(InstanceId::new(&peer.id, peer.incarnation), report.sessions.into());
+            let id = InstanceId::new(&peer.id, peer.incarnation);
+            pool.others.insert(id, report.sessions.into());
+            if own_ip == Some(peer.advertise.ip()) {
+                pool.siblings_ms.insert(id, router.clock.to_ms(peer.added_us));
+            }
             let stale = || (now_ms > at_ms + STALE_MS).then(|| format!("the count of {} is stale", peer.id));
             obstacle = obstacle.or_else(|| describe(&peer.id, report.condition)).or_else(stale);
         }
         pool.is_healthy = obstacle.is_none();
-        let decision = self.rule.tick(&pool, now_ms);
+        let decision = self.rule.tick(&pool, || sessions.movable_ms(), now_ms);
         self.execute(node, decision, &pool);
+        self.explain_wait(node, decision, obstacle.as_deref(), now_ms);
         let closed = self.closed_before_run.map(|before| closed_so_far(node) - before);
-        let text = status_text(&self.state.pool, decision, obstacle);
+        let text = status_text(&self.state.pool, decision, obstacle.as_deref());
         self.state.set_status(text.map(|text| Status { text, closed }));
     }
 
@@ -111,6 +136,32 @@ impl Driver {
                 "this server takes no part in rebalancing, because it cannot count and close its clients: use `roomcast::serve`",
             );
         }
+    }
+
+    /// Logs one line for each long wait.
+    fn explain_wait(&mut self, node: &Node, decision: Decision, obstacle: Option<&str>, now_ms: u64) {
+        let Decision::Wait(wait) = decision else {
+            self.waiting = None;
+            return;
+        };
+        let waiting = self.waiting.get_or_insert(Waiting {
+            since_ms: now_ms,
+            last_obstacle: None,
+            is_explained: false,
+        });
+        if let Some(obstacle) = obstacle {
+            waiting.last_obstacle = Some(obstacle.to_owned());
+        }
+        if now_ms < waiting.since_ms + EXPLAIN_WAIT_MS || std::mem::replace(&mut waiting.is_explained, true) {
+            return;
+        }
+        let obstacle = waiting.last_obstacle.as_deref().filter(|_| wait == Wait::Unsettled);
+        let activity = match wait {
+            // The end of the run has logged the advice.
+            Wait::Paused(_) => PAUSED.to_owned(),
+            Wait::Unsettled | Wait::Immovable => describe_wait(wait, obstacle),
+        };
+        tracing::info!(node = %node.id(), pool = %self.state.pool, "this server is overloaded, but rebalancing {activity}");
     }
 
     fn execute(&mut self, node: &Node, decision: Decision, loads: &Pool) {
@@ -171,30 +222,34 @@ fn leaving_server(node: &Node) -> Option<String> {
 fn reason_of(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Level => "this server is level with its pool",
-        Outcome::Exhausted => "all remaining clients are exempt, or have connected since its start",
-        Outcome::Futile => "it has had no effect",
-        Outcome::Stalled => "it has no further effect",
+        Outcome::Exhausted => "all remaining clients are exempt, or have connected too recently",
+        Outcome::Stalled => "the emptier servers have gained too few clients; it will try again",
+        Outcome::Futile => "it has had no effect again",
         Outcome::Vanished => VANISHED,
         Outcome::Interrupted => "the pool has been changing or unhealthy for too long",
     }
 }
 
-fn status_text(pool: &PoolName, decision: Decision, obstacle: Option<String>) -> Option<String> {
-    let activity = match (decision, obstacle) {
-        (Decision::Idle | Decision::End(_), _) => return None,
-        (Decision::Start | Decision::Close { .. }, _) => {
-            "is moving clients to the emptier servers".to_owned()
-        }
-        (Decision::Wait(Wait::Paused(Outcome::Futile)), _) => format!("has stopped, because {FUTILE}"),
-        (Decision::Wait(Wait::Paused(Outcome::Vanished)), _) => format!("has stopped, because {VANISHED}"),
-        (Decision::Wait(_), Some(obstacle)) => format!("rests, because {obstacle}"),
-        (Decision::Wait(Wait::Unsettled), None) => {
-            format!("waits until the pool has been unchanged and healthy for {} s", SETTLE_MS / 1000)
-        }
-        (Decision::Wait(Wait::Paused(_)), None) => "pauses after its last run".to_owned(),
-        (Decision::Wait(Wait::Immovable), None) => {
-            "has no client to move, because all are exempt or new".to_owned()
-        }
+fn status_text(pool: &PoolName, decision: Decision, obstacle: Option<&str>) -> Option<String> {
+    let activity = match decision {
+        Decision::Idle | Decision::End(_) => return None,
+        Decision::Start | Decision::Close { .. } => "is moving clients to the emptier servers".to_owned(),
+        Decision::Wait(wait) => describe_wait(wait, obstacle),
     };
     Some(format!("rebalancing in the pool {pool} {activity}"))
+}
+
+fn describe_wait(wait: Wait, obstacle: Option<&str>) -> String {
+    match (wait, obstacle) {
+        (Wait::Paused(Outcome::Futile), _) => format!("has stopped, because {FUTILE}"),
+        (Wait::Paused(Outcome::Vanished), _) => format!("has stopped, because {VANISHED}"),
+        (_, Some(obstacle)) => format!("rests, because {obstacle}"),
+        (Wait::Unsettled, None) => {
+            format!("waits until the pool has been unchanged and healthy for {} s", SETTLE_MS / 1000)
+        }
+        (Wait::Paused(_), None) => PAUSED.to_owned(),
+        (Wait::Immovable, None) => {
+            "has no client to move, because all are exempt, new, or younger than the emptier workers of their host".to_owned()
+        }
+    }
 }

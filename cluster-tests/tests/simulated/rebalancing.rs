@@ -16,6 +16,7 @@ const CLIENTS: usize = 140;
 const CLIENTS_HOST: usize = SERVERS;
 const STARTED: &str = "rebalancing has started";
 const FUTILE: &str = "do not reach the emptier servers";
+const WAITS: &str = "this server is overloaded, but rebalancing";
 /// A run begins after this many seconds of calm.
 const SETTLE: usize = 45;
 
@@ -67,7 +68,10 @@ fn a_server_that_restarts_after_a_crash_gets_its_share() {
 fn a_sticky_cookie_stops_a_scale_up_with_one_warning() {
     play(Policy::Cookie, 1, async |pool| {
         pool.start(1).await;
-        pool.wait(600).await;
+        pool.wait(200).await;
+        let log = logs::take();
+        assert_eq!([STARTED, "sticky cookie"].map(|it| log.matches(it).count()), [2, 0]);
+        pool.wait(400).await;
         assert!(pool.notes().await.contains("has stopped, because its clients do not reach"));
         assert!(pool.moves() <= 32, "{}", pool.moves());
         pool.wait(200).await;
@@ -148,6 +152,34 @@ fn it_rests_while_a_server_without_replay_emits() {
             pool.wait(1).await;
         }
         assert_eq!(pool.closed().await, 0);
+        let log = logs::take();
+        assert_eq!(log.matches(WAITS).count(), 1, "{log}");
+        assert!(log.contains("rests, because a replay could be incomplete"), "{log}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_late_listing_only_delays_a_scale_up() {
+    play(Policy::Random, 1, async |pool| {
+        pool.start(1).await;
+        let port = pool.site.0.lock().ports.remove(&1).unwrap();
+        pool.wait(90).await;
+        assert_eq!(pool.closed().await, 8);
+        pool.site.0.lock().ports.insert(1, port);
+        pool.wait(180).await;
+        pool.assert_level();
+        assert!(!logs::take().contains(FUTILE));
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pool_name_that_looks_like_a_switch_causes_a_warning() {
+    play(Policy::Random, 1, async |pool| {
+        pool.cluster.simulation().set_pool(1, "true");
+        pool.start(1).await;
+        assert_eq!(logs::take().matches("is the name of a pool, not a switch").count(), 1);
     });
 }
 

@@ -105,6 +105,11 @@ impl PoolName {
         }
     }
 
+    /// Whether it is a word with which users turn a setting on. Unrelated pools would then share it.
+    pub(crate) fn looks_like_switch(&self) -> bool {
+        ["true", "1", "on", "yes", "y", "enable", "enabled"].contains(&self.0.as_str())
+    }
+
     pub(crate) fn hash(&self) -> u64 {
         xxh3_64(self.0.as_bytes())
     }
@@ -120,6 +125,15 @@ impl fmt::Display for PoolName {
 mod tests {
     use super::*;
     use crate::quic::wire::recorded::Recording;
+
+    #[test]
+    fn a_word_that_turns_a_setting_on_is_a_name_that_looks_like_a_switch() {
+        let is_switch = |name| PoolName::parse(name).unwrap().unwrap().looks_like_switch();
+        assert_eq!(
+            ["True", "1", "on", "YES", "web", "10"].map(is_switch),
+            [true, true, true, true, false, false]
+        );
+    }
 
     #[test]
     fn a_pool_name_ignores_case_and_false_is_no_name() {

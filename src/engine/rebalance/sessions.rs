@@ -95,9 +95,10 @@ impl Sessions {
         self.table.lock().open.len()
     }
 
-    /// When the oldest session began that may be closed.
-    pub(crate) fn oldest_movable_ms(&self) -> Option<u64> {
-        self.table.lock().open.values().find(|session| session.is_movable()).map(|session| session.opened_ms)
+    /// When each session began that may be closed, the oldest first.
+    pub(crate) fn movable_ms(&self) -> Vec<u64> {
+        let table = self.table.lock();
+        table.open.values().filter(|session| session.is_movable()).map(|session| session.opened_ms).collect()
     }
 
     /// Calls the closers of up to `count` sessions that began before a time, the oldest first.
@@ -169,7 +170,7 @@ mod tests {
             sessions.close_oldest(2, began_ms);
             sessions.close_oldest(9, began_ms);
             assert_eq!(*chosen.lock(), [late, first, second]);
-            assert_eq!(sessions.oldest_movable_ms(), Some(began_ms));
+            assert_eq!(sessions.movable_ms(), [began_ms]);
 
             sessions.set_exempt(late, true);
             assert_eq!([late, first, first, ended].map(|it| sessions.claim(it)), [false, true, false, false]);

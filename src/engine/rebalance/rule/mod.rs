@@ -1,14 +1,15 @@
 //! Decides when a server closes clients, and how many (pure). `docs/design/rebalancing.md` has the reasons for the constants.
 //!
-//! A *run* closes the clients of an overloaded server until the server is level with its pool. It consists of *trials*, each of which
-//! closes a tenth of the clients, and then checks that they have come back, and that the emptier servers have gained some of them.
+//! A *run* closes the clients of an overloaded server until the server is level with its pool, or the pool has lost too many. It consists of
+//! *trials*, each of which closes a tenth of the clients, and then checks that the emptier servers have gained some of them. While all those
+//! servers are empty, the load balancer may not list them yet, so the trial is only a *probe* of a few clients.
 //!
 //! Invariants: no client is closed unless the pool has been unchanged and healthy for [`SETTLE_MS`], and none twice in one run.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use crate::base::ids::InstanceId;
 
@@ -17,7 +18,7 @@ pub(crate) const TICK_MS: u64 = 1_000;
 /// The pool must be unchanged and healthy for this long. It exceeds the manifests' `preStop` delay, during which a pod that is being replaced
 /// still looks healthy.
 pub(crate) const SETTLE_MS: u64 = 45_000;
-/// An overload must last this long. The growth of the other servers is measured over the same time.
+/// An overload must last this long.
 const OBSERVED_MS: u64 = 30_000;
 /// A server is overloaded above this multiple of the mean, if it also exceeds the mean by both margins below.
 const START_FACTOR: f64 = 1.2;
@@ -31,32 +32,33 @@ const RATE: f64 = 0.01;
 /// A session that is younger at the start of a run stays, because its upgrade may be incomplete.
 const MIN_AGE_MS: u64 = 10_000;
 const MIN_TRIAL_SESSIONS: u64 = 30;
-/// The emptier servers must gain this part of their share of a trial's clients.
-const MIN_GAIN: f64 = 0.25;
-/// The pool may shrink by this part of the clients that its trials have closed, or by its own noise in standard deviations.
-const MAX_LOSS: f64 = 0.4;
+const PROBE_SESSIONS: u64 = 8;
+/// A trial must have this part of the effect that it has behind a random load balancer.
+const MIN_EFFECT: f64 = 0.3;
+/// In a run, the pool may shrink by this part of the full servers' sessions, or by its own noise in standard deviations.
+const MAX_LOSS: f64 = 0.1;
 const LOSS_DEVIATIONS: f64 = 1.5;
-/// How long a trial waits for both, because clients reconnect with a delay.
+/// It may also shrink by the visitors that have left, and by the error of that estimate in standard deviations.
+const SAMPLE_DEVIATIONS: f64 = 3.5;
+/// How long a run waits for the effect and for missing clients, because they reconnect with a delay.
 const RECONNECT_MS: u64 = 15_000;
-/// The shortest time between the starts of two runs, and the longest rest within one.
+/// The shortest time between the starts of two runs, unless the first one has found unlisted servers. Also the longest rest within a run.
 const RUN_INTERVAL_MS: u64 = 300_000;
-/// The pause after a run that has ended above the level. It doubles each time, until the pool changes.
+/// The pause after a failed probe, and after another run that has ended above the level. It doubles each time, until the pool changes.
+const PROBE_BACKOFF_MS: u64 = 60_000;
 const FIRST_BACKOFF_MS: u64 = 600_000;
 const MAX_BACKOFF_MS: u64 = 86_400_000;
-
-/// The sessions of each other server.
-pub(crate) type Loads = BTreeMap<InstanceId, u64>;
 
 /// The input of a tick.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pool {
-    /// The sessions of this server.
+    /// The sessions of this server, and of each other one.
     pub(crate) own: u64,
-    pub(crate) others: Loads,
+    pub(crate) others: BTreeMap<InstanceId, u64>,
+    /// When each other server on this host appeared. They may be workers of one port, among which nothing steers a client.
+    pub(crate) siblings_ms: BTreeMap<InstanceId, u64>,
     /// Whether clients can move without harm, and all counts are current.
     pub(crate) is_healthy: bool,
-    /// When the oldest session of this server began that is not exempt.
-    pub(crate) oldest_movable_ms: Option<u64>,
 }
 
 /// The output of a tick.
@@ -92,11 +94,11 @@ pub(crate) enum Outcome {
     Level,
     /// No client from before the run is left that may be closed.
     Exhausted,
-    /// The first trial has failed: the clients do not reach the emptier servers.
-    Futile,
-    /// A later trial has failed.
+    /// A trial has failed.
     Stalled,
-    /// The clients of a trial have not come back to any server. The next run waits for [`MAX_BACKOFF_MS`], even if the pool changes.
+    /// A trial has failed again, or a probe for the third time: the clients do not reach the emptier servers.
+    Futile,
+    /// Too many clients have not come back to any server. The next run waits for [`MAX_BACKOFF_MS`], even if the pool changes.
     Vanished,
     /// The pool has been unsettled for too long.
     Interrupted,
@@ -104,244 +106,229 @@ pub(crate) enum Outcome {
 
 #[derive(Debug, Default)]
 pub(crate) struct Rule {
-    /// The last [`OBSERVED_MS`] in which the pool had its present members, the oldest first.
-    history: VecDeque<(u64, Pool)>,
+    members: Option<Vec<InstanceId>>,
     /// When the pool last changed or was unhealthy.
     unsettled_ms: u64,
     /// When this server last was not overloaded.
     level_ms: u64,
+    /// The current run, or the last one if it has an outcome.
     run: Option<Run>,
-    last: Option<LastRun>,
-    /// The runs in a row that have ended above the level.
-    failures: u32,
+    backoff_ms: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Run {
     began_ms: u64,
+    opened_before_ms: u64,
+    /// The pool at the start.
+    pool: Pool,
     /// The last tick in which the pool was settled.
     active_ms: u64,
+    last_close_ms: u64,
     /// The fraction of a session that the rate has left over.
     carry: f64,
-    has_had_effect: bool,
+    /// The share of the sessions that has not left by itself since the start.
+    stayed: f64,
+    /// The sample for `stayed` is the older half of the sessions, because short visits would hide a loss. It ends before this time.
+    median_ms: u64,
+    sampled: usize,
     /// `None` at the start and after a rest.
     trial: Option<Trial>,
+    outcome: Option<Outcome>,
 }
 
 #[derive(Debug)]
 struct Trial {
-    began_ms: u64,
-    trend: Trend,
-    /// The sessions of the pool at the start.
-    total: u64,
-    /// This server, and the others that are so far above the mean that they probably close clients too.
-    senders: usize,
-    /// The servers below the mean, with their sessions at the start.
-    receivers: Loads,
-    size: u64,
+    /// The pool and [`Run::stayed`] at the start.
+    pool: Pool,
+    stayed: f64,
     closed: u64,
-    last_close_ms: u64,
-}
-
-/// The changes before a run, in sessions for each millisecond. Neither is negative.
-#[derive(Debug, Default)]
-struct Trend {
-    /// Of each other server. New visitors would otherwise hide a sticky cookie.
-    growth: BTreeMap<InstanceId, f64>,
-    /// Of the pool. Visitors that leave would otherwise look like clients that do not come back.
-    decline: f64,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct LastRun {
-    began_ms: u64,
-    ended_ms: u64,
-    outcome: Outcome,
 }
 
 impl Pool {
     pub(crate) fn mean(&self) -> f64 {
-        self.total() as f64 / self.servers()
+        self.total() / (self.others.len() + 1) as f64
     }
 
-    fn total(&self) -> u64 {
-        self.own + self.others.values().sum::<u64>()
+    fn total(&self) -> f64 {
+        (self.own + self.others.values().sum::<u64>()) as f64
     }
 
-    fn servers(&self) -> f64 {
-        (self.others.len() + 1) as f64
+    fn empty_servers(&self) -> usize {
+        self.others.values().filter(|sessions| **sessions == 0).count()
     }
 
-    fn is_overloaded(&self) -> bool {
+    /// The servers below the mean.
+    fn receivers(&self) -> impl Iterator<Item = &InstanceId> {
         let mean = self.mean();
-        let margin = MARGIN_SESSIONS.max(MARGIN_DEVIATIONS * mean.sqrt());
-        self.own as f64 > (START_FACTOR * mean).max(mean + margin)
+        self.others.iter().filter(move |(_, sessions)| (**sessions as f64) < mean).map(|(id, _)| id)
     }
 
-    fn can_move(&self, opened_before_ms: u64) -> bool {
-        self.oldest_movable_ms.is_some_and(|oldest_ms| oldest_ms < opened_before_ms)
+    fn sessions_of<'a>(&self, servers: impl Iterator<Item = &'a InstanceId>) -> f64 {
+        servers.filter_map(|id| self.others.get(id)).sum::<u64>() as f64
+    }
+
+    /// Unless the whole host is overloaded, only a session that could not have chosen an emptier sibling is worth closing.
+    fn misplaced_before_ms(&self) -> u64 {
+        let host = self.own as f64 + self.sessions_of(self.siblings_ms.keys());
+        if is_overload(host, self.mean() * (self.siblings_ms.len() + 1) as f64) {
+            return u64::MAX;
+        }
+        self.receivers().filter_map(|id| self.siblings_ms.get(id).copied()).max().unwrap_or(0)
     }
 }
 
 impl Rule {
-    /// Call it every [`TICK_MS`].
-    pub(crate) fn tick(&mut self, pool: &Pool, now_ms: u64) -> Decision {
-        self.observe(pool, now_ms);
-        let is_settled = now_ms >= self.unsettled_ms + SETTLE_MS;
-        let Some(run) = &mut self.run else { return self.start_if_due(pool, is_settled, now_ms) };
-        let decision = if is_settled { run.step(pool, &self.history, now_ms) } else { run.rest(now_ms) };
-        if let Decision::End(outcome) = decision {
-            self.last = Some(LastRun { began_ms: run.began_ms, ended_ms: now_ms, outcome });
-            self.run = None;
-            self.failures = match outcome {
-                Outcome::Level | Outcome::Vanished | Outcome::Interrupted => 0,
-                Outcome::Exhausted | Outcome::Futile | Outcome::Stalled => self.failures.saturating_add(1),
-            };
+    /// Call it every [`TICK_MS`]. `movable` returns when each session began that is not exempt, the oldest first.
+    pub(crate) fn tick(&mut self, pool: &Pool, movable: impl FnOnce() -> Vec<u64>, now_ms: u64) -> Decision {
+        let members = Some(pool.others.keys().copied().collect());
+        if self.members != members {
+            (self.members, self.unsettled_ms, self.backoff_ms) = (members, now_ms, 0);
         }
-        decision
-    }
-
-    fn observe(&mut self, pool: &Pool, now_ms: u64) {
-        let has_changed =
-            self.history.back().is_none_or(|(_, last)| !last.others.keys().eq(pool.others.keys()));
-        if has_changed {
-            self.history.clear();
-            self.failures = 0;
-        }
-        if has_changed || !pool.is_healthy {
+        if !pool.is_healthy {
             self.unsettled_ms = now_ms;
         }
-        if !pool.is_overloaded() {
+        let is_overloaded = is_overload(pool.own as f64, pool.mean());
+        if !is_overloaded {
             self.level_ms = now_ms;
         }
-        self.history.retain(|(at_ms, _)| now_ms <= at_ms + OBSERVED_MS);
-        self.history.push_back((now_ms, pool.clone()));
-    }
-
-    fn start_if_due(&mut self, pool: &Pool, is_settled: bool, now_ms: u64) -> Decision {
-        if !pool.is_overloaded() {
+        let is_settled = now_ms >= self.unsettled_ms + SETTLE_MS;
+        if let Some(run) = self.run.as_mut().filter(|run| run.outcome.is_none()) {
+            let decision = run.tick(pool, &movable(), is_settled, now_ms);
+            return if let Decision::End(outcome) = decision { self.end(outcome) } else { decision };
+        }
+        if !is_overloaded {
             return Decision::Idle;
         }
-        if let Some(last) = self.last.filter(|last| now_ms < last.next_start_ms(self.failures)) {
-            return Decision::Wait(Wait::Paused(last.outcome));
+        if let Some(outcome) = self.run.as_ref().and_then(|last| last.pause(pool, self.backoff_ms, now_ms)) {
+            return Decision::Wait(Wait::Paused(outcome));
         }
         if !is_settled || now_ms < self.level_ms + OBSERVED_MS {
             return Decision::Wait(Wait::Unsettled);
         }
-        let run = Run { began_ms: now_ms, active_ms: now_ms, carry: 0.0, has_had_effect: false, trial: None };
-        if !pool.can_move(run.opened_before_ms()) {
+        let opened_before_ms = pool.misplaced_before_ms().min(now_ms.saturating_sub(MIN_AGE_MS));
+        if count_before(&movable(), opened_before_ms) == 0 {
             return Decision::Wait(Wait::Immovable);
         }
-        self.run = Some(run);
+        let run = Run { began_ms: now_ms, active_ms: now_ms, stayed: 1.0, ..Run::default() };
+        self.run = Some(Run { opened_before_ms, pool: pool.clone(), ..run });
         Decision::Start
     }
-}
 
-impl LastRun {
-    fn next_start_ms(&self, failures: u32) -> u64 {
-        let backoff_ms = match failures.checked_sub(1) {
-            _ if self.outcome == Outcome::Vanished => MAX_BACKOFF_MS,
-            Some(doublings) => FIRST_BACKOFF_MS.saturating_mul(2_u64.saturating_pow(doublings)),
-            None => 0,
-        };
-        (self.began_ms + RUN_INTERVAL_MS).max(self.ended_ms + backoff_ms.min(MAX_BACKOFF_MS))
+    fn end(&mut self, outcome: Outcome) -> Decision {
+        let run = self.run.get_or_insert_default();
+        let is_repeated = outcome == Outcome::Stalled && self.backoff_ms > PROBE_BACKOFF_MS;
+        let first_ms = if run.is_probe() { PROBE_BACKOFF_MS } else { FIRST_BACKOFF_MS };
+        let is_failure = matches!(outcome, Outcome::Exhausted | Outcome::Stalled);
+        self.backoff_ms = if is_failure { (2 * self.backoff_ms).clamp(first_ms, MAX_BACKOFF_MS) } else { 0 };
+        Decision::End(*run.outcome.insert(if is_repeated { Outcome::Futile } else { outcome }))
     }
 }
 
 impl Run {
-    fn opened_before_ms(&self) -> u64 {
-        self.began_ms.saturating_sub(MIN_AGE_MS)
+    fn is_probe(&self) -> bool {
+        self.trial.as_ref().is_some_and(Trial::is_probe)
     }
 
-    fn rest(&mut self, now_ms: u64) -> Decision {
+    /// The outcome of an ended run, while the next one must wait.
+    fn pause(&self, pool: &Pool, backoff_ms: u64, now_ms: u64) -> Option<Outcome> {
+        let has_new_receiver = |trial: &Trial| pool.empty_servers() < trial.pool.empty_servers();
+        let until_ms = match self.outcome? {
+            Outcome::Vanished => self.active_ms + MAX_BACKOFF_MS,
+            Outcome::Level | Outcome::Interrupted => self.began_ms + RUN_INTERVAL_MS,
+            _ if self.trial.as_ref().is_some_and(has_new_receiver) => 0,
+            _ if self.is_probe() => self.active_ms + backoff_ms,
+            _ => (self.active_ms + backoff_ms).max(self.began_ms + RUN_INTERVAL_MS),
+        };
+        self.outcome.filter(|_| now_ms < until_ms)
+    }
+
+    fn tick(&mut self, pool: &Pool, movable: &[u64], is_settled: bool, now_ms: u64) -> Decision {
+        if self.sampled > 0 {
+            self.stayed *= count_before(movable, self.median_ms).max(1) as f64 / self.sampled as f64;
+        }
+        self.median_ms = movable.get(movable.len() / 2).map_or(0, |opened_ms| opened_ms + 1);
+        self.sampled = count_before(movable, self.median_ms);
+        if is_settled {
+            self.active_ms = now_ms;
+            return self.step(pool, count_before(movable, self.opened_before_ms) as u64, now_ms);
+        }
         self.trial = None;
-        if now_ms < self.active_ms + RUN_INTERVAL_MS {
-            Decision::Wait(Wait::Unsettled)
-        } else {
-            Decision::End(Outcome::Interrupted)
-        }
+        let is_over = now_ms >= self.active_ms + RUN_INTERVAL_MS;
+        if is_over { Decision::End(Outcome::Interrupted) } else { Decision::Wait(Wait::Unsettled) }
     }
 
-    fn step(&mut self, pool: &Pool, history: &VecDeque<(u64, Pool)>, now_ms: u64) -> Decision {
-        self.active_ms = now_ms;
-        let opened_before_ms = self.opened_before_ms();
-        let can_move = pool.can_move(opened_before_ms);
-        let trial = self.trial.get_or_insert_with(|| Trial::new(pool, Trend::of(history), now_ms));
+    fn step(&mut self, pool: &Pool, movable: u64, now_ms: u64) -> Decision {
+        let Self { opened_before_ms, stayed, .. } = *self;
+        let has_lost_clients = self.has_lost_clients(pool);
+        let new_trial = || Trial { pool: pool.clone(), stayed, closed: 0 };
+        let trial = self.trial.get_or_insert_with(new_trial);
         // Clients that are about to come back would make the server look level.
-        let has_lost_clients = trial.has_lost_clients(pool, now_ms);
-        let is_proven = trial.has_effect(pool, now_ms) && !has_lost_clients;
-        if has_lost_clients && now_ms >= trial.last_close_ms + RECONNECT_MS {
-            return Decision::End(Outcome::Vanished);
-        }
         let is_level = pool.own as f64 <= LEVEL_FACTOR * pool.mean();
-        if is_level && (is_proven || self.has_had_effect || now_ms >= trial.last_close_ms + RECONNECT_MS) {
-            return Decision::End(Outcome::Level);
-        }
-        if is_level || !can_move || trial.closed >= trial.size {
-            if !is_proven && now_ms < trial.last_close_ms + RECONNECT_MS {
+        let is_complete = trial.closed >= trial.size();
+        if has_lost_clients || is_level || is_complete || movable == 0 {
+            let is_proven = trial.has_effect(pool, stayed) && !has_lost_clients;
+            if !is_proven && now_ms < self.last_close_ms + RECONNECT_MS {
                 return Decision::Close { count: 0, opened_before_ms };
-            }
-            if !is_proven && trial.closed >= trial.size {
-                return Decision::End(if self.has_had_effect { Outcome::Stalled } else { Outcome::Futile });
-            }
-            if !can_move {
+            } else if has_lost_clients {
+                return Decision::End(Outcome::Vanished);
+            } else if is_level {
+                return Decision::End(Outcome::Level);
+            } else if is_complete && !is_proven && trial.has_kept_clients(pool, stayed) {
+                return Decision::End(Outcome::Stalled);
+            } else if movable == 0 {
                 return Decision::End(Outcome::Exhausted);
             }
-            self.has_had_effect = true;
-            *trial = Trial::new(pool, std::mem::take(&mut trial.trend), now_ms);
+            *trial = new_trial();
         }
         let due = self.carry + RATE * pool.own as f64;
-        self.carry = due.fract();
-        trial.closed += due as u64;
-        trial.last_close_ms = now_ms;
-        Decision::Close { count: due as usize, opened_before_ms }
+        let most = if trial.is_probe() { movable.min(PROBE_SESSIONS - trial.closed) } else { movable };
+        let count = most.min(due as u64);
+        trial.closed += count;
+        (self.carry, self.last_close_ms) = (due.fract(), now_ms);
+        self.sampled = self.sampled.saturating_sub(count as usize);
+        Decision::Close { count: count as usize, opened_before_ms }
+    }
+
+    fn has_lost_clients(&self, pool: &Pool) -> bool {
+        let before = self.pool.total();
+        let full = self.pool.others.values().filter(|it| **it as f64 > LEVEL_FACTOR * self.pool.mean());
+        let allowed = MAX_LOSS * (self.pool.own + full.sum::<u64>()) as f64;
+        let left = (1.0 - self.stayed).max(0.0);
+        let error = SAMPLE_DEVIATIONS * (left * self.stayed / self.sampled.max(1) as f64).sqrt();
+        before - pool.total() > allowed.max(LOSS_DEVIATIONS * before.sqrt()).max((left + error) * before)
     }
 }
 
 impl Trial {
-    fn new(pool: &Pool, trend: Trend, now_ms: u64) -> Self {
-        let (mut receivers, mean) = (pool.others.clone(), pool.mean());
-        receivers.retain(|_, sessions| (*sessions as f64) < mean);
-        Self {
-            began_ms: now_ms,
-            trend,
-            total: pool.total(),
-            senders: 1 + pool.others.values().filter(|it| **it as f64 > LEVEL_FACTOR * mean).count(),
-            receivers,
-            size: MIN_TRIAL_SESSIONS.max(pool.own / 10),
-            closed: 0,
-            last_close_ms: now_ms,
-        }
+    fn is_probe(&self) -> bool {
+        self.pool.sessions_of(self.pool.receivers()) == 0.0
     }
 
-    fn has_effect(&self, pool: &Pool, now_ms: u64) -> bool {
-        let elapsed_ms = now_ms.saturating_sub(self.began_ms) as f64;
-        let gain = |(id, before): (&InstanceId, &u64)| {
-            let expected = *before as f64 + self.trend.growth.get(id).map_or(0.0, |rate| rate * elapsed_ms);
-            pool.others.get(id).map_or(0.0, |sessions| *sessions as f64 - expected)
-        };
-        let share = self.closed as f64 * self.receivers.len() as f64 / pool.servers();
-        self.receivers.iter().map(gain).sum::<f64>() >= MIN_GAIN * share
+    fn size(&self) -> u64 {
+        if self.is_probe() { PROBE_SESSIONS } else { MIN_TRIAL_SESSIONS.max(self.pool.own / 10) }
     }
 
-    fn has_lost_clients(&self, pool: &Pool, now_ms: u64) -> bool {
-        let expected = self.total as f64 - self.trend.decline * now_ms.saturating_sub(self.began_ms) as f64;
-        let allowed = MAX_LOSS * self.closed as f64 * self.senders as f64;
-        expected - pool.total() as f64 > allowed.max(LOSS_DEVIATIONS * (self.total as f64).sqrt())
+    /// Otherwise the load balancer is not the cause of a failure, and the run goes on until its loss is certain.
+    fn has_kept_clients(&self, pool: &Pool, stayed: f64) -> bool {
+        stayed / self.stayed * self.pool.total() - pool.total() < self.closed as f64 / 2.0
+    }
+
+    /// New visitors alone make the receivers gain, and clients on their way back alone shrink this server's lead, so it takes both.
+    fn has_effect(&self, pool: &Pool, stayed: f64) -> bool {
+        let (receivers, stayed) = (self.pool.receivers().count() as f64, stayed / self.stayed);
+        let [before, now] = [&self.pool, pool].map(|it| it.sessions_of(self.pool.receivers()) / receivers);
+        let lost_lead = stayed * (self.pool.own as f64 - before) - (pool.own as f64 - now);
+        let wanted = MIN_EFFECT * self.closed as f64;
+        let has_gained = now - stayed * before >= wanted / (pool.others.len() + 1) as f64;
+        if self.is_probe() { now > 0.0 } else { has_gained && lost_lead >= wanted }
     }
 }
 
-impl Trend {
-    fn of(history: &VecDeque<(u64, Pool)>) -> Self {
-        let Some(((first_ms, first), (last_ms, last))) = history.front().zip(history.back()) else {
-            return Self::default();
-        };
-        let elapsed_ms = last_ms.saturating_sub(*first_ms).max(1) as f64;
-        let rate = |from: u64, to: u64| to.saturating_sub(from) as f64 / elapsed_ms;
-        let servers = first.others.iter().zip(last.others.values());
-        Self {
-            growth: servers.map(|((id, before), after)| (*id, rate(*before, *after))).collect(),
-            decline: rate(last.total(), first.total()),
-        }
-    }
+fn is_overload(sessions: f64, mean: f64) -> bool {
+    sessions > (START_FACTOR * mean).max(mean + MARGIN_SESSIONS.max(MARGIN_DEVIATIONS * mean.sqrt()))
+}
+
+fn count_before(opened_ms: &[u64], before_ms: u64) -> usize {
+    opened_ms.partition_point(|opened_ms| *opened_ms < before_ms)
 }
