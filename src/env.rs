@@ -12,6 +12,7 @@ use crate::node::builder::IdSource;
 use crate::node::builder::{Port, Service};
 use crate::node::config::{Config, FRAME_SIZES, FRAME_SIZES_TEXT};
 use crate::node::error::StartError;
+use crate::node::hosts::KnownHost;
 use crate::node::{Node, NodeBuilder};
 use crate::quic::tls::{ClusterSecret, PemFiles};
 
@@ -83,7 +84,7 @@ impl NodeBuilder {
         Variables::default().unknown()
     }
 
-    fn from_vars(get: impl Fn(&str) -> Option<String>) -> Result<Self, StartError> {
+    pub(crate) fn from_vars(get: impl Fn(&str) -> Option<String>) -> Result<Self, StartError> {
         let get = |name: &str| setting(name, &get);
         let mut builder = Self::new();
         if let Some(id) = get("ROOMCAST_ID") {
@@ -95,7 +96,7 @@ impl NodeBuilder {
         builder.advertise = get("ROOMCAST_ADVERTISE").or_else(|| get("POD_IP"));
         builder.failure_domain = get("ROOMCAST_FAILURE_DOMAIN");
         builder.pool = get("ROOMCAST_REBALANCE");
-        builder.is_pod = get("POD_IP").is_some();
+        builder = read_hosting(builder, &get)?;
         builder.cluster = get("ROOMCAST_CLUSTER").unwrap_or(builder.cluster);
         builder = builder.all_clusters(get("ROOMCAST_ALL_CLUSTERS"));
         if let Some(listen) = get("ROOMCAST_LISTEN") {
@@ -153,6 +154,21 @@ impl NodeBuilder {
 fn setting(name: &str, get: impl Fn(&str) -> Option<String>) -> Option<String> {
     let value = expanded(get(name)?, &get);
     Some(plain(&value).to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Reads the variables that describe the host.
+fn read_hosting(
+    builder: NodeBuilder,
+    get: &impl Fn(&str) -> Option<String>,
+) -> Result<NodeBuilder, StartError> {
+    let (mut is_container, mut is_single) = (false, false);
+    SWITCH.read(get, "ROOMCAST_CONTAINER", &mut is_container)?;
+    SWITCH.read(get, "ROOMCAST_SINGLE_INSTANCE", &mut is_single)?;
+    let mut builder = if is_container { builder.container() } else { builder.pod(get("POD_IP").is_some()) };
+    if !is_single {
+        builder.known_host = KnownHost::recognize(get, is_container);
+    }
+    Ok(builder)
 }
 
 /// Reads the variables that set fields of [`Config`].
@@ -388,6 +404,28 @@ mod tests {
     #[test]
     fn a_variable_sets_the_retention_of_the_replay_log() {
         assert_eq!(from(&[("ROOMCAST_MISSED_TIME", "2m")]).unwrap().config.missed.time.as_secs(), 120);
+    }
+
+    #[cfg(feature = "events")]
+    #[test]
+    fn other_settings_override_those_of_a_container() {
+        let container = ("ROOMCAST_CONTAINER", "true");
+        let retention = |vars: &[_]| from(vars).unwrap().config.missed.time.as_secs();
+        assert_eq!(retention(&[container]), 180);
+        assert_eq!(retention(&[container, ("ROOMCAST_MISSED_TIME", "90s")]), 90);
+    }
+
+    #[tokio::test]
+    async fn the_workers_of_a_container_share_a_failure_domain() {
+        let domain = async |more| {
+            let vars = [("ROOMCAST_CONTAINER", "true"), ("ROOMCAST_LISTEN", "127.0.0.1:0"), more];
+            let node = from(&vars).unwrap().start().await.unwrap();
+            node.engine().router.config.domain.clone().unwrap().as_str().to_owned()
+        };
+        let first = domain(("ROOMCAST_ID", "one")).await;
+        assert!(first.starts_with("container-"), "{first}");
+        assert_eq!(domain(("ROOMCAST_ID", "two")).await, first);
+        assert_eq!(domain(("ROOMCAST_FAILURE_DOMAIN", "zone-a")).await, "zone-a");
     }
 
     #[test]

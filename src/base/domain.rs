@@ -56,6 +56,12 @@ impl Domain {
         Ok(Self { name: name.into(), id: DomainId(xxh3_64(name.as_bytes())) })
     }
 
+    /// The domain of a container that is its own failure domain.
+    pub(crate) fn of_container(id: &str) -> Self {
+        let name = format!("container-{:012x}", xxh3_64(id.as_bytes()) >> 16);
+        Self { id: DomainId(xxh3_64(name.as_bytes())), name: name.into() }
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.name
     }

@@ -255,6 +255,11 @@ impl Host {
         }
     }
 
+    /// Whether Socket.IO handshakes get status 503, because this is a new container that is not ready yet.
+    pub fn awaits_cluster(&self) -> bool {
+        self.engine.awaits_cluster()
+    }
+
     /// Why this server should not get clients now. `None` if it is ready.
     pub fn why_not_ready(&self) -> Option<String> {
         self.node().map_or_else(|error| Some(error.to_string()), |node| node.why_not_ready())

@@ -67,7 +67,7 @@ fn awaits_dns(cluster: &ClusterReport) -> bool {
     cluster
         .servers
         .iter()
-        .any(|it| it.id == cluster.node && it.why_not_ready.as_deref() == Some(Readiness::UNLISTED))
+        .any(|it| it.id == cluster.node && it.why_not_ready.as_deref().is_some_and(Readiness::is_unlisted))
 }
 
 fn judge(cluster: &ClusterReport, expected: usize) -> Result<(), String> {

@@ -115,7 +115,7 @@ impl LinkHost for Engine {
 
     fn gossip(&self, from: &Peer, message: Bytes) {
         // Responses go to the link's remote address: several servers may advertise the same one, for example before they have a network.
-        let addr = from.link().map_or(from.advertise, |link| link.remote());
+        let addr = from.link().map_or(from.advertise(), |link| link.remote());
         let taken = self.links.gossip.get().is_some_and(|gossip| gossip.try_send((addr, message)).is_ok());
         if !taken {
             count(&self.router.counters.gossip_drops, 1);

@@ -91,6 +91,8 @@ pub(crate) struct Engine {
     pub(crate) links: Links,
     /// Whether the cluster has replaced this process with a newer one that has the same id. Then it serves no clients.
     pub(crate) is_displaced: watch::Sender<bool>,
+    /// Set in a container: see [`awaits_cluster`](Self::awaits_cluster).
+    pub(crate) is_ready_for_handshakes: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl Engine {
@@ -128,10 +130,17 @@ impl Engine {
             directory,
             links: Links::new(link),
             is_displaced,
+            is_ready_for_handshakes: OnceLock::new(),
             router,
             rpc,
             adapters,
         })
+    }
+
+    /// Whether Socket.IO handshakes get status 503, because this is a new container that is not ready yet. Its host sends it clients as
+    /// soon as its port is open, and may list it in the DNS only afterwards. It never turns true again.
+    pub(crate) fn awaits_cluster(&self) -> bool {
+        self.is_ready_for_handshakes.get().is_some_and(|is_ready| !is_ready())
     }
 
     /// Ends each link once its queue is drained, because this server is leaving.

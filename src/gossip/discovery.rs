@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::hosting::Hosting;
 use super::partial_answers::PartialAnswers;
 use crate::base::ids::NodeId;
 use crate::base::parse::{MAX_PORTS, each_port, list};
@@ -143,6 +144,8 @@ pub(crate) struct Seed {
     was_looked_up: bool,
     /// When the lookup began that has ended last.
     began: Option<Instant>,
+    /// When a lookup first gave an address.
+    first_answer: Option<Instant>,
     /// Whether the DNS has said that there is no such name, and has given no address since.
     is_withdrawn: bool,
     /// `None` if each answer is complete: for an address, a function, or the headless Service of a pod.
@@ -201,6 +204,7 @@ impl Seed {
             lookup: None,
             was_looked_up: false,
             began: None,
+            first_answer: None,
             is_withdrawn: false,
             partial: None,
         }
@@ -282,6 +286,7 @@ impl Seed {
     fn use_addresses(&mut self, answer: BTreeSet<SocketAddr>) -> bool {
         let listed = |seed: &Self| seed.listed().copied().collect::<BTreeSet<_>>();
         let before = listed(self);
+        self.first_answer.get_or_insert_with(Instant::now);
         let was_withdrawn = std::mem::take(&mut self.is_withdrawn);
         self.addresses = match &mut self.partial {
             None => answer,
@@ -316,8 +321,7 @@ pub(crate) struct Discovery {
     resolver: Arc<dyn Resolver>,
     /// The address that this server listens on.
     listen: IpAddr,
-    /// Whether the names of the seeds should resolve to this server, too, as the headless service of a pod does.
-    pub(super) lists_own: bool,
+    pub(crate) hosting: Hosting,
     started: Instant,
     seeds: Mutex<Vec<Seed>>,
     /// Whether a new server has dialled each seed address, and has waited briefly for the responses. It never turns false again.
@@ -330,21 +334,21 @@ impl Discovery {
         resolver: Arc<dyn Resolver>,
         mut seeds: Vec<Seed>,
         listen: IpAddr,
-        lists_own: bool,
+        hosting: Hosting,
     ) -> Arc<Self> {
         let is_useless = |addr: &SocketAddr| why_not_dialled(listen, addr).is_some();
         for seed in seeds.iter_mut().filter(|seed| seed.addresses.iter().any(is_useless)) {
             let addresses = std::mem::take(&mut seed.addresses).into_iter().collect();
             seed.take(Ok(addresses), &node, listen);
         }
-        for seed in seeds.iter_mut().filter(|seed| seed.is_name() && !lists_own) {
+        for seed in seeds.iter_mut().filter(|seed| seed.is_name() && !hosting.is_exhaustive()) {
             seed.partial = Some(PartialAnswers::default());
         }
         Arc::new(Self {
             node,
             resolver,
             listen,
-            lists_own,
+            hosting,
             started: Instant::now(),
             seeds: Mutex::new(seeds),
             is_swept: watch::Sender::new(false),
@@ -405,7 +409,7 @@ impl Discovery {
     /// Resolves a name. If the result lacks the address `own` and one of the [`FRESH_NAMES`] has it, the latter result is newer and wins.
     async fn resolve(&self, host: &str, port: u16, own: Option<IpAddr>) -> io::Result<Vec<SocketAddr>> {
         let found = self.resolver.resolve(host, port).await;
-        let Some(own) = own.filter(|_| self.lists_own) else { return found };
+        let Some(own) = own.filter(|_| self.hosting == Hosting::Pod) else { return found };
         let is_stale = |found: &io::Result<Vec<SocketAddr>>| match found {
             Ok(addresses) => addresses.iter().all(|addr| addr.ip() != own),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -469,6 +473,14 @@ impl Discovery {
         self.seeds.lock().iter().flat_map(|seed| &seed.addresses).copied().collect()
     }
 
+    /// The last known addresses of the configured seeds. `None` if there are no such seeds.
+    pub(crate) fn configured_addresses(&self) -> Option<Vec<SocketAddr>> {
+        let seeds = self.seeds.lock();
+        let mut configured = seeds.iter().filter(|seed| seed.is_configured()).peekable();
+        configured.peek()?;
+        Some(configured.flat_map(|seed| &seed.addresses).copied().collect())
+    }
+
     /// The addresses to dial.
     pub(super) fn current_addresses(&self, own: IpAddr) -> Vec<SocketAddr> {
         let seeds = self.seeds.lock();
@@ -481,12 +493,13 @@ impl Discovery {
         seeds.iter().filter(|seed| seed.is_current(own)).flat_map(Seed::listed).map(SocketAddr::ip).collect()
     }
 
-    /// The addresses of the names that follow the running servers: all names in a pod, and elsewhere those that list the host `own`. The
+    /// The addresses of the names that follow the running servers: all names in a pod or a container, and elsewhere those that list the host `own`. The
     /// name of another machine also exists while that is switched off. With dual stack, only the family of `own` counts.
     pub(super) fn service_addresses(&self, own: IpAddr) -> Vec<SocketAddr> {
         let seeds = self.seeds.lock();
-        let is_service =
-            |seed: &&Seed| seed.is_name() && (seed.lists(own) || self.lists_own && !seed.is_withdrawn);
+        let is_service = |seed: &&Seed| {
+            seed.is_name() && (seed.lists(own) || self.hosting.is_listed() && !seed.is_withdrawn)
+        };
         let addresses = seeds.iter().filter(is_service).flat_map(|seed| &seed.addresses);
         let (same, other): (Vec<SocketAddr>, _) = addresses.partition(|addr| addr.is_ipv4() == own.is_ipv4());
         if same.is_empty() { other } else { same }
@@ -511,10 +524,17 @@ impl Discovery {
         self.seeds.lock().iter().any(|seed| seed.is_name() && seed.lists(host))
     }
 
-    /// Whether the DNS results predate this server: they should list it, but do not. DNS may serve a stale response, NXDOMAIN included, for
-    /// half a minute.
+    /// Whether the answers predate this server: they should list it, but do not. DNS may serve a stale response, NXDOMAIN included, for
+    /// half a minute. A host's API, which a container's seed function asks, lags too.
     pub(crate) fn is_behind(&self, own: IpAddr) -> bool {
-        self.lists_own && !self.lists(own) && self.seeds.lock().iter().any(Seed::is_name)
+        let should_list = |seed: &&Seed| match self.hosting {
+            Hosting::Machine => false,
+            Hosting::Container => seed.query.is_some(),
+            Hosting::Pod => seed.is_name(),
+        };
+        let seeds = self.seeds.lock();
+        let mut listing = seeds.iter().filter(should_list).peekable();
+        listing.peek().is_some() && !listing.any(|seed| seed.lists(own))
     }
 
     /// Whether the DNS has answered for every seed. NXDOMAIN counts as an answer.
@@ -555,9 +575,10 @@ impl Discovery {
         !self.doubts_answers() && self.seeds.lock().iter().all(is_only_own)
     }
 
-    /// Whether this server is new, and further lookups may show servers that the answers so far have omitted.
+    /// Whether a name has only just begun to give addresses, and further lookups may show servers that it has omitted.
     pub(super) fn doubts_answers(&self) -> bool {
-        self.started.elapsed() < ONLY_OWN_TIME && self.seeds.lock().iter().any(Seed::may_be_partial)
+        let is_new = |seed: &Seed| seed.first_answer.is_some_and(|at| at.elapsed() < ONLY_OWN_TIME);
+        self.seeds.lock().iter().any(|seed| is_new(seed) && seed.may_be_partial())
     }
 }
 
@@ -629,7 +650,7 @@ mod tests {
             Arc::new(Script(Mutex::new(names))),
             seeds,
             [0; 4].into(),
-            true,
+            Hosting::Pod,
         )
     }
 
@@ -676,16 +697,24 @@ mod tests {
             SocketAddr::from(([10, 0, 0, number], 1))
         }
 
-        for (before, is_pod) in [(None, true), (Some(pod(9)), true), (None, false)] {
+        for (before, hosting) in [
+            (None, Hosting::Pod),
+            (Some(pod(9)), Hosting::Pod),
+            (None, Hosting::Machine),
+            (None, Hosting::Container),
+        ] {
             let resolver = Arc::new(Caching(Instant::now(), before, Mutex::default()));
             let (node, seeds) = (NodeId::new("own").unwrap(), vec![Seed::parse("peers:1").unwrap()]);
-            let discovery = Discovery::new(node, resolver, seeds, [0; 4].into(), is_pod);
+            let discovery = Discovery::new(node, resolver, seeds, [0; 4].into(), hosting);
             for _ in 0..5 {
                 assert!(!discovery.addresses().contains(&pod(1)));
                 discovery.look_up(&Handle::current(), Some(pod(1).ip()));
                 sleep(Duration::from_secs(1)).await;
             }
-            assert_eq!(discovery.addresses(), if is_pod { vec![pod(1), pod(2)] } else { vec![] });
+            assert_eq!(
+                discovery.addresses(),
+                if hosting == Hosting::Pod { vec![pod(1), pod(2)] } else { vec![] }
+            );
         }
     }
 
@@ -703,8 +732,13 @@ mod tests {
         }
 
         let seeds = vec![Seed::parse("slow:1").unwrap()];
-        let discovery =
-            Discovery::new(NodeId::new("own").unwrap(), Arc::new(Slow), seeds, [0; 4].into(), false);
+        let discovery = Discovery::new(
+            NodeId::new("own").unwrap(),
+            Arc::new(Slow),
+            seeds,
+            [0; 4].into(),
+            Hosting::Machine,
+        );
         assert_eq!(discovery.first_addresses(Duration::from_secs(10)).await, [addr(1)]);
         assert_eq!(discovery.seeds()[0].last_error, None);
         assert_eq!(discovery.seeds()[0].began, Some(discovery.started));
@@ -715,7 +749,7 @@ mod tests {
         let answers = [vec![addr(1)], vec![addr(1)], vec![addr(1), addr(2)], vec![addr(1)]];
         let resolver = Script(Mutex::new([("peers".to_owned(), answers.map(Ok).into())].into()));
         let (node, seeds) = (NodeId::new("own").unwrap(), vec![Seed::parse("peers:1").unwrap()]);
-        let discovery = Discovery::new(node, Arc::new(resolver), seeds, [0; 4].into(), false);
+        let discovery = Discovery::new(node, Arc::new(resolver), seeds, [0; 4].into(), Hosting::Machine);
         for (is_first, is_complete) in [(false, false), (true, false), (false, false), (true, true)] {
             round(&discovery).await;
             assert_eq!(discovery.only_own(|other| *other == addr(1)), is_first);

@@ -6,6 +6,7 @@ pub(crate) mod actor;
 pub(crate) mod chitchat;
 pub(crate) mod departures;
 pub(crate) mod discovery;
+pub(crate) mod hosting;
 pub(crate) mod member;
 pub(crate) mod neighbours;
 mod partial_answers;

@@ -94,7 +94,7 @@ mod tests {
         let logged = async |has_secret, count, found: Option<SocketAddr>| {
             let (resolver, any) = (Arc::new(SystemResolver), Ipv4Addr::UNSPECIFIED.into());
             let id = NodeId::new("lonely").unwrap();
-            let discovery = Discovery::new(id.clone(), resolver, Vec::new(), any, false);
+            let discovery = Discovery::new(id.clone(), resolver, Vec::new(), any, Default::default());
             found.into_iter().for_each(|addr| discovery.add("elsewhere", vec![addr]));
             let (_published, members) = watch::channel(Arc::new(vec![node.members().remove(0); count]));
             let text = crate::tests::log_of(wait_to_be_found(id, has_secret, discovery, members)).await;

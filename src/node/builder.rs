@@ -7,15 +7,21 @@ use std::sync::Arc;
 use quinn::AsyncUdpSocket;
 
 use super::Node;
+use super::hosts::KnownHost;
 use crate::base::ids::Incarnation;
 use crate::base::parse::{bind, each_port, list, plain};
 use crate::base::trace::Tracer;
 use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
+use crate::gossip::hosting::Hosting;
 use crate::node::config::Config;
 use crate::node::error::StartError;
 use crate::platform::{Os, Platform};
 use crate::quic::tls::clusters::other_cluster;
 use crate::quic::tls::{ClusterSecret, PemFiles};
+
+/// The default retention time of the replay log in a container. It covers a crashed container's resume window, and a host's slow deploy.
+#[cfg(feature = "events")]
+const CONTAINER_RETENTION: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// A hook that runs once the server has started.
 pub(crate) type OnStart = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send + Sync>;
@@ -102,8 +108,9 @@ pub struct NodeBuilder {
     pub(crate) pool: Option<String>,
     pub(crate) seeds: Vec<String>,
     pub(super) seed_function: Option<SeedFunction>,
-    /// Whether this server runs in a Kubernetes pod.
-    pub(crate) is_pod: bool,
+    pub(crate) hosting: Hosting,
+    /// The host that the environment shows, unless the user has turned its warnings off.
+    pub(crate) known_host: Option<KnownHost>,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) accepted: Vec<ClusterSecret>,
     pub(crate) pem: Option<PemFiles>,
@@ -133,7 +140,8 @@ impl NodeBuilder {
             all_clusters: Vec::new(),
             seeds: Vec::new(),
             seed_function: None,
-            is_pod: false,
+            hosting: Hosting::Machine,
+            known_host: None,
             secret: None,
             accepted: Vec::new(),
             pem: None,
@@ -299,7 +307,18 @@ impl NodeBuilder {
     /// For simulations: whether the server runs in a pod, as if `POD_IP` were set.
     #[doc(hidden)]
     pub fn pod(mut self, is_pod: bool) -> Self {
-        self.is_pod = is_pod;
+        self.hosting = if is_pod { Hosting::Pod } else { Hosting::Machine };
+        self
+    }
+
+    /// For simulations: the server runs in a container, as if `ROOMCAST_CONTAINER` were set.
+    #[doc(hidden)]
+    pub fn container(mut self) -> Self {
+        self.hosting = Hosting::Container;
+        #[cfg(feature = "events")]
+        {
+            self.config.missed.time = CONTAINER_RETENTION;
+        }
         self
     }
 
@@ -318,6 +337,7 @@ impl NodeBuilder {
     /// # Errors
     /// [`StartError`]. Nothing is left running.
     pub async fn start(mut self) -> Result<Node, StartError> {
+        self.check_host();
         let on_start = std::mem::take(&mut self.on_start);
         let ports = std::mem::take(&mut self.ports);
         let node = self.start_as(false).await?;

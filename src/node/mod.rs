@@ -11,6 +11,7 @@ mod drain;
 pub(crate) mod error;
 pub(crate) mod files;
 mod flush;
+pub(crate) mod hosts;
 mod rebalance;
 #[cfg(feature = "status")]
 pub(crate) mod request_limits;
@@ -192,7 +193,7 @@ impl Node {
             Readiness::Ready => None,
             Readiness::Unanswered(reason) => Some(reason),
             Readiness::Looking => Some("it has not found the other servers yet".to_owned()),
-            Readiness::Unlisted => Some(Readiness::UNLISTED.to_owned()),
+            Readiness::Unlisted => Some(Readiness::why_unlisted(self.inner.discovery.hosting).to_owned()),
             Readiness::Bootstrap => Some("it is not linked to all the other servers yet".to_owned()),
             Readiness::Refused(reason) => Some(StartError::Refused(reason).to_string()),
         }

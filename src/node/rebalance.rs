@@ -112,7 +112,7 @@ impl Driver {
             let Some((report, at_ms)) = peer.load.last().filter(|(it, _)| it.pool == hash) else { continue };
             let id = InstanceId::new(&peer.id, peer.incarnation);
             pool.others.insert(id, report.sessions.into());
-            if own_ip == Some(peer.advertise.ip()) {
+            if own_ip == Some(peer.advertise().ip()) {
                 pool.siblings_ms.insert(id, router.clock.to_ms(peer.added_us));
             }
             let stale = || (now_ms > at_ms + STALE_MS).then(|| format!("the count of {} is stale", peer.id));

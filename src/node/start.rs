@@ -33,6 +33,7 @@ use crate::gossip::actor::connect::accept_all;
 use crate::gossip::actor::{Deps, MemberList, Stage, own_member};
 use crate::gossip::chitchat::{Gossip, GossipConfig, GossipSender};
 use crate::gossip::discovery::{Discovery, Seed};
+use crate::gossip::hosting::Hosting;
 use crate::gossip::member::Member;
 use crate::gossip::neighbours::Neighbours;
 use crate::gossip::readiness::Readiness;
@@ -127,6 +128,11 @@ impl NodeBuilder {
         let is_first = !is_emitter && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
         let (progress_tx, readiness) =
             watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
+        if discovery.hosting == Hosting::Container {
+            let progress = readiness.clone();
+            let _ =
+                engine.is_ready_for_handshakes.set(Box::new(move || *progress.borrow() == Readiness::Ready));
+        }
         let progress = readiness.clone();
         engine.flushes.watch_start(move || match *progress.borrow() {
             Readiness::Ready => Start::Ready,
@@ -292,15 +298,20 @@ impl NodeBuilder {
         let is_new = |seed: &Seed| sources.insert(seed.source.clone());
         let seeds = seeds.into_iter().flatten().filter(is_new).collect();
         // The headless service does not list emitters.
-        let lists_own = self.is_pod && !is_emitter;
-        let discovery = Discovery::new(id.clone(), Arc::clone(&self.resolver), seeds, local.ip(), lists_own);
+        let hosting = if is_emitter { Hosting::Machine } else { self.hosting };
+        let discovery = Discovery::new(id.clone(), Arc::clone(&self.resolver), seeds, local.ip(), hosting);
         let (mut own, mut own_ip) = (local, None);
         if local.ip().is_unspecified() && self.advertise.is_none() && !is_emitter {
-            let found = OwnIp::find(local.ip(), discovery.first_addresses(FIRST_LOOKUP).await);
+            let first = discovery.first_addresses(FIRST_LOOKUP).await;
+            let found = OwnIp::find(local.ip(), discovery.configured_addresses().map(|_| first));
             own.set_ip(found.ip);
             own_ip = Some(found);
         }
         let advertise = if is_emitter { local } else { advertised(self.advertise.as_deref(), own)? };
+        let domain = domain.or_else(|| {
+            let name = || self.platform.container_id().unwrap_or_else(|| advertise.ip().to_string());
+            (hosting == Hosting::Container).then(|| Domain::of_container(&name()))
+        });
         let identity = ServerIdentity { cluster, id, incarnation, advertise, nonce: 0, is_emitter, domain };
         Ok(Network { endpoint, send_buffer, discovery, identity, own_ip, local, random_seed })
     }
@@ -531,7 +542,7 @@ struct Links(Arc<Router>);
 impl GossipSender for Links {
     fn send(&self, to: SocketAddr, message: bytes::Bytes) {
         let peers = self.0.peers();
-        let advertised = || peers.iter().filter(|peer| peer.advertise == to).find_map(|peer| peer.link());
+        let advertised = || peers.iter().filter(|peer| peer.advertise() == to).find_map(|peer| peer.link());
         let dialled = || peers.iter().filter_map(|peer| peer.link()).find(|link| link.remote() == to);
         // Without a link, the message can be dropped: `Membership` dials the servers that gossip lists.
         if advertised().or_else(dialled).is_some_and(|link| link.send_gossip(message).is_err()) {
@@ -707,8 +718,7 @@ mod tests {
         let seed = format!("localhost:{}", nobody.local_addr().unwrap().port());
         for is_emitter in [false, true] {
             let secret = ClusterSecret::generate().unwrap();
-            let mut builder = NodeBuilder::new().listen("127.0.0.1:0").secret(secret).seeds([&seed]);
-            builder.is_pod = true;
+            let builder = NodeBuilder::new().listen("127.0.0.1:0").secret(secret).seeds([&seed]).pod(true);
             let node = builder.start_as(is_emitter).await.unwrap();
             assert_eq!(node.inner.discovery.is_behind([10, 0, 0, 1].into()), !is_emitter);
         }

@@ -370,6 +370,12 @@ impl NativeNode {
         self.host.set_seeds(error.map_or(Ok(seeds), |error| Err(std::io::Error::other(error))));
     }
 
+    /// Whether Socket.IO handshakes get status 503, because this is a new container that is not ready yet.
+    #[napi]
+    pub fn awaits_cluster(&self) -> bool {
+        self.host.awaits_cluster()
+    }
+
     /// Why this server should not get clients now. `None` if it is ready.
     #[napi]
     pub fn why_not_ready(&self) -> Option<String> {

@@ -20,6 +20,10 @@ pub trait Platform: Send + Sync {
     fn mtu(&self) -> Option<u16>;
     /// The wall clock, which aligns write batches across servers.
     fn wall_clock(&self) -> SystemTime;
+    /// A text that the processes of this container share, and that never changes. `None` if the system does not report one.
+    fn container_id(&self) -> Option<String> {
+        None
+    }
 }
 
 /// The real operating system.
@@ -41,5 +45,12 @@ impl Platform for Os {
     #[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]
     fn wall_clock(&self) -> SystemTime {
         SystemTime::now()
+    }
+
+    /// Containers on one machine differ in their network namespace. Virtual machines from one snapshot differ in their host name.
+    fn container_id(&self) -> Option<String> {
+        let network = std::fs::read_link("/proc/self/ns/net").ok()?;
+        let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
+        Some(format!("{} {} {}", read("random/boot_id")?, network.display(), read("hostname")?))
     }
 }

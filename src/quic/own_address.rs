@@ -17,31 +17,62 @@ pub(crate) struct OwnIp {
     /// Whether the address routes neither to a seed nor to the default route. It may then belong to a container bridge, and is replaced
     /// when a better one appears.
     is_guess: bool,
+    /// Whether no seed has had an address yet, and no other machine has been met. The default route may lead through another network than
+    /// the seeds, as on Fly.io and in Docker Swarm.
+    awaits_seeds: bool,
 }
 
 impl OwnIp {
     /// The source address for the route to a seed, else for the default route, else for any network. Without a network it is the loopback
-    /// address, which works for servers on the same machine.
-    pub(crate) fn find(listen: IpAddr, seeds: Vec<SocketAddr>) -> Self {
-        let routed = routed(listen, seeds);
+    /// address, which works for servers on the same machine. `seeds` is `None` if the server has no seeds.
+    pub(crate) fn find(listen: IpAddr, seeds: Option<Vec<SocketAddr>>) -> Self {
+        let awaits_seeds = seeds.as_ref().is_some_and(Vec::is_empty);
+        let routed = routed(listen, seeds.unwrap_or_default());
         let loopback =
             if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { IpAddr::from(Ipv6Addr::LOCALHOST) };
         let ip = routed.or_else(|| towards(listen, neighbours())).unwrap_or(loopback);
-        Self { listen, ip, is_guess: routed.is_none() }
+        Self { listen, ip, is_guess: routed.is_none(), awaits_seeds }
     }
 
-    /// Picks another address if the machine has lost this one, or had no network. Returns whether the address changed.
-    pub(crate) fn follow(&mut self, seeds: Vec<SocketAddr>) -> bool {
-        if !self.is_guess && UdpSocket::bind((self.ip, 0)).is_ok() {
-            return false;
+    pub(crate) fn awaits_seeds(&self) -> bool {
+        self.awaits_seeds
+    }
+
+    /// Picks the route to the seeds, once they have addresses.
+    pub(crate) fn resolve(&mut self, seeds: Vec<SocketAddr>) {
+        if self.awaits_seeds && !seeds.is_empty() {
+            self.settle(towards(self.listen, seeds.iter().map(SocketAddr::ip)));
         }
-        let old = self.ip;
+    }
+
+    /// Picks the route to the first server on another machine, if that comes before the seeds have addresses.
+    pub(crate) fn meet(&mut self, other: IpAddr) {
+        if !self.awaits_seeds {
+            return;
+        }
+        // On one machine, both ends have the same address.
+        if let Some(ip) = towards(self.listen, [other]).filter(|ip| *ip != other) {
+            self.settle(Some(ip));
+        }
+    }
+
+    /// Picks another address if the machine has lost this one, or had no network.
+    pub(crate) fn follow(&mut self, seeds: Vec<SocketAddr>) {
+        if !self.is_guess && UdpSocket::bind((self.ip, 0)).is_ok() {
+            return;
+        }
         if let Some(ip) = routed(self.listen, seeds) {
             (self.ip, self.is_guess) = (ip, false);
-        } else if old.is_loopback() {
-            self.ip = towards(self.listen, neighbours()).unwrap_or(old);
+        } else if self.ip.is_loopback() {
+            self.ip = towards(self.listen, neighbours()).unwrap_or(self.ip);
         }
-        self.ip != old
+    }
+
+    fn settle(&mut self, routed: Option<IpAddr>) {
+        self.awaits_seeds = false;
+        if let Some(ip) = routed {
+            (self.ip, self.is_guess) = (ip, false);
+        }
     }
 }
 
@@ -94,10 +125,10 @@ mod tests {
     #[test]
     fn a_seed_on_this_machine_leads_to_no_loopback_address() {
         let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
-        let own = OwnIp::find(any, Vec::new()).ip;
+        let own = OwnIp::find(any, None).ip;
         for seed in ["127.0.0.1:1", "[::1]:1", "[fd00::7]:1"].map(|seed| seed.parse::<SocketAddr>().unwrap())
         {
-            assert_eq!(OwnIp::find(any, vec![seed]).ip, own, "{seed}");
+            assert_eq!(OwnIp::find(any, Some(vec![seed])).ip, own, "{seed}");
         }
         assert_eq!(ip_towards(Ipv4Addr::LOCALHOST.into()), None);
         assert!(own.is_loopback() || ip_towards(own) == Some(own), "{own}");
@@ -105,12 +136,13 @@ mod tests {
 
     #[test]
     fn an_address_is_replaced_when_the_machine_has_lost_it() {
-        let found = OwnIp::find(Ipv4Addr::UNSPECIFIED.into(), Vec::new());
+        let found = OwnIp::find(Ipv4Addr::UNSPECIFIED.into(), None);
         let mut own = found;
-        assert!(!own.follow(Vec::new()) && own.ip == found.ip);
+        own.follow(Vec::new());
+        assert_eq!(own.ip, found.ip);
         own = OwnIp { ip: Ipv4Addr::new(192, 0, 2, 77).into(), is_guess: false, ..found };
         // Without a route, the lost address is kept, because it may come back.
-        assert_eq!(own.follow(Vec::new()), !found.is_guess);
+        own.follow(Vec::new());
         assert_eq!(own.ip == found.ip, !found.is_guess);
     }
 }

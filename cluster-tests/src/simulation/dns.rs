@@ -1,6 +1,6 @@
 //! The DNS of a simulation: a name for each server, and optionally one for all of them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,6 +23,27 @@ pub(super) const SERVICE: &str = "peers";
 pub struct Service {
     /// The most records in an answer. Each lookup chooses them at random.
     pub max_records: usize,
+    /// How long after its start a server is listed.
+    pub listing_delay: Duration,
+    /// How long after its end a server stays listed.
+    pub removal_delay: Duration,
+    /// Whether an answer lacks the servers that a partition separates from the asking one, as in Docker Swarm.
+    pub lists_own_side: bool,
+    /// Whether the servers run with `ROOMCAST_CONTAINER`.
+    pub has_containers: bool,
+}
+
+impl Service {
+    /// A name for machines that is always current.
+    pub const fn with_max_records(max_records: usize) -> Self {
+        Self {
+            max_records,
+            listing_delay: Duration::ZERO,
+            removal_delay: Duration::ZERO,
+            lists_own_side: false,
+            has_containers: false,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -35,11 +56,23 @@ struct Zone {
     /// How long the lookup of a name takes, if it is slow.
     delays: HashMap<String, Duration>,
     service: Option<Service>,
-    running: BTreeMap<usize, IpAddr>,
+    now: Duration,
+    /// Every process so far.
+    records: Vec<Record>,
+    /// The pairs of a sender and a receiver whose packets are dropped.
+    cuts: BTreeSet<(usize, usize)>,
+}
+
+struct Record {
+    server: usize,
+    ip: IpAddr,
+    started: Duration,
+    ended: Option<Duration>,
 }
 
 /// The resolver of one process.
 struct Client {
+    host: usize,
     zone: Arc<Mutex<Zone>>,
     random: Mutex<StdRng>,
 }
@@ -49,8 +82,21 @@ impl Dns {
         self.0.lock().service = Some(service);
     }
 
-    pub(super) fn has_service(&self) -> bool {
-        self.0.lock().service.is_some()
+    pub(super) fn service(&self) -> Option<Service> {
+        self.0.lock().service
+    }
+
+    pub(super) fn set_time(&self, now: Duration) {
+        self.0.lock().now = now;
+    }
+
+    pub(super) fn set_cut(&self, from: usize, to: usize, is_cut: bool) {
+        let cuts = &mut self.0.lock().cuts;
+        if is_cut {
+            cuts.insert((from, to));
+        } else {
+            cuts.remove(&(from, to));
+        }
     }
 
     pub(super) fn delay(&self, name: String, time: Duration) {
@@ -60,15 +106,19 @@ impl Dns {
     pub(super) fn started(&self, server: usize, addr: SocketAddr) {
         let mut zone = self.0.lock();
         zone.addresses.insert(id(server), addr);
-        zone.running.insert(server, addr.ip());
+        let started = zone.now;
+        zone.records.push(Record { server, ip: addr.ip(), started, ended: None });
     }
 
     pub(super) fn ended(&self, server: usize) {
-        self.0.lock().running.remove(&server);
+        let Zone { now, records, .. } = &mut *self.0.lock();
+        for record in records.iter_mut().filter(|record| record.server == server) {
+            record.ended.get_or_insert(*now);
+        }
     }
 
-    pub(super) fn resolver(&self, seed: u64) -> Arc<dyn Resolver> {
-        Arc::new(Client { zone: Arc::clone(&self.0), random: Mutex::new(StdRng::seed_from_u64(seed)) })
+    pub(super) fn resolver(&self, host: usize, seed: u64) -> Arc<dyn Resolver> {
+        Arc::new(Client { host, zone: Arc::clone(&self.0), random: Mutex::new(StdRng::seed_from_u64(seed)) })
     }
 }
 
@@ -89,7 +139,13 @@ impl Resolver for Client {
                 .filter(|it| it.port() == port)
                 .collect());
         };
-        let mut records: Vec<_> = zone.running.values().map(|ip| SocketAddr::new(*ip, port)).collect();
+        let is_listed = |record: &&Record| {
+            record.started + service.listing_delay <= zone.now
+                && record.ended.is_none_or(|ended| zone.now < ended + service.removal_delay)
+                && !(service.lists_own_side && zone.cuts.contains(&(self.host, record.server)))
+        };
+        let hosts: BTreeSet<IpAddr> = zone.records.iter().filter(is_listed).map(|record| record.ip).collect();
+        let mut records: Vec<_> = hosts.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
         records.shuffle(&mut *self.random.lock());
         records.truncate(service.max_records);
         if records.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(records) }

@@ -203,19 +203,22 @@ impl Simulation {
     ) -> impl FnOnce(Arc<Socket>) -> NodeBuilder + use<> {
         let mut config = Config::default();
         (self.configure)(&mut config);
-        let seeds = if self.dns.has_service() {
+        let service = self.dns.service();
+        let seeds = if service.is_some() {
             vec![format!("{SERVICE}:{PORT}")]
         } else {
             (0..servers).map(|seed| format!("{}:{}", id(seed), self.address(seed).port())).collect()
         };
         let random_seed = self.seed ^ ((host as u64) << 48) ^ (self.host(host).starts << 16);
-        let mut builder = Node::builder()
+        let is_container = service.is_some_and(|service| service.has_containers);
+        let builder = if is_container { Node::builder().container() } else { Node::builder() };
+        let mut builder = builder
             .id(id(host))
             .secret(self.secret.clone())
             .seeds(seeds)
             .seeds(self.unused_addresses(servers))
             .config(config)
-            .resolver(self.dns.resolver(random_seed));
+            .resolver(self.dns.resolver(host, random_seed));
         if let Some(name) = &self.host(host).failure_domain {
             builder = builder.failure_domain(name);
         }
@@ -423,6 +426,7 @@ impl Simulation {
             }
         });
         self.now = until;
+        self.dns.set_time(until);
         self.packets.flush(until);
         // Threads add their entries in any order.
         self.entries.lock()[before..].sort_by_key(|entry| entry.run.0);
@@ -491,6 +495,7 @@ impl Backend for Simulation {
     fn rule(&mut self, from: usize, to: usize, rule: &Rule) {
         self.faults.set(Cause::Cut { from, to }, rule.cut, self.now);
         self.faults.set(Cause::Loss { from, to }, rule.loss > 0.0, self.now);
+        self.dns.set_cut(from, to, rule.cut);
         self.packets.rule(from, to, rule.clone());
     }
 

@@ -476,7 +476,7 @@ fn a_scale_down_that_kills_the_other_pods_fences_nobody() {
 /// Starts servers outside Kubernetes, whose seed name answers with one random record.
 fn with_capped_answers(seed: u64, servers: usize) -> Deployment {
     let mut hosts = Deployment { has_pods: false, ..Deployment::new(seed) };
-    hosts.simulation.use_service(Service { max_records: 1 });
+    hosts.simulation.use_service(Service::with_max_records(1));
     for server in 0..servers {
         hosts.simulation.start(server, 0);
         assert!(hosts.is_ready_within(server, 3 * SECOND));

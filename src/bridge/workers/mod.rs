@@ -153,7 +153,7 @@ impl StartTurn {
             let secret = shared.map_or_else(ClusterSecret::generate, ClusterSecret::parse)?;
             self.worker.own.secret = Some(secret.to_text());
             builder.advertise = None;
-            builder.is_pod = false;
+            builder = builder.pod(false);
             builder = builder.listen("127.0.0.1:0").secret(secret);
         }
         if !is_emitter {
@@ -162,6 +162,13 @@ impl StartTurn {
         }
         self.worker.own.trust = trust(&builder);
         self.worker.has_older_sibling = !addresses(&self.siblings, &self.worker.own.trust).is_empty();
+        if self.worker.has_older_sibling {
+            // The first worker has warned.
+            builder.known_host = None;
+        } else if !is_emitter {
+            // Before the siblings become its seeds.
+            builder.check_host();
+        }
         // With seeds, the start waits for the links, so that the first clients miss nothing.
         if is_on_its_own || self.worker.has_older_sibling && !builder.has_seeds() {
             self.worker.has_sibling_seeds = true;

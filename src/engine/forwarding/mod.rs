@@ -301,7 +301,7 @@ impl Forwarder {
     /// gets an error that a further dial would have too, and otherwise closes.
     fn dial(&self, peer: Arc<Peer>, turn: OwnedMutexGuard<()>) -> oneshot::Receiver<LinkError> {
         // The link's remote address can be dialled even if the peer's address has changed since its start.
-        let addr = peer.link().map_or(peer.advertise, |link| link.remote());
+        let addr = peer.link().map_or(peer.advertise(), |link| link.remote());
         let identity = (self.identity)();
         let has_trunk = self.has_trunk(peer.knows(Extension::Trunk));
         let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name(), has_trunk);

@@ -28,6 +28,13 @@ impl Replay {
         }
     }
 
+    /// A newer process has the id of an instance that has no peer any more.
+    pub(crate) fn on_replaced(&self, id: InstanceId) {
+        if self.is_enabled() {
+            self.lock().on_replaced(id);
+        }
+    }
+
     /// Messages from another server or an emitter were lost. The connected clients that may lack one are told.
     pub(crate) fn on_gap(&self, from: &Peer) {
         let mut state = self.lock();

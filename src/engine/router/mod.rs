@@ -99,7 +99,7 @@ pub(crate) struct Placement {
 
 #[derive(Debug, Clone)]
 pub(crate) struct RouterConfig {
-    /// The advertised IP address. Servers that share it count as one host.
+    /// The advertised IP address at the start.
     pub(crate) host: IpAddr,
     pub(crate) domain: Option<Domain>,
     pub(crate) limits: FrameLimits,
@@ -116,6 +116,8 @@ pub(crate) struct Router {
     /// The incarnation at startup, which is the wall-clock time. The first entry of the member list has the current one.
     pub(crate) incarnation: Incarnation,
     pub(crate) config: RouterConfig,
+    /// The advertised IP address. Servers that share it count as one host.
+    host: Mutex<IpAddr>,
     /// The maximum size of a user message with its header, in bytes. Other frames can be larger.
     pub(crate) max_message_bytes: usize,
     pub(crate) budget: Arc<Budget>,
@@ -157,6 +159,7 @@ impl Router {
         Arc::new(Self {
             id,
             incarnation,
+            host: Mutex::new(config.host),
             max_message_bytes,
             budget: Budget::new(config.memory_bytes),
             volatile_blocks: Budget::new(0),
@@ -264,7 +267,11 @@ impl Router {
     }
 
     pub(crate) fn place(&self) -> Place {
-        Place::new(self.config.host, self.config.domain.as_ref())
+        Place::new(*self.host.lock(), self.config.domain.as_ref())
+    }
+
+    pub(crate) fn set_host(&self, host: IpAddr) {
+        *self.host.lock() = host;
     }
 
     /// The number of failure domains among this server and its linked peers.
@@ -295,9 +302,10 @@ impl Router {
 
     /// What kind of replica a peer is while it has a log and a link.
     pub(crate) fn distance(&self, peer: &Peer) -> Replica {
-        if peer.advertise.ip() == self.config.host {
+        let (theirs, own) = (peer.place(), self.place());
+        if theirs.ip == own.ip {
             Replica::SameHost
-        } else if peer.place().shares_domain(self.place()) {
+        } else if theirs.shares_domain(own) {
             Replica::SameDomain
         } else {
             Replica::OtherDomain

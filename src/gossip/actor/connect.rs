@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep};
 use crate::base::tasks;
 use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
-use crate::engine::router::Router;
 use crate::gossip::actor::{Membership, Offer};
 use crate::gossip::neighbours::Neighbours;
 use crate::gossip::table::Instance;
@@ -103,7 +102,8 @@ async fn offer(
     membership: &Addr<Membership>,
     established: &Established,
 ) -> Result<Addr<PeerActor>, LinkError> {
-    membership.send(Offer(established.theirs.clone())).await.unwrap_or(Err(LinkError::Stopping))
+    let offer = Offer { identity: established.theirs.clone(), remote: established.conn.remote_address() };
+    membership.send(offer).await.unwrap_or(Err(LinkError::Stopping))
 }
 
 /// Accepts connections until the endpoint is closed.
@@ -132,10 +132,9 @@ pub(crate) async fn accept_all(
         let (forwarder, membership) = (Arc::clone(&forwarder), membership.clone());
         let is_bootstrapped = is_bootstrapped.clone();
         tasks::spawn(async move {
-            let (router, remote, identity) =
-                (&forwarder.router, incoming.remote_address(), (forwarder.identity)());
+            let (router, remote) = (&forwarder.router, incoming.remote_address());
             let deadline = Instant::now() + handshake_timeout;
-            let accepted = accept(incoming, router, &identity, &membership, is_bootstrapped, deadline);
+            let accepted = accept(incoming, &forwarder, &membership, is_bootstrapped, deadline);
             let outcome = tokio::time::timeout_at(deadline + REFUSAL, accepted).await;
             drop(slot);
             let error = match outcome {
@@ -158,13 +157,14 @@ pub(crate) async fn accept_all(
 /// Performs the handshake of an accepted connection. Returns the connection if it is for session forwarding rather than a link.
 async fn accept(
     incoming: quinn::Incoming,
-    router: &Router,
-    identity: &ServerIdentity,
+    forwarder: &Forwarder,
     membership: &Addr<Membership>,
     mut is_bootstrapped: watch::Receiver<bool>,
     deadline: Instant,
 ) -> Result<Option<Established>, LinkError> {
-    let mut established = handshake::accept(incoming, identity, router.config.limits, deadline).await?;
+    let mut identity = (forwarder.identity)();
+    let limits = forwarder.router.config.limits;
+    let mut established = handshake::accept(incoming, &identity, limits, deadline).await?;
     if established.extensions.is_for_forwarding {
         return Ok(Some(established));
     }
@@ -174,7 +174,9 @@ async fn accept(
     }
     match offer(membership, &established).await {
         Ok(peer) => {
-            established.welcome(identity).await?;
+            // The first offer can decide the address of this server.
+            identity.advertise = (forwarder.identity)().advertise;
+            established.welcome(&identity).await?;
             let _ = peer.send(NewLink(established)).await;
             Ok(None)
         }

@@ -85,7 +85,7 @@ impl Entry {
     }
 
     pub(super) fn instance(&self) -> Instance {
-        Instance { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise }
+        Instance { id: self.peer.id.clone(), incarnation: self.peer.incarnation, addr: self.peer.advertise() }
     }
 
     /// Until when the member list names the server while it seems dead.
@@ -118,7 +118,7 @@ impl Entry {
         }
         let (peer, platform) = (Arc::clone(&self.peer), Arc::clone(platform));
         self.probe = Some(tasks::spawn_on(runtime, async move {
-            let is_closed = is_refused(&*platform, peer.advertise, None, || peer.link().is_some()).await;
+            let is_closed = is_refused(&*platform, peer.advertise(), None, || peer.link().is_some()).await;
             peer.note(Evidence::Reprobed { is_closed });
             if is_closed {
                 tokio::time::sleep(REPROBE_PAUSE).await;
@@ -148,7 +148,7 @@ impl Entry {
         if !(is_due || is_requested) || self.peer.liveness().is_firewalled() {
             return;
         }
-        let Some(addr) = probed_address(self.peer.advertise, link.remote()) else { return };
+        let Some(addr) = probed_address(self.peer.advertise(), link.remote()) else { return };
         let peer = Arc::clone(&self.peer);
         let platform = Arc::clone(platform);
         let hooks = Arc::clone(hooks);

@@ -26,7 +26,7 @@ impl Membership {
         let is_listed = !identity.is_emitter && discovery.lists(identity.advertise.ip());
         Listing {
             hosts: discovery.listed_hosts(identity.advertise.ip()),
-            is_exhaustive: is_listed && discovery.lists_own,
+            is_exhaustive: is_listed && discovery.hosting.is_exhaustive(),
             expects_dials: is_listed && self.stage() == Stage::Running,
         }
     }
@@ -62,8 +62,9 @@ impl Membership {
         let is_inherited = || self.router().rooms.routes.is_open(servers().room(MISSES_HOSTS));
         self.misses_hosts = !silent.is_empty()
             && (self.misses_hosts || is_inherited() || self.unlinked().iter().any(is_missed));
-        let is_exhaustive = self.deps.discovery.lists_own;
-        let began_ms = self.all_listed_linked_ms().filter(|began_ms| *began_ms > 0);
+        let hosting = self.deps.discovery.hosting;
+        let is_exhaustive = hosting.is_exhaustive();
+        let began_ms = self.all_listed_linked_ms().filter(|began_ms| *began_ms > 0 && hosting.proves_ends());
         self.deps
             .engine
             .directory
@@ -81,9 +82,9 @@ impl Membership {
         seeds.retain(Seed::is_configured);
         let name = seeds.iter().find_map(Seed::name)?;
         let mut linked = self.peers.servers.values().filter(|entry| entry.is_linked());
-        let is_alone = linked.all(|entry| entry.peer.advertise.ip() == own);
+        let is_alone = linked.all(|entry| entry.peer.advertise().ip() == own);
         let is_unknown = seeds.iter().all(|seed| seed.answer == Answer::Unknown && seed.addresses.is_empty());
-        if is_unknown && (is_alone || discovery.lists_own) {
+        if is_unknown && (is_alone || discovery.hosting.is_listed()) {
             return Some(format!("the DNS does not know {name}"));
         }
         // A Service with a cluster IP lists no pod, but leads to one.
@@ -91,7 +92,7 @@ impl Membership {
         let leads_to_server =
             |addr: &SocketAddr| addr.ip() == own || dialer.is_own(addr) || dialer.reached(*addr).is_some();
         let is_useful = seeds.iter().flat_map(|seed| &seed.addresses).any(leads_to_server);
-        (discovery.lists_own && is_alone && !is_useful)
+        (discovery.hosting.is_listed() && is_alone && !is_useful)
             .then(|| format!("{name} leads to no server of this cluster"))
     }
 

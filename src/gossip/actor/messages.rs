@@ -21,7 +21,11 @@ use crate::rooms::actor::Ping;
 
 /// A server has sent its handshake on a new connection. The response is the peer actor that adopts the connection as its link, or the
 /// reason to refuse it.
-pub(crate) struct Offer(pub(crate) ServerIdentity);
+pub(crate) struct Offer {
+    pub(crate) identity: ServerIdentity,
+    /// The address from which its packets come.
+    pub(crate) remote: SocketAddr,
+}
 
 impl Message for Offer {
     type Result = Result<Addr<PeerActor>, LinkError>;
@@ -30,7 +34,7 @@ impl Message for Offer {
 impl Handler<Offer> for Membership {
     type Result = Result<Addr<PeerActor>, LinkError>;
 
-    fn handle(&mut self, Offer(identity): Offer, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, Offer { identity, remote }: Offer, ctx: &mut Self::Context) -> Self::Result {
         if self.stage() >= Stage::Draining {
             return Err(LinkError::Stopping);
         }
@@ -49,8 +53,12 @@ impl Handler<Offer> for Membership {
             self.apply(Input::IdConflict(incarnation, Some(addr)), ctx);
             return Err(LinkError::Taken(id));
         }
+        self.meet(remote);
         self.peers.expect(&instance, ctx);
-        self.peers.servers.get_mut(&id).into_iter().for_each(|entry| entry.has_connected = true);
+        if let Some(entry) = self.peers.servers.get_mut(&id) {
+            entry.has_connected = true;
+            entry.peer.set_advertise(addr);
+        }
         // Even before the server is a member: the next server that connects must find it in the member list.
         self.set_directory();
         self.peers.servers.get(&id).map(|entry| entry.actor.clone()).ok_or(LinkError::Stopping)
@@ -113,6 +121,7 @@ impl Membership {
         let is_linked = |id: &NodeId| self.peers.servers.get(id).is_some_and(Entry::is_linked);
         self.servers.unlinked(
             &self.deps.discovery.seeds(),
+            self.deps.discovery.hosting,
             self.deps.identity.advertise,
             self.misses_hosts,
             &is_linked,

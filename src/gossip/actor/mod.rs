@@ -1,5 +1,6 @@
 //! The `Membership` actor turns messages and ticks into inputs for the member table, and executes the table's outputs in order.
 
+mod address;
 pub(crate) mod connect;
 mod emitter;
 mod entry;
@@ -198,6 +199,7 @@ impl Membership {
     )]
     fn spawn_dial(&mut self, addr: SocketAddr, ctx: &mut Context<Self>) {
         tracing::debug!(node = %self.router().id, %addr, "dialling");
+        self.meet(addr);
         self.deps.identity.nonce += 1;
         let (engine, endpoint, identity) =
             (Arc::clone(&self.deps.engine), self.deps.endpoint.quinn(), self.deps.identity.clone());
@@ -259,6 +261,13 @@ impl Membership {
     /// Logs a membership event, and sends it to the subscribers.
     fn announce(&self, event: Event) {
         let node = &self.router().id;
+        if let Event::MemberState { id, state: MemberState::Dead, .. } = &event
+            && self.has_missed_goodbye(id)
+        {
+            tracing::warn!(%node, peer = %id,
+                "another server has gone silent during its shutdown: its host has probably killed it at the end of the grace period. \
+                 Set that period to 30 s or more");
+        }
         match &event {
             Event::MemberJoined { id, incarnation, addr } => {
                 tracing::info!(%node, peer = %id, %addr, %incarnation, "member joined");
@@ -286,6 +295,14 @@ impl Membership {
             _ => {}
         }
         self.router().event(event);
+    }
+
+    /// Whether a server that has had a link announced its shutdown, and has said no goodbye. A draining server hears none, and neither
+    /// does a paused emitter.
+    fn has_missed_goodbye(&self, id: &NodeId) -> bool {
+        let was_linked = self.peers.servers.get(id).is_some_and(|entry| entry.has_connected);
+        let is_listening = self.stage() < Stage::Draining && !self.deps.identity.is_emitter;
+        was_linked && is_listening && self.servers.owes_goodbye(id)
     }
 
     /// Publishes the recent goodbyes and the members, this server first. A conflict that began, changed or ended is logged once.
@@ -342,7 +359,7 @@ impl Membership {
 
     /// A server's current address, which may have changed since its peer was created.
     fn addr(&self, peer: &Peer) -> SocketAddr {
-        self.servers.addr(&peer.id, peer.incarnation).unwrap_or(peer.advertise)
+        self.servers.addr(&peer.id, peer.incarnation).unwrap_or(peer.advertise())
     }
 }
 

@@ -207,7 +207,13 @@ impl Peers {
         let now = self.messages();
         let index = self.evicted.iter().position(|before| before.id == *id);
         let mut evicted = index.and_then(|index| self.evicted.remove(index));
-        evicted.take_if(|before| before.incarnation != incarnation);
+        #[cfg_attr(not(feature = "events"), expect(unused_variables))]
+        let other = evicted.take_if(|before| before.incarnation != incarnation);
+        // A server that goes silent during its shutdown is evicted at once, so it has no peer that could note its replacement.
+        #[cfg(feature = "events")]
+        if let Some(older) = other.filter(|before| before.incarnation < incarnation) {
+            self.engine.replay.on_replaced(crate::base::ids::InstanceId::new(id, older.incarnation));
+        }
         // An upper bound, because it is unknown how many of the messages were for that server.
         let missed = evicted.as_mut().map(|before| before.memory.miss(now - before.messages, before.waited));
         let epoch = self.rng.random::<u64>() | 1;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use actix::Context;
 
 use super::{Deps, Membership, Stage};
+use crate::gossip::hosting::Hosting;
 use crate::gossip::readiness::{Alone, REACHING_MS, Readiness, UNLISTED_MS};
 use crate::gossip::table::Input;
 use crate::peers::LinkError;
@@ -18,13 +19,13 @@ const STILL_ALONE_MS: u64 = 600_000;
 const LATE_SEED_MS: u64 = 3_000;
 
 impl Membership {
-    /// Whether this server has no link, or is new and has reached only the other workers of its pod while other pods may be running.
+    /// Whether this server has no link, or is new and has reached only the other workers of its pod or container while others may be running.
     pub(super) fn lacks_cluster(&self) -> bool {
         let Deps { identity, discovery, readiness, .. } = &self.deps;
         if self.peers.is_alone() {
             return true;
         }
-        if !discovery.lists_own || identity.is_emitter || *readiness.borrow() == Readiness::Ready {
+        if !discovery.hosting.is_listed() || *readiness.borrow() == Readiness::Ready {
             return false;
         }
         let ip = identity.advertise.ip();
@@ -62,6 +63,7 @@ impl Membership {
                     Alone::Unanswered(dialer.tried(&seeds, own).unwrap_or_default())
                 }
                 None if is_unlisted => Alone::Unlisted,
+                None if deps.discovery.doubts_answers() => Alone::Unsure,
                 None => Alone::Looking,
             }
         };
@@ -70,12 +72,12 @@ impl Membership {
         let is_bootstrapped =
             !is_alone && !is_reaching && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
         let (before, identity) = (deps.readiness.borrow().clone(), &deps.identity);
-        let is_pod = deps.discovery.lists_own;
+        let hosting = deps.discovery.hosting;
         let readiness = before.clone().next(
             now_ms,
             is_bootstrapped,
             identity.is_emitter,
-            is_pod,
+            hosting,
             is_alone.then_some(alone),
         );
         let has_joined = is_bootstrapped && readiness == Readiness::Ready && before != Readiness::Ready;
@@ -93,10 +95,21 @@ impl Membership {
                 (Readiness::Unanswered(reason), Readiness::Ready) if is_alone => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
+                (Readiness::Unlisted, Readiness::Ready)
+                    if hosting == Hosting::Container
+                        && is_alone
+                        && self.deps.discovery.is_behind(own.ip()) =>
+                {
+                    tracing::warn!(%node, addr = %own,
+                        "starts alone, because its seeds have not listed it: check ROOMCAST_SEEDS, and that the host's health check does \
+                         not use /readyz. This server keeps looking for others");
+                }
                 (_, Readiness::Ready) if has_untried => {
                     tracing::error!(%node, "starts without having tried all seeds, so it may miss other servers: list fewer addresses");
                 }
-                (_, Readiness::Unlisted) => tracing::info!(%node, "not ready: {}", Readiness::UNLISTED),
+                (_, Readiness::Unlisted) => {
+                    tracing::info!(%node, "not ready: {}", Readiness::why_unlisted(hosting))
+                }
                 (_, Readiness::Unanswered(reason)) if has_joined => {
                     tracing::info!(%node, "not ready: {reason}")
                 }
@@ -137,7 +150,7 @@ impl Membership {
         let own = self.deps.identity.advertise;
         let waits_for_dns = readiness == Readiness::Unlisted
             || readiness == Readiness::Looking && self.deps.discovery.is_behind(own.ip());
-        if !self.peers.is_alone() && self.deps.discovery.lists_own {
+        if !self.peers.is_alone() && self.deps.discovery.hosting.is_listed() {
             // After the others have left, the DNS lists them for a while.
             self.warn_ms = now_ms + UNLISTED_MS;
         } else if !self.peers.is_alone() || waits_for_dns {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use actix::{ActorContext, AsyncContext, Context};
 
 use super::listing::MISSES_HOSTS;
-use super::{Deps, Membership, Stage, TICK, own_facts};
+use super::{Membership, Stage, TICK, own_facts};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::engine::servers;
@@ -25,8 +25,6 @@ const LOOKUP_TICKS_ALONE: u64 = 5;
 const SEED_TICKS: u64 = 10;
 /// Ticks between updates of the client and room counts in gossip.
 const FACTS_TICKS: u64 = 25;
-/// Ticks between checks of the local address. It is checked on every tick while this server is alone.
-const ADDR_TICKS: u64 = 5;
 /// Ticks between gossip polls while the cluster is stable. As soon as a link falls silent, the cluster is no longer stable.
 const STABLE_TICKS: u64 = 10;
 /// A server is suspect when its link has been silent for this long: see [`Peer::is_quiet`](crate::peers::peer::Peer::is_quiet).
@@ -113,21 +111,6 @@ impl Membership {
             || matches!(*self.deps.readiness.borrow(), Readiness::Unanswered(_))
     }
 
-    /// Detects a change of this machine's address, for example after a start without a network.
-    fn follow_addr(&mut self) {
-        let is_due = self.peers.is_alone() || self.ticks.is_multiple_of(ADDR_TICKS);
-        let Deps { identity, discovery, own_ip, .. } = &mut self.deps;
-        let Some(own_ip) = own_ip.as_mut().filter(|_| is_due) else { return };
-        if !own_ip.follow(discovery.addresses()) {
-            return;
-        }
-        let old = identity.advertise;
-        identity.advertise.set_ip(own_ip.ip);
-        tracing::info!(node = %identity.id, %old, new = %identity.advertise, "the address of this server has changed");
-        self.deps.gossip.iter().for_each(|gossip| self.publish_facts(gossip));
-        self.publish();
-    }
-
     /// Joins or leaves the [`ROOMS`], which other servers learn within milliseconds. Returns the other servers in each room. A server whose
     /// rooms are not known yet counts as being in all.
     fn update_rooms(&mut self) -> [PeerSet; 3] {
@@ -154,7 +137,7 @@ impl Membership {
         self.deps.gossip.is_none() || !lacks_recovery || without_recovery < self.router().peers().len().max(1)
     }
 
-    fn publish_facts(&self, gossip: &Gossip) {
+    pub(super) fn publish_facts(&self, gossip: &Gossip) {
         let is_leaving = self.stage() != Stage::Running;
         gossip.publish_state(own_facts(&self.deps.engine), is_leaving, self.deps.identity.advertise);
     }
@@ -270,7 +253,7 @@ impl Membership {
         if self.router().config.domain.is_some() && new.peek().is_some() {
             let listed = self.deps.discovery.addresses();
             // The seeds may have fewer ports than a pod has workers.
-            for entry in new.filter(|entry| listed.iter().any(|it| it.ip() == entry.peer.advertise.ip())) {
+            for entry in new.filter(|entry| listed.iter().any(|it| it.ip() == entry.peer.advertise().ip())) {
                 entry.peer.replay.note_in_seeds();
             }
         }

@@ -305,6 +305,11 @@ impl MemberTable {
         self.servers.get(id).is_some_and(|server| server.end.is_some())
     }
 
+    /// Whether a server has announced that it is leaving, and its goodbye has not arrived.
+    pub(crate) fn owes_goodbye(&self, id: &NodeId) -> bool {
+        self.servers.get(id).is_some_and(|server| server.leaving && server.end != Some(EndSignal::Goodbye))
+    }
+
     /// How an incarnation has terminated, as far as its link and its port show.
     pub(crate) fn end_of(&self, instance: &Instance) -> Option<EndSignal> {
         self.servers.get(&instance.id).filter(|server| server.incarnation == instance.incarnation)?.end

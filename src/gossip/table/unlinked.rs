@@ -10,6 +10,7 @@ use super::{LinkSignal, MemberEntry, MemberTable};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
 use crate::gossip::discovery::Seed;
+use crate::gossip::hosting::Hosting;
 use crate::gossip::table::dialer::Vacancy;
 use crate::peers::LinkError;
 
@@ -55,6 +56,7 @@ impl MemberTable {
     pub(crate) fn unlinked(
         &self,
         seeds: &[Seed],
+        hosting: Hosting,
         own: SocketAddr,
         misses_hosts: bool,
         is_linked: &dyn Fn(&NodeId) -> bool,
@@ -71,7 +73,7 @@ impl MemberTable {
                     vacancy.failed,
                     Some((LinkError::Deserted | LinkError::Own | LinkError::Left | LinkError::Neighbour, _))
                 )
-                || vacancy.was_seed && is_dropped(addr)
+                || hosting.proves_ends() && vacancy.was_seed && is_dropped(addr)
         };
         let entry =
             |id: Option<&NodeId>, address, absence, since_ms, vacancy: Option<&Vacancy<'_>>| Unlinked {

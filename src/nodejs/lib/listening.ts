@@ -20,17 +20,22 @@ export function onAttached(
   io: Server,
   listener: (httpServer: HttpServer, engine: Engine | undefined) => void,
 ): void {
-  const watch = ({ httpServer }: Server, engine: Engine | undefined): void => {
+  onBound(io, (engine) => {
+    const { httpServer } = io;
     if (typeof httpServer?.listening === "boolean") {
       withoutLeakWarning(httpServer, () => listener(httpServer, engine));
     }
-  };
+  });
+}
+
+/** Calls `listener` now, and for each engine.io server that a Socket.IO server is bound to later. */
+export function onBound(io: Server, listener: (engine: Engine | undefined) => void): void {
   // `attach` calls this once it has set the HTTP server.
   wrap(io, "bind", (bind) => (engine) => {
-    watch(io, engine);
+    listener(engine);
     return bind(engine);
   });
-  watch(io, io.engine);
+  listener(io.engine);
 }
 
 /** roomcast's `connection` listeners do not count towards the limit at which Node.js warns of a leak. */

@@ -117,6 +117,7 @@ export interface NativeNode {
   reportPort(port: string): void;
   setListening(isListening: boolean): void;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
+  awaitsCluster(): boolean;
   whyNotReady(): string | null;
   members(): string;
   serveStatus(address: string): string;

@@ -11,6 +11,7 @@ import { readEnvironment, watchLateVariables } from "./environment";
 import { type FlushOptions, Flushes } from "./flush";
 import { Incoming, type Receiver } from "./incoming";
 import { reportListening } from "./listening";
+import { refuseUntilReady } from "./starting";
 import { noteExit, openLog, readLog, reportAtExit, warn } from "./log";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
@@ -438,6 +439,7 @@ export class Node extends EventEmitter {
     this.receivers.set(receiver.number, receiver);
     if (namespace === "/" && !this.isEmitter) {
       reportListening(receiver.nsp.server, this.engine);
+      refuseUntilReady(receiver.nsp.server, this.engine);
       watchPath(receiver.nsp.server, this);
       this.rebalancing.add(receiver.nsp.server);
       if (this.reportsPorts) {

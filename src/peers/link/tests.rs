@@ -120,7 +120,7 @@ fn established(
         cluster: ClusterName::new("chat").unwrap(),
         id: peer.id.clone(),
         incarnation: peer.incarnation,
-        advertise: peer.advertise,
+        advertise: peer.advertise(),
         nonce: 1,
         is_emitter: false,
         domain: None,

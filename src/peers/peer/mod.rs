@@ -51,8 +51,7 @@ pub(crate) struct Peer {
     pub(crate) incarnation: Incarnation,
     /// The slot of the peer in the route table. Emitters get no broadcasts, and all have [`PeerSlot::EMITTER`].
     pub(crate) slot: PeerSlot,
-    /// The address at which the peer can be dialled.
-    pub(crate) advertise: std::net::SocketAddr,
+    advertise: Mutex<std::net::SocketAddr>,
     /// The protocol extensions that the peer supports. Not set before the first link.
     extensions: OnceLock<Extensions>,
     outbox: Mutex<Outbox>,
@@ -125,7 +124,7 @@ impl Peer {
             id,
             incarnation,
             slot,
-            advertise,
+            advertise: Mutex::new(advertise),
             extensions: OnceLock::new(),
             outbox: Mutex::new(Outbox::new(epoch)),
             inbox: Mutex::new(Some(Inbox::default())),
@@ -438,8 +437,17 @@ impl Peer {
         self.extensions()?.domain.as_ref()
     }
 
+    /// The address at which the peer can be dialled.
+    pub(crate) fn advertise(&self) -> std::net::SocketAddr {
+        *self.advertise.lock()
+    }
+
+    pub(crate) fn set_advertise(&self, addr: std::net::SocketAddr) {
+        *self.advertise.lock() = addr;
+    }
+
     pub(crate) fn place(&self) -> Place {
-        Place::new(self.advertise.ip(), self.domain())
+        Place::new(self.advertise().ip(), self.domain())
     }
 
     /// Whether the peer supports an extension.

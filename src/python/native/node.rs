@@ -76,6 +76,10 @@ impl Node {
         self.is_error_temporary.load(Ordering::Relaxed)
     }
 
+    fn awaits_cluster(&self) -> bool {
+        self.host().is_ok_and(|host| host.awaits_cluster())
+    }
+
     fn has_no_servers(&self) -> PyResult<bool> {
         let _runtime = self.runtime.enter();
         Ok(self.host()?.has_no_servers())

@@ -6,8 +6,8 @@ mod sessions;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -28,6 +28,7 @@ use self::sessions::{Sessions, close_request};
 use super::WebServer;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
+use crate::engine::Engine;
 use crate::engine::forwarding::duplicate_polls::PollCheck;
 use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::confirm_when_written;
@@ -59,7 +60,8 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 /// any server in the cluster lacks this layer.
 ///
 /// The layer also measures each client's backlog for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and responds to
-/// Socket.IO requests with 503 while a newer process has taken this server's id.
+/// Socket.IO requests with 503 while a newer process has taken this server's id. With `ROOMCAST_CONTAINER`, handshakes get that status
+/// until the server is ready.
 #[doc(alias = "forwarding")]
 #[doc(alias = "sticky sessions")]
 pub fn any_server(node: &Node) -> AnyServer {
@@ -72,6 +74,7 @@ pub fn any_server(node: &Node) -> AnyServer {
         sessions: Sessions::new(Arc::clone(&engine.backlogs), engine.rebalancing.get().cloned(), forwarder),
         has_sessions: Arc::default(),
         is_displaced: engine.is_displaced.subscribe(),
+        engine: Arc::downgrade(engine),
     }
 }
 
@@ -85,6 +88,7 @@ pub struct AnyServer {
     /// Whether the app inside this layer has begun a session.
     pub(super) has_sessions: Arc<AtomicBool>,
     is_displaced: watch::Receiver<bool>,
+    engine: Weak<Engine>,
 }
 
 /// Marks a request that has passed the layer of a server. An app can have its own layer inside that of `serve`.
@@ -124,7 +128,12 @@ impl AnyServer {
             return (StatusCode::SERVICE_UNAVAILABLE, "a newer process has the id of this server")
                 .into_response();
         }
-        let Some(id) = parameter(query, "sid") else { return self.handshake(request, next).await };
+        let Some(id) = parameter(query, "sid") else {
+            if self.engine.upgrade().is_some_and(|engine| engine.awaits_cluster()) {
+                return (StatusCode::SERVICE_UNAVAILABLE, "the server is not ready").into_response();
+            }
+            return self.handshake(request, next).await;
+        };
         let id = &*self.forwarder.ids.respell(id);
         match self.forwarder.ids.read(id) {
             // Other servers only forward requests that this one owns, so no request is forwarded twice.

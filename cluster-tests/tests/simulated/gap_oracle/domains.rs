@@ -25,7 +25,7 @@ pub(super) fn directed(hosts: &'static [&'static str], test: impl AsyncFn(&mut W
 }
 
 /// Emits and flushes a message to client 0. Returns why the flush has failed.
-async fn post(world: &mut World<'_>, server: usize) -> Option<MissingReason> {
+pub(super) async fn post(world: &mut World<'_>, server: usize) -> Option<MissingReason> {
     world.say(server, Some("user 0"), Source::Adapter);
     world.run_ms(20..21).await;
     let result = world.cluster.on(server, async |node| node.flush().await).await;
@@ -47,7 +47,7 @@ pub(super) async fn is_complete_on(world: &mut World<'_>, client: usize, server:
     world.clients[client].witness.reasons().len() == before
 }
 
-async fn leave(world: &mut World<'_>, server: usize) {
+pub(super) async fn leave(world: &mut World<'_>, server: usize) {
     world.cluster.on(server, async |node| node.leave()).await;
     world.run(SECOND).await;
 }
@@ -198,7 +198,7 @@ fn a_domain_that_is_cut_off_is_fenced_until_it_returns() {
 #[test]
 fn a_capped_dns_answer_ends_no_fence() {
     seeded::play_and_sum([1], |seed| {
-        world::play_with_service(seed, NODES, Some(Service { max_records: 1 }), async |world| {
+        world::play_with_service(seed, NODES, Some(Service::with_max_records(1)), async |world| {
             world.rate = 0;
             // Meanwhile each server appears in an answer.
             world.run(40 * SECOND).await;

@@ -26,7 +26,7 @@ fn every_verdict_is_right_when_faults_overlap() {
         };
         // One name for all servers, whose answers have only some of them.
         let max_records = 1 + (seed / 12 % 2) as usize;
-        let service = matches!(seed % 12, 0 | 9 | 10).then_some(Service { max_records });
+        let service = matches!(seed % 12, 0 | 9 | 10).then_some(Service::with_max_records(max_records));
         world::play_with_service(seed, hosts, service, async |world| {
             if seed % 3 == 2 {
                 share_hosts(world);

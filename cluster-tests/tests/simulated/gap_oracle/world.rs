@@ -38,6 +38,8 @@ pub(super) struct World<'c> {
     pub(super) cluster: &'c mut Cluster,
     /// The failure domain of each server. Empty if they have no names.
     pub(super) hosts: &'static [&'static str],
+    /// Whether servers take clients only once they are ready.
+    has_containers: bool,
     /// The servers that are cut off from all others, each with its silence.
     isolated: BTreeMap<usize, usize>,
     pub(super) history: History,
@@ -124,7 +126,7 @@ pub(super) fn play_with_service(
     test: impl AsyncFnOnce(&mut World<'_>),
 ) -> Tally {
     let configure: fn(&mut _) =
-        if hosts.is_empty() { |it| keep(it, KEPT) } else { |it| keep(it, KEPT_ON_HOSTS) };
+        if has_domains(hosts, service) { |it| keep(it, KEPT_ON_HOSTS) } else { |it| keep(it, KEPT) };
     play_configured(seed, hosts, service, configure, test)
 }
 
@@ -135,6 +137,10 @@ pub(super) fn play_with_short_queues(seed: u64, test: impl AsyncFnOnce(&mut Worl
         config.memory_bytes = 256 << 10;
     };
     play_configured(seed, &[], None, configure, test)
+}
+
+fn has_domains(hosts: &[&str], service: Option<Service>) -> bool {
+    !hosts.is_empty() || service.is_some_and(|service| service.has_containers)
 }
 
 fn keep(config: &mut roomcast::Config, time: Duration) {
@@ -166,13 +172,14 @@ fn play_configured(
 
 impl<'c> World<'c> {
     async fn new(cluster: &'c mut Cluster, hosts: &'static [&'static str], service: Option<Service>) -> Self {
-        let has_domains = !hosts.is_empty();
+        let has_domains = has_domains(hosts, service);
         let rooms = |user| {
             [LOBBY.to_owned(), format!("user {user}")].into_iter().chain((user < 2).then(|| BUSY.to_owned()))
         };
         let memberships = (0..CLIENTS as u64).map(|user| (user, rooms(user).collect())).collect();
         let mut world = Self {
             hosts,
+            has_containers: service.is_some_and(|service| service.has_containers),
             isolated: BTreeMap::new(),
             history: History {
                 kept: if has_domains { KEPT_ON_HOSTS } else { KEPT },
@@ -201,16 +208,23 @@ impl<'c> World<'c> {
         for server in SERVERS / 2..SERVERS {
             world.cluster.shut_down(server).await;
         }
+        let first = Vec::from_iter(0..SERVERS / 2);
         if let Some(service) = service {
             world.cluster.simulation().use_service(service);
-            for server in 0..SERVERS / 2 {
-                world.cluster.shut_down(server).await;
-                world.cluster.restart(server).await;
-                world.cluster.converged().await;
+            for server in &first {
+                world.cluster.shut_down(*server).await;
+                if !service.has_containers {
+                    world.cluster.restart(*server).await;
+                    world.cluster.converged().await;
+                }
             }
         }
-        for server in 0..SERVERS / 2 {
-            world.serve(server).await;
+        if world.has_containers {
+            world.start_together(&first).await;
+        } else {
+            for server in first {
+                world.serve(server).await;
+            }
         }
         world.rate = 40;
         world.run_ms(1_500..2_000).await;
@@ -265,6 +279,18 @@ impl<'c> World<'c> {
         self.history.partitions.extend(self.isolated.get(&server));
         self.cluster.restart(server).await;
         self.serve(server).await;
+    }
+
+    /// Starts servers at new addresses, in the same instant.
+    pub(super) async fn start_together(&mut self, servers: &[usize]) {
+        for server in servers {
+            self.cluster.readdress(*server).await;
+            self.started[*server] = self.now();
+            self.cluster.restart(*server).await;
+        }
+        for server in servers {
+            self.serve(*server).await;
+        }
     }
 
     pub(super) async fn kill(&mut self, server: usize) {
@@ -526,7 +552,16 @@ impl<'c> World<'c> {
         let (memberships, buffer) = (Arc::clone(&self.memberships), self.buffer);
         let got = Arc::default();
         let plain = Arc::clone(&got);
-        let start = async move |node| tokio::spawn(serve(node, memberships, buffer, plain));
+        let awaits_readiness = self.has_containers;
+        let start = async move |node: roomcast::Node| {
+            tokio::spawn(async move {
+                let commands = serve(node.clone(), memberships, buffer, plain).await;
+                if awaits_readiness {
+                    node.ready().await;
+                }
+                commands
+            })
+        };
         let mut absent_until = self.now();
         let starting = self.cluster.on(server, start).await;
         while !starting.is_finished() {

@@ -128,7 +128,7 @@ fn a_stream_dials_the_address_of_the_link() {
         let a = server(&network, 1).advertise(old.to_string()).start().await.unwrap();
         let b = server(&network, 2).seeds([a.local_addr()]).start().await.unwrap();
         b.ready().await;
-        assert_eq!(b.engine().router.peers()[0].advertise, old);
+        assert_eq!(b.engine().router.peers()[0].advertise(), old);
         let mut streams = a.forwarder().listen();
         let _near = b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
         assert!(streams.recv().await.is_some());

@@ -101,6 +101,11 @@ impl Ledger {
         Self { own: own.domain.map(|_| own), ..Self::default() }
     }
 
+    /// Follows a change of this server's address.
+    pub(crate) fn move_to(&mut self, own: Place) {
+        self.own = own.domain.map(|_| own);
+    }
+
     pub(crate) fn mode(&self) -> ReplicationMode {
         self.replication_mode
     }
@@ -118,6 +123,7 @@ impl Ledger {
         let Some(instance) = self.instances.get_mut(&id) else { return };
         let Observation { place, replication_mode, was_listed } = observation;
         if let Some(site) = &mut instance.site {
+            site.place.ip = place.ip;
             site.was_listed |= was_listed;
         }
         let is_cross_domain = replication_mode >= ReplicationMode::CrossDomain;

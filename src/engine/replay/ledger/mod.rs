@@ -293,6 +293,13 @@ impl Ledger {
         }
     }
 
+    /// Adds to the last evidence of an instance that a newer process has its id.
+    pub(crate) fn note_replacement(&mut self, id: InstanceId, now: Stamp, now_ms: u64) {
+        let Some(mut liveness) = self.instances.get(&id).map(|instance| instance.liveness) else { return };
+        liveness.note(Evidence::End(EndSignal::Replacement));
+        self.read_liveness(id, liveness, now, now_ms);
+    }
+
     /// Restarts the waits for handover notices, which a jump of the stamps would cut short.
     pub(crate) fn clock_jumped(&mut self, now: Stamp) {
         for from in self.instances.values_mut().filter_map(|instance| instance.crashed_from.as_mut()) {

@@ -53,6 +53,12 @@ impl State {
         self.wake();
     }
 
+    pub(crate) fn on_replaced(&mut self, id: InstanceId) {
+        let now = self.now();
+        self.ledger.note_replacement(id, now, self.time.ms);
+        self.wake();
+    }
+
     /// Merges what every request says about its server.
     pub(crate) fn note_sender(&mut self, from: &PeerView<'_>, request: &Request) {
         let id = from.id;

@@ -1,4 +1,4 @@
-// Lists the connections of a Socket.IO server, and refuses new ones while it drains or is displaced. Open sessions are still served.
+// Lists the connections of a Socket.IO server, and refuses new ones while it starts, drains or is displaced. Open sessions are still served.
 
 import cluster from "node:cluster";
 import type { Http2ServerRequest } from "node:http2";
@@ -11,9 +11,12 @@ import { performance, sleep } from "../timers";
 /** The values of `allowRequest` that refuse all clients, and the engines that apply them to accepted WebSockets. */
 const refusals = new WeakSet<object>();
 const guarded = new WeakSet<object>();
+/** For each engine of a new container, whether it still waits for its cluster. */
+const starting = new WeakMap<object, () => boolean>();
 /** The WebSocket close code "try again later". */
 const TRY_AGAIN = 1013;
-const REASON = "the server is closing";
+const CLOSING = "the server is closing";
+const STARTING = "the server is not ready";
 /** The longest wait for long-polling clients to fetch the end of their session, and how often it is checked, in milliseconds. */
 const LAST_POLL_MS = 1000;
 const CHECK_MS = 10;
@@ -31,32 +34,7 @@ export function refuseClients(io: object): () => void {
   if (!refusals.has(allowRequest)) {
     httpServer?.prependOnceListener("listening", restore);
   }
-  const refuse = (req: any, callback: unknown): unknown => {
-    if (typeof callback !== "function") {
-      // `@socket.io/bun-engine` also calls this for the requests of open sessions, and awaits a promise.
-      return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(REASON);
-    }
-    if (!engine.onWebSocket) {
-      // On uWebSockets.js.
-      return callback(REASON, false);
-    }
-    // On status 503, load balancers retry on another server. engine.io would respond with 403, and the client would wait.
-    const { res, socket } = req;
-    if (!res) {
-      // Without a listener, an error would end the process.
-      socket.on("error", () => {});
-      socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () =>
-        socket.destroy(),
-      );
-    } else if (!res.headersSent) {
-      res.shouldKeepAlive = false;
-      res.writeHead(503).end(REASON);
-      // With HTTP/2, a browser would send each retry over the same session, and so to this server. Its running requests still finish.
-      (req as Partial<Http2ServerRequest>).stream?.session?.close();
-    }
-    // As engine.io does.
-    engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: REASON } });
-  };
+  const refuse = (req: any, callback: unknown): unknown => refuseRequest(engine, CLOSING, req, callback);
   engine.opts.allowRequest = refuse;
   refusals.add(refuse);
   guardWebSockets(engine);
@@ -67,6 +45,50 @@ export function refuseClients(io: object): () => void {
       restore();
     }
   };
+}
+
+/** Makes an engine.io server refuse new clients for as long as `isStarting` returns true. */
+export function refuseWhileStarting(engine: Engine, isStarting: () => boolean): void {
+  const { allowRequest } = engine.opts;
+  engine.opts.allowRequest = (req: any, callback: any): unknown => {
+    if (isStarting()) {
+      return refuseRequest(engine, STARTING, req, callback);
+    }
+    if (allowRequest) {
+      return allowRequest(req, callback);
+    }
+    return typeof callback === "function" ? callback(null, true) : Promise.resolve();
+  };
+  starting.set(engine, isStarting);
+  guardWebSockets(engine);
+}
+
+/** An `allowRequest` that refuses. */
+function refuseRequest(engine: Engine, reason: string, req: any, callback: unknown): unknown {
+  if (typeof callback !== "function") {
+    // `@socket.io/bun-engine` also calls this for the requests of open sessions, and awaits a promise.
+    return new URL(req.url).searchParams.has("sid") ? Promise.resolve() : Promise.reject(reason);
+  }
+  if (!engine.onWebSocket) {
+    // On uWebSockets.js.
+    return callback(reason, false);
+  }
+  // On status 503, load balancers retry on another server. engine.io would respond with 403, and the client would wait.
+  const { res, socket } = req;
+  if (!res) {
+    // Without a listener, an error would end the process.
+    socket.on("error", () => {});
+    socket.end("HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", () =>
+      socket.destroy(),
+    );
+  } else if (!res.headersSent) {
+    res.shouldKeepAlive = false;
+    res.writeHead(503).end(reason);
+    // With HTTP/2, a browser would send each retry over the same session, and so to this server. Its running requests still finish.
+    (req as Partial<Http2ServerRequest>).stream?.session?.close();
+  }
+  // As engine.io does.
+  engine.emit("connection_error", { req, code: 4, message: "Forbidden", context: { message: reason } });
 }
 
 /**
@@ -89,7 +111,8 @@ function guardWebSockets(engine: Engine): void {
   }
   guarded.add(engine);
   wrap(engine, "onWebSocket", (accept) => (req, socket, webSocket) => {
-    if (req._query?.sid || !refusals.has(engine.opts.allowRequest)) {
+    const isRefusing = refusals.has(engine.opts.allowRequest) || starting.get(engine)?.();
+    if (req._query?.sid || !isRefusing) {
       return accept(req, socket, webSocket);
     }
     webSocket.on("error", () => {});

@@ -67,7 +67,7 @@ class Serving:
         session = self.sessions.by_id.get(eio_sid or "")
         is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
         if eio_sid is None:
-            if self.is_leaving or self._is_displaced:
+            if self.is_leaving or self._is_displaced or native.awaits_cluster():
                 return await refuse(
                     self._internals, "503 Service Unavailable", environ, start_response
                 )

@@ -17,7 +17,10 @@ OWN_VARIABLES = [
 # not supply them.
 CLEARED = [
     "POD_IP",
-    *(f"ROOMCAST_{name}" for name in ["APP_PROBE", "CERT", "CERT_CA", "CERT_KEY", "REDIS"]),
+    *(
+        f"ROOMCAST_{name}"
+        for name in ["APP_PROBE", "CERT", "CERT_CA", "CERT_KEY", "CONTAINER", "REDIS"]
+    ),
 ]
 
 

@@ -1,0 +1,153 @@
+//! Recognizes hosting platforms by their environment variables, to warn of a server that cannot meet the other instances.
+//!
+//! Invariant: a recognized host changes no setting.
+
+use std::sync::Once;
+
+use super::NodeBuilder;
+use crate::base::parse::{each_port, own_addresses};
+
+/// The page with a recipe for each host.
+const RECIPES: &str = "docs/hosts.md";
+
+/// The first row whose variable is set applies. The text after `=` is a prefix of the value.
+const HOSTS: [(&str, &str, Remedy); 13] = [
+    // Before Cloud Run, because Knative sets `K_SERVICE` too.
+    ("KUBERNETES_SERVICE_HOST", "Kubernetes", Remedy::Manifests),
+    ("AWS_EXECUTION_ENV=AWS_ECS", "Amazon ECS", Remedy::Container("SERVICE.NAMESPACE:7946")),
+    ("ECS_CONTAINER_METADATA_URI_V4", "Amazon ECS", Remedy::Container("SERVICE.NAMESPACE:7946")),
+    ("FLY_MACHINE_ID", "Fly.io", Remedy::Container("APP.internal:7946")),
+    ("RAILWAY_REPLICA_ID", "Railway", Remedy::Container("SERVICE.railway.internal:7946")),
+    ("RENDER_SERVICE_ID", "Render", Remedy::Container("$(RENDER_DISCOVERY_SERVICE):7946")),
+    ("RENDER=true", "Render", Remedy::Container("$(RENDER_DISCOVERY_SERVICE):7946")),
+    ("NOMAD_ALLOC_ID", "Nomad", Remedy::Seeds),
+    ("HEROKU_PRIVATE_IP", "a Heroku Private Space", Remedy::Container("web.APP.app.localspace:7946")),
+    ("DYNO", "Heroku", Remedy::None),
+    ("K_SERVICE", "Cloud Run", Remedy::None),
+    ("CONTAINER_APP_NAME", "Azure Container Apps", Remedy::None),
+    ("WEBSITE_INSTANCE_ID", "Azure App Service", Remedy::None),
+];
+
+/// A platform that can run several instances of an application.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KnownHost {
+    name: &'static str,
+    remedy: Remedy,
+    /// Whether `ROOMCAST_CONTAINER` has a value.
+    has_container_setting: bool,
+}
+
+/// How the instances on a host form a cluster.
+#[derive(Debug, Clone, Copy)]
+enum Remedy {
+    Manifests,
+    /// With `ROOMCAST_CONTAINER`, and seeds like these.
+    Container(&'static str),
+    /// With seeds that depend on the team's setup.
+    Seeds,
+    /// The host documents no UDP traffic between instances.
+    None,
+}
+
+impl KnownHost {
+    pub(crate) fn recognize(get: impl Fn(&str) -> Option<String>, is_container: bool) -> Option<Self> {
+        let is_set = |condition: &str| {
+            let (variable, prefix) = condition.split_once('=').unwrap_or((condition, ""));
+            get(variable).is_some_and(|value| value.starts_with(prefix))
+        };
+        let known = HOSTS.into_iter().find(|(condition, ..)| is_set(condition));
+        let (name, remedy) = known
+            .map(|(_, name, remedy)| (name, remedy))
+            .or(is_container.then_some(("a container host", Remedy::Seeds)))?;
+        Some(Self { name, remedy, has_container_setting: is_set("ROOMCAST_CONTAINER") })
+    }
+
+    /// `has_seeds` is whether a seed can lead to another machine.
+    fn warning(self, has_seeds: bool) -> Option<String> {
+        let name = self.name;
+        let remedy = match self.remedy {
+            Remedy::Container(_) if has_seeds && !self.has_container_setting => {
+                return Some(format!(
+                    "this server runs on {name} without ROOMCAST_CONTAINER=true, so it can take clients before it has found the other \
+                     instances, and a crash makes clients reload: see {RECIPES}. ROOMCAST_CONTAINER=false turns this warning off"
+                ));
+            }
+            _ if has_seeds => return None,
+            Remedy::Manifests => {
+                "Use the headless Service and the variables of docs/kubernetes.md".to_owned()
+            }
+            Remedy::Container(seeds) => format!(
+                "Set ROOMCAST_CONTAINER=true, ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS={seeds}, as in {RECIPES}"
+            ),
+            Remedy::Seeds => {
+                format!("Set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS, as in {RECIPES}")
+            }
+            Remedy::None => format!(
+                "No cluster is possible on {name}, which offers no UDP between instances: use an adapter with a broker, or a host of {RECIPES}"
+            ),
+        };
+        Some(format!(
+            "this server runs on {name}, and has no seeds on other machines, so its broadcasts reach no other instance. {remedy}. If you \
+             run one instance, ROOMCAST_SINGLE_INSTANCE=true turns this warning off"
+        ))
+    }
+}
+
+impl NodeBuilder {
+    /// Warns if the settings do not fit a known host, once in a process.
+    pub(crate) fn check_host(&mut self) {
+        static WARNED: Once = Once::new();
+        if let Some(warning) = self.known_host.take().and_then(|host| host.warning(self.has_remote_seeds())) {
+            WARNED.call_once(|| tracing::warn!("{warning}"));
+        }
+    }
+
+    fn has_remote_seeds(&self) -> bool {
+        let is_local =
+            |seed: String| own_addresses(&seed).first().is_some_and(|addr| addr.ip().is_loopback());
+        self.seed_function.is_some() || !self.seeds.iter().flat_map(|seed| each_port(seed)).all(is_local)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warning(variables: &[(&str, &str)], seeds: &[&str]) -> Option<String> {
+        let get = |wanted: &str| Some(variables.iter().find(|(name, _)| *name == wanted)?.1.to_owned());
+        let builder = NodeBuilder::from_vars(get).unwrap().seeds(seeds);
+        builder.known_host?.warning(builder.has_remote_seeds())
+    }
+
+    #[test]
+    fn a_server_without_seeds_names_its_host_and_the_remedy() {
+        for (variables, name, remedy) in [
+            (&[("DYNO", "web.2")][..], "Heroku", "No cluster is possible"),
+            (&[("DYNO", "web.2"), ("HEROKU_PRIVATE_IP", "10.0.0.1")], "Private Space", "ROOMCAST_SEEDS="),
+            (&[("K_SERVICE", "chat")], "Cloud Run", "No cluster is possible"),
+            (&[("K_SERVICE", "chat"), ("KUBERNETES_SERVICE_HOST", "10.0.0.1")], "Kubernetes", "headless"),
+            (&[("AWS_EXECUTION_ENV", "AWS_ECS_FARGATE")], "ECS", "ROOMCAST_CONTAINER=true"),
+            (&[("FLY_MACHINE_ID", "148e")], "Fly.io", "APP.internal:7946"),
+            (&[("ROOMCAST_CONTAINER", "true")], "a container host", "ROOMCAST_SEEDS"),
+        ] {
+            for seeds in [&[][..], &["127.0.0.1:7946-7953", "localhost:7946"]] {
+                let warning = warning(variables, seeds).unwrap();
+                assert!(warning.contains(name) && warning.contains(remedy), "{warning}");
+            }
+            let single = [variables, &[("ROOMCAST_SINGLE_INSTANCE", "true")]].concat();
+            assert_eq!(warning(&single, &[]), None);
+        }
+        assert_eq!(warning(&[], &[]), None);
+        assert_eq!(warning(&[("AWS_EXECUTION_ENV", "CloudShell"), ("RENDER", "gpu")], &[]), None);
+    }
+
+    #[test]
+    fn a_container_with_seeds_needs_the_container_setting() {
+        let (fly, seeds) = (("FLY_MACHINE_ID", "148e"), ["chat.internal:7946"]);
+        assert!(warning(&[fly], &seeds).unwrap().contains("without ROOMCAST_CONTAINER=true"));
+        for value in ["true", "false"] {
+            assert_eq!(warning(&[fly, ("ROOMCAST_CONTAINER", value)], &seeds), None);
+        }
+        assert_eq!(warning(&[("KUBERNETES_SERVICE_HOST", "10.0.0.1")], &seeds), None);
+    }
+}
