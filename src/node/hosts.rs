@@ -12,8 +12,6 @@ const RECIPES: &str = "docs/hosts.md";
 
 /// The first row whose variable is set applies. The text after `=` is a prefix of the value.
 const HOSTS: [(&str, &str, Remedy); 13] = [
-    // Before Cloud Run, because Knative sets `K_SERVICE` too.
-    ("KUBERNETES_SERVICE_HOST", "Kubernetes", Remedy::Manifests),
     ("AWS_EXECUTION_ENV=AWS_ECS", "Amazon ECS", Remedy::Container("SERVICE.NAMESPACE:7946")),
     ("ECS_CONTAINER_METADATA_URI_V4", "Amazon ECS", Remedy::Container("SERVICE.NAMESPACE:7946")),
     ("FLY_MACHINE_ID", "Fly.io", Remedy::Container("APP.internal:7946")),
@@ -23,9 +21,11 @@ const HOSTS: [(&str, &str, Remedy); 13] = [
     ("NOMAD_ALLOC_ID", "Nomad", Remedy::Seeds),
     ("HEROKU_PRIVATE_IP", "a Heroku Private Space", Remedy::Container("web.APP.app.localspace:7946")),
     ("DYNO", "Heroku", Remedy::None),
-    ("K_SERVICE", "Cloud Run", Remedy::None),
     ("CONTAINER_APP_NAME", "Azure Container Apps", Remedy::None),
     ("WEBSITE_INSTANCE_ID", "Azure App Service", Remedy::None),
+    // After Render and Azure, which set this too, and before Cloud Run, whose variable Knative sets too.
+    ("KUBERNETES_SERVICE_HOST", "Kubernetes", Remedy::Manifests),
+    ("K_SERVICE", "Cloud Run", Remedy::None),
 ];
 
 /// A platform that can run several instances of an application.
@@ -83,7 +83,7 @@ impl KnownHost {
                 format!("Set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS, as in {RECIPES}")
             }
             Remedy::None => format!(
-                "No cluster is possible on {name}, which offers no UDP between instances: use an adapter with a broker, or a host of {RECIPES}"
+                "No cluster is possible on {name}, which documents no UDP between instances: use an adapter with a broker, or a host of {RECIPES}"
             ),
         };
         Some(format!(
@@ -127,6 +127,7 @@ mod tests {
             (&[("K_SERVICE", "chat")], "Cloud Run", "No cluster is possible"),
             (&[("K_SERVICE", "chat"), ("KUBERNETES_SERVICE_HOST", "10.0.0.1")], "Kubernetes", "headless"),
             (&[("AWS_EXECUTION_ENV", "AWS_ECS_FARGATE")], "ECS", "ROOMCAST_CONTAINER=true"),
+            (&[("RENDER", "true"), ("KUBERNETES_SERVICE_HOST", "10.0.0.1")], "Render", "ROOMCAST_SEEDS="),
             (&[("FLY_MACHINE_ID", "148e")], "Fly.io", "APP.internal:7946"),
             (&[("ROOMCAST_CONTAINER", "true")], "a container host", "ROOMCAST_SEEDS"),
         ] {
