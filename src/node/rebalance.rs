@@ -24,7 +24,7 @@ const EXPLAIN_WAIT_MS: u64 = 60_000;
 const FUTILE: &str = "its clients do not reach the emptier servers: turn off the load balancer's sticky cookie or other affinity, and \
                       check that it lists every server of the pool, and distributes requests instead of TCP connections";
 const VANISHED: &str = "the pool has shrunk as if the closed clients did not come back: check that clients reconnect, and that they then \
-                        pass authentication, which a token from their first connect may not";
+                        pass authentication, which a token from their first connect may not. The end of a surge of visitors looks the same";
 const PAUSED: &str = "pauses after its last run";
 
 struct Driver {

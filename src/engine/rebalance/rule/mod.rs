@@ -33,6 +33,8 @@ const RATE: f64 = 0.01;
 const MIN_AGE_MS: u64 = 10_000;
 const MIN_TRIAL_SESSIONS: u64 = 30;
 const PROBE_SESSIONS: u64 = 8;
+/// A server with no more sessions counts as empty, because a monitor may connect to it directly.
+const EMPTY_SESSIONS: u64 = 2;
 /// A trial must have this part of the effect that it has behind a random load balancer.
 const MIN_EFFECT: f64 = 0.3;
 /// In a run, the pool may shrink by this part of the full servers' sessions, or by its own noise in standard deviations.
@@ -154,8 +156,10 @@ impl Pool {
         (self.own + self.others.values().sum::<u64>()) as f64
     }
 
-    fn empty_servers(&self) -> usize {
-        self.others.values().filter(|sessions| **sessions == 0).count()
+    /// Whether a server that is empty here has gained a session in `later`.
+    fn is_filling(&self, later: &Self) -> bool {
+        let mut empty = self.others.iter().filter(|(_, sessions)| **sessions <= EMPTY_SESSIONS);
+        empty.any(|(id, sessions)| later.others.get(id) > Some(sessions))
     }
 
     /// The servers below the mean.
@@ -232,7 +236,7 @@ impl Run {
 
     /// The outcome of an ended run, while the next one must wait.
     fn pause(&self, pool: &Pool, backoff_ms: u64, now_ms: u64) -> Option<Outcome> {
-        let has_new_receiver = |trial: &Trial| pool.empty_servers() < trial.pool.empty_servers();
+        let has_new_receiver = |trial: &Trial| trial.pool.is_filling(pool);
         let until_ms = match self.outcome? {
             Outcome::Vanished => self.active_ms + MAX_BACKOFF_MS,
             Outcome::Level | Outcome::Interrupted => self.began_ms + RUN_INTERVAL_MS,
@@ -302,7 +306,7 @@ impl Run {
 
 impl Trial {
     fn is_probe(&self) -> bool {
-        self.pool.sessions_of(self.pool.receivers()) == 0.0
+        self.pool.receivers().all(|id| self.pool.others[id] <= EMPTY_SESSIONS)
     }
 
     fn size(&self) -> u64 {
@@ -321,7 +325,7 @@ impl Trial {
         let lost_lead = stayed * (self.pool.own as f64 - before) - (pool.own as f64 - now);
         let wanted = MIN_EFFECT * self.closed as f64;
         let has_gained = now - stayed * before >= wanted / (pool.others.len() + 1) as f64;
-        if self.is_probe() { now > 0.0 } else { has_gained && lost_lead >= wanted }
+        if self.is_probe() { self.pool.is_filling(pool) } else { has_gained && lost_lead >= wanted }
     }
 }
 

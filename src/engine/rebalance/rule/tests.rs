@@ -369,6 +369,19 @@ fn visitors_that_arrive_or_leave_do_not_stop_rebalancing() {
 }
 
 #[test]
+fn a_monitor_on_an_unlisted_server_does_not_prolong_the_pause() {
+    for seed in 0..SEEDS {
+        let mut model = Model::new(&[500, 500, 1, 1], Balancer::Partial(2), seed);
+        model.run(80);
+        assert!(model.moves as u64 <= 2 * PROBE_SESSIONS, "seed {seed}: {}", model.moves);
+        model.balancer = Balancer::RoundRobin;
+        model.arrive(4);
+        model.run(60);
+        assert!(model.moves > 100, "seed {seed}: {:?}", model.outcomes());
+    }
+}
+
+#[test]
 fn unequal_workers_of_one_port_close_nobody() {
     for hosts in [1, 3] {
         for seed in 0..SEEDS {
@@ -455,7 +468,7 @@ fn a_slight_overload_with_a_cookie_fails_and_only_the_second_failure_is_a_warnin
 
 #[test]
 fn the_pause_after_a_failure_doubles_until_the_pool_changes() {
-    for (loads, seconds, pauses) in [([500, 1], 4_400, [10, 20, 40, 5]), ([500, 0], 570, [1, 2, 4, 1])] {
+    for (loads, seconds, pauses) in [([500, 3], 4_400, [10, 20, 40, 5]), ([500, 0], 570, [1, 2, 4, 1])] {
         let mut model = Model::new(&loads, Balancer::Cookie, 1);
         model.run(seconds);
         model.add_server();
