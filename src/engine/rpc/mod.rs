@@ -327,14 +327,13 @@ impl Rpc {
     /// Queues broadcasts that the request must not overtake. These are earlier broadcasts to rooms in which the peers have not reported any
     /// members yet. Otherwise a client could leave a room, or be disconnected, before it gets a message that was emitted before.
     fn catch_up(&self, peers: &[Arc<Peer>], header: &RequestHeader<'_>) {
-        let mut since_us = 0;
         let names = match header.op {
-            Op::ServerEvent if header.is_application_event() => {
-                let Some(previous_us) = self.server_events.closely_follows(self.router.clock.now_us()) else {
-                    return;
-                };
-                since_us = previous_us;
-                &[][..]
+            Op::ServerEvent => {
+                if let Some(namespace) = event_namespace(header) {
+                    self.catch_up_after_event(peers, namespace);
+                    self.server_events.note_sent(namespace, self.router.clock.now_us());
+                }
+                return;
             }
             // Not for messages to the whole namespace. Each of them would cause the broadcasts to all rooms to be sent to every server.
             Op::Deliver if header.to.rooms.is_empty() => return,
@@ -352,7 +351,18 @@ impl Rpc {
         let rooms: SmallVec<[RoomKey; 4]> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
         let scope = Scope { namespace: ns.everyone(), rooms: &rooms };
         let slots = peers.iter().map(|peer| peer.slot);
-        self.router.rooms.routes.catch_up(slots, scope, since_us, &Pushes::new(&self.router));
+        self.router.rooms.routes.catch_up(slots, scope, 0, &Pushes::new(&self.router));
+    }
+
+    /// Before a server event or a response to one, queues the namespace's broadcasts since the last event, if that was just before.
+    fn catch_up_after_event(&self, peers: &[Arc<Peer>], namespace: RoomKey) {
+        if let Some(since_us) =
+            self.server_events.closely_follows(namespace, peers, self.router.clock.now_us())
+        {
+            let scope = Scope { namespace, rooms: &[] };
+            let slots = peers.iter().map(|peer| peer.slot);
+            self.router.rooms.routes.catch_up(slots, scope, since_us, &Pushes::new(&self.router));
+        }
     }
 
     /// Sends a response or a control message for a request. `None` stands for this server. Fails if the frame is too large, but not if the
@@ -549,4 +559,10 @@ pub(crate) const CLOSE: &str = "close";
 /// The namespace in which each Socket.IO server has a room with its id.
 pub(crate) fn servers() -> NamespaceId {
     NamespaceId::new(SERVERS).expect("it is short and not empty")
+}
+
+/// The namespace of a request, if that is a server event of the application.
+fn event_namespace(header: &RequestHeader<'_>) -> Option<RoomKey> {
+    let namespace = header.is_application_event().then(|| NamespaceId::new(header.to.ns))?;
+    Some(namespace.ok()?.everyone())
 }

@@ -9,6 +9,7 @@ use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::open::{Class, OpenRequests};
+use crate::base::ids::RoomKey;
 use crate::base::tasks;
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
@@ -92,6 +93,8 @@ struct Responder {
     requester: Option<Arc<Peer>>,
     /// The request id.
     id: u64,
+    /// The namespace, if the request is a server event of the application.
+    event_namespace: Option<RoomKey>,
     /// One permit for each response that may be sent. Closed when the request is cancelled.
     credit: Semaphore,
     /// Has no permits. Closed with `credit`, so waiting on it means waiting for cancellation.
@@ -121,6 +124,7 @@ impl Reply {
                 rpc: Arc::clone(rpc),
                 requester: requester.cloned(),
                 id: header.id,
+                event_namespace: super::event_namespace(header),
                 credit: Semaphore::new(header.credit.clamp(1, MAX_CREDIT) as usize),
                 cancelled: Semaphore::new(0),
                 status: Mutex::new(EndStatus::Done),
@@ -245,6 +249,9 @@ impl Responder {
     }
 
     fn send(&self, body: &Bytes) {
+        if let (Some(peer), Some(namespace)) = (&self.requester, self.event_namespace) {
+            self.rpc.catch_up_after_event(std::slice::from_ref(peer), namespace);
+        }
         if let Err(error) = self.rpc.send(self.requester.as_ref(), &Header::Response { id: self.id }, body) {
             tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");
             *self.status.lock() = EndStatus::Failed;

@@ -15,10 +15,12 @@ use tracing::Instrument;
 
 use super::DEFAULT_MAX_REQUESTS;
 use crate::base::event::Event;
+use crate::base::hash::HashMap;
+use crate::base::ids::RoomKey;
 use crate::base::ids::{IdError, NamespaceId, NodeId};
 use crate::base::tasks;
 use crate::engine::rpc::{Reply, Request, Rpc};
-use crate::peers::peer::count;
+use crate::peers::peer::{Peer, count};
 use crate::quic::wire::EndStatus;
 
 /// The memory for the events whose handlers have not finished, unless a binding sets it.
@@ -28,8 +30,11 @@ const EVENT_BYTES: usize = 1024;
 /// Dropped events are reported together, this long after the first.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
-/// Two events within this time, in microseconds, can reach another server before the handler of the first has run.
+/// Two events within this time, in microseconds, can reach another server before the handler of the first has run. A round trip adds to
+/// it, for which the receiver's reorder buffer may hold the first event.
 const CLOSE_US: u64 = 20_000;
+/// No round trip makes events close that are further apart.
+const MAX_CLOSE_US: u64 = 500_000;
 
 /// The future of a handler. It returns the response, or an error text.
 pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
@@ -42,8 +47,8 @@ pub(crate) struct ServerEvents {
     /// In registration order.
     handlers: Mutex<Vec<Registered>>,
     last_id: AtomicU64,
-    /// When this server last sent an event of the application. 0 before the first one.
-    last_sent_us: AtomicU64,
+    /// When this server last sent an event of the application, for each namespace that had one within [`MAX_CLOSE_US`].
+    last_sent_us: Mutex<HashMap<RoomKey, u64>>,
     load: Arc<Mutex<Load>>,
 }
 
@@ -86,18 +91,37 @@ impl ServerEvents {
         Self {
             handlers: Mutex::default(),
             last_id: AtomicU64::new(0),
-            last_sent_us: AtomicU64::new(0),
+            last_sent_us: Mutex::default(),
             load: Arc::new(Mutex::new(Load { max_requests, memory_bytes: MEMORY_BYTES, ..Load::default() })),
         }
     }
 
-    /// Records that an event is sent now. Returns when the previous one was sent, if that was just before.
+    /// Records that an event is sent now.
+    pub(super) fn note_sent(&self, namespace: RoomKey, now_us: u64) {
+        let mut last_sent_us = self.last_sent_us.lock();
+        let is_full = last_sent_us.len() == last_sent_us.capacity();
+        if is_full && !last_sent_us.contains_key(&namespace) {
+            last_sent_us.retain(|_, sent_us| now_us <= *sent_us + MAX_CLOSE_US);
+        }
+        last_sent_us.insert(namespace, now_us);
+    }
+
+    /// When the last event of a namespace was sent, if an event or a response that is sent to these peers now closely follows it.
     ///
     /// The first handler may join a room, and the second leave it. The receiver then has no open room for which to hold the second event
     /// back, so the broadcasts in between have to be sent without a route. Doing so for all events would end routing for many applications.
-    pub(super) fn closely_follows(&self, now_us: u64) -> Option<u64> {
-        let previous_us = self.last_sent_us.swap(now_us, Ordering::Relaxed);
-        (previous_us > 0 && now_us <= previous_us + CLOSE_US).then_some(previous_us)
+    pub(super) fn closely_follows(
+        &self,
+        namespace: RoomKey,
+        peers: &[Arc<Peer>],
+        now_us: u64,
+    ) -> Option<u64> {
+        let previous_us = *self.last_sent_us.lock().get(&namespace)?;
+        let gap_us = now_us.saturating_sub(previous_us);
+        let is_distant = |peer: &Arc<Peer>| {
+            peer.link().is_some_and(|link| u128::from(gap_us - CLOSE_US) <= link.round_trip().as_micros())
+        };
+        (gap_us <= CLOSE_US || gap_us <= MAX_CLOSE_US && peers.iter().any(is_distant)).then_some(previous_us)
     }
 
     #[cfg(feature = "bridge")]

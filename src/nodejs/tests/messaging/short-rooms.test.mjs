@@ -48,6 +48,22 @@ const SIGNALS = {
     worker.io.serverSideEmit("done", room);
     await ended();
   },
+  async "that second event, with one of another namespace in between"(room, emitResult) {
+    worker.io.serverSideEmit("begin", room);
+    emitResult();
+    worker.io.of("/admin").serverSideEmit("statistics");
+    worker.io.serverSideEmit("done", room);
+    await ended();
+  },
+  async "a response right after the server event that joins the room"(room, emitResult) {
+    worker.io.sockets.once("job", (respond) => {
+      worker.io.serverSideEmit("begin", room);
+      emitResult();
+      respond();
+    });
+    await member.io.serverSideEmitWithAck("job");
+    socket.leave(room);
+  },
 };
 
 for (const [signal, play] of Object.entries(SIGNALS)) {
