@@ -11,6 +11,8 @@ x-server: &server
   environment: &environment
     ROOMCAST_HTTP: 0.0.0.0:3000
     ROOMCAST_ADMIN: 0.0.0.0:9001
+    # Refuses clients until the server is ready, and makes each container a failure domain: see docs/hosts.md.
+    ROOMCAST_CONTAINER: "true"
     ROOMCAST_LISTEN: 0.0.0.0:7946
     # The names of the services. One that answers is enough.
     ROOMCAST_SEEDS: a:7946,b:7946,c:7946
