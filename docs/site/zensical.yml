@@ -80,6 +80,7 @@ nav:
       - Emit from elsewhere: docs/emit-from-elsewhere.md
       - Test a split: docs/test-a-split.md
   - Deploy:
+      - Hosts: docs/hosts.md
       - Networks: docs/networks.md
       - Load balancers: docs/load-balancers.md
       - Rebalancing: docs/rebalancing.md
