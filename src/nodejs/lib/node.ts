@@ -16,7 +16,7 @@ import { noteExit, openLog, readLog, reportAtExit, warn } from "./log";
 import { start, type NativeNode, type NativeNamespace } from "./native";
 import { type OwnOptions, type NodeOptions, readOptions } from "./options";
 import { Outgoing } from "./outgoing";
-import { checkPathOf, forgetPath, watchPath } from "./paths";
+import { checkPaths, forgetPath, watchPath } from "./paths";
 import { lastPause, watchPauses } from "./patience";
 import { reportPorts } from "./ports";
 import { Rebalancing } from "./rebalancing";
@@ -437,10 +437,12 @@ export class Node extends EventEmitter {
     const isBinary = receiver.packets.kind === "SocketIoBytes";
     const native = this.engine.open(namespace, this.serverId(server), receiver.number, isBinary, this.options.keepMissed);
     this.receivers.set(receiver.number, receiver);
+    if (!this.isEmitter) {
+      watchPath(receiver.nsp.server, this);
+    }
     if (namespace === "/" && !this.isEmitter) {
       reportListening(receiver.nsp.server, this.engine);
       refuseUntilReady(receiver.nsp.server, this.engine);
-      watchPath(receiver.nsp.server, this);
       this.rebalancing.add(receiver.nsp.server);
       if (this.reportsPorts) {
         reportPorts(receiver.nsp.server, this.engine);
@@ -540,7 +542,7 @@ export class Node extends EventEmitter {
     } else if (event === "state" && what.state === "live") {
       this.returnedAt = performance.now();
     } else if (event === "join") {
-      checkPathOf(what, this);
+      checkPaths();
     }
     callUser(() => this.emit(event, what));
   }

@@ -1,7 +1,9 @@
 // Warns when Socket.IO servers of this process have different paths, but get each other's broadcasts.
 
+import type { Server } from "./internals/types";
 import { onAttached } from "./listening";
 import { warn } from "./log";
+import { setImmediate } from "./timers";
 
 interface Identity {
   id: string;
@@ -13,55 +15,75 @@ interface ClusterNode extends Identity {
   members(): Identity[];
 }
 
-type SocketIoServer = Parameters<typeof onAttached>[0] & { path(): string };
+type SocketIoServer = Server & { path(): string };
 
-/** The path of each running node's first Socket.IO server. */
-const paths = new Map<ClusterNode, string>();
-let hasWarned = false;
-
-/** Notes the path of a Socket.IO server when it is attached. */
-export function watchPath(io: SocketIoServer, node: ClusterNode): void {
-  let isNoted = false;
-  onAttached(io, (_, engine) => {
-    // One server can be attached several times.
-    if (isNoted) {
-      return;
-    }
-    isNoted = true;
-    // Only the engine has a path that was given to `attach`.
-    const path = ((engine as { opts?: { path?: string } } | undefined)?.opts?.path ?? io.path()).replace(
-      /\/$/,
-      "",
-    );
-    compare(path, node.members());
-    paths.set(node, paths.get(node) ?? path);
-  });
+interface Watched {
+  node: ClusterNode;
+  /** Set when the server is first attached. */
+  path?: string;
 }
 
-/** Checks a new member of a node's cluster. */
-export function checkPathOf(member: Identity, node: ClusterNode): void {
-  const path = paths.get(node);
-  if (path !== undefined) {
-    compare(path, [member]);
+/** The Socket.IO servers of the running nodes. */
+const servers = new Map<SocketIoServer, Watched>();
+let isScheduled = false;
+let hasWarned = false;
+
+/** Call it for each namespace of a Socket.IO server. */
+export function watchPath(io: SocketIoServer, node: ClusterNode): void {
+  if (!servers.has(io)) {
+    const watched: Watched = { node };
+    servers.set(io, watched);
+    onAttached(io, (_, engine) => {
+      // Only the engine has a path that was given to `attach`.
+      const path = (engine as { opts?: { path?: string } } | undefined)?.opts?.path ?? io.path();
+      watched.path ??= path.replace(/\/$/, "");
+      checkPaths();
+    });
+  }
+  checkPaths();
+}
+
+/** Compares the servers after the code that sets them up. Call it when a node's cluster has a new member. */
+export function checkPaths(): void {
+  if (!isScheduled && !hasWarned && servers.size > 1) {
+    isScheduled = true;
+    setImmediate(compare).unref();
   }
 }
 
 export function forgetPath(node: ClusterNode): void {
-  paths.delete(node);
+  servers.forEach((watched, io) => watched.node === node && servers.delete(io));
 }
 
-function compare(path: string, members: Identity[]): void {
-  for (const [node, other] of paths) {
-    if (
-      !hasWarned &&
-      other !== path &&
-      members.some(({ id, address }) => id === node.id && address === node.address)
-    ) {
+function compare(): void {
+  isScheduled = false;
+  const attached = [...servers].filter(([, { path }]) => path !== undefined);
+  for (const [index, [io, { node, path }]] of attached.entries()) {
+    const other = attached
+      .slice(0, index)
+      .find(([otherIo, it]) => it.path !== path && isLinked(node, it.node) && shareNamespace(io, otherIo));
+    if (other) {
       hasWarned = true;
-      warn(
-        `the Socket.IO servers on the paths ${JSON.stringify(other)} and ${JSON.stringify(path)} are in one cluster, so each gets the other's ` +
+      return warn(
+        `the Socket.IO servers on the paths ${JSON.stringify(other[1].path)} and ${JSON.stringify(path)} are in one cluster, so each gets the other's ` +
           'broadcasts: to keep them apart, give each its own `createAdapter({ cluster: "..." })`',
       );
     }
   }
+}
+
+function isLinked(node: ClusterNode, other: ClusterNode): boolean {
+  return node.members().some(({ id, address }) => id === other.id && address === other.address);
+}
+
+function shareNamespace(io: Server, other: Server): boolean {
+  const names = new Set(usedNamespaces(io));
+  return usedNamespaces(other).some((name) => names.has(name));
+}
+
+/** Every server has the main namespace. Beside others, as with a NestJS gateway, it counts only if it has a handler. */
+function usedNamespaces(io: Server): string[] {
+  const hasHandler = ["connection", "connect"].some((event) => io.sockets.listenerCount(event) > 0);
+  const names = [...io._nsps.keys()];
+  return hasHandler || names.length === 1 ? names : names.filter((name) => name !== "/");
 }

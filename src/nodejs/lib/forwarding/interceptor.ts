@@ -5,6 +5,7 @@ import { prepareHangUp } from "../shutdown/hang-up";
 import { onFlush } from "../internals/batching";
 import type { AcceptedWebSocket, Engine, Connection as EngineSocket } from "../internals/types";
 import { wrap } from "../internals/wrap";
+import { noteOwnUpgrade } from "../shutdown/foreign-connections";
 import type { NativeNode } from "../native";
 import { type Connection, type Handlers, type Packet, query, sessionId, token } from "./engine-io";
 import { type Forward, type Forwarder, UPGRADE_MS } from "./forwarder";
@@ -220,6 +221,7 @@ export class EngineIoInterceptor {
   }
 
   private handleUpgrade(req: IncomingMessage, socket: Connection, head: Buffer): void {
+    noteOwnUpgrade(socket);
     const id = sessionId(req);
     const handleLocally = () => this.findHandlers(id).handleUpgrade(req, socket, head);
     if (!this.shouldForward(req, id)) {
@@ -242,6 +244,7 @@ export class EngineIoInterceptor {
 
   /** Frameworks that accept WebSockets themselves call this instead of `handleUpgrade`. engine.io calls it only for local sessions. */
   private onWebSocket(req: IncomingMessage, socket: Connection, webSocket: AcceptedWebSocket): void {
+    noteOwnUpgrade(socket);
     const id = sessionId(req);
     // engine.io closes the WebSocket of an unknown session, and the client continues with long-polling.
     const handleLocally = () => this.findHandlers(id).onWebSocket?.(req, socket, webSocket);

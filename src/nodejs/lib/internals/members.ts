@@ -72,7 +72,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
     discard: ["connectionStateRecovery"],
     supportsBinary: [],
   },
-  PollingTransport: { res: ["adapter"], write: ["adapter"] },
+  PollingTransport: { res: ["adapter"], write: ["adapter"], shouldClose: [] },
   WebSocketTransport: {
     socket: ["adapter"],
     send: ["adapter"],

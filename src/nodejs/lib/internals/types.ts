@@ -92,6 +92,8 @@ export interface Private {
   PollingTransport: {
     res?: PollResponse;
     write?(payload: unknown, options: unknown): void;
+    /** Set while the transport waits for a last poll. It ends that wait. */
+    shouldClose?: (() => void) | null;
   };
   WebSocketTransport: {
     socket?: WebSocket;
@@ -125,6 +127,7 @@ export interface Namespace extends PrivateOf<"Namespace"> {
   server: Server;
   sockets: Map<string, Socket>;
   adapter: { close(): unknown };
+  listenerCount(event: string): number;
 }
 
 export interface Socket extends PrivateOf<"Socket"> {

@@ -3,7 +3,7 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { closePort } from "./accept-queue";
 import { clientsOf } from "./connections";
-import { awaitConfirmations, prepareHangUp } from "./hang-up";
+import { abandonPolls, awaitConfirmations, prepareHangUp } from "./hang-up";
 import type { HttpServer, Namespace, Server } from "../internals/types";
 import { wrap, wrapNextCall } from "../internals/wrap";
 import { onAttached } from "../listening";
@@ -69,6 +69,7 @@ export function closeInOrder(io: Server, node: Node): void {
       .then(() => nextTurn())
       .then(onAdaptersClosed);
     await Promise.all([closed.finally(() => ended), departed]);
+    abandonPolls(io.engine);
   });
 }
 

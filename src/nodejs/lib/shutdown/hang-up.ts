@@ -2,6 +2,7 @@
 // ignores a WebSocket close frame until its ping timeout, and python-socketio's client takes a close packet in a poll's response as final.
 
 import { randomBytes } from "node:crypto";
+import { noteOwnUpgrade } from "./foreign-connections";
 import type { Connection, Transport, WebSocket } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import { inform } from "../log";
@@ -22,6 +23,8 @@ const prepared = new WeakSet<Connection>();
 const broken = new WeakSet<Connection>();
 /** The confirmations that each engine.io server waits for. */
 const confirmations = new WeakMap<object, Set<Promise<void>>>();
+/** The long-polling transports that each engine.io server has hung up, until they have closed. */
+const closingPolls = new WeakMap<object, Set<Transport>>();
 /** The clients that have not confirmed in time, since the last line in the log. */
 let unconfirmed = 0;
 
@@ -49,6 +52,10 @@ export function prepareHangUp(session: Connection): void {
     // A session that the application has closed gets no more events.
     if (session.readyState === "open") receiveWhileClosing(session);
     session.once("upgrade", () => omitCloseFrame(session));
+    const { server = session } = session;
+    const polls = closingPolls.get(server) ?? new Set();
+    closingPolls.set(server, polls.add(transport));
+    transport.once("close", () => polls.delete(transport));
     // JavaScript clients reconnect after a close packet, and report it as `transport close`. A `t` with letters identifies them,
     // and roomcast's own Python and Java clients, which also reconnect.
     if (session.protocol === 4 && !/[^\d.]/.test(String(session.request?._query?.t ?? ""))) {
@@ -69,6 +76,13 @@ export async function awaitConfirmations(engine: object | undefined): Promise<vo
   await Promise.all((engine && confirmations.get(engine)) ?? []);
 }
 
+/** Ends the transports that wait for a last poll. engine.io gives each 30 s on a timer that keeps the process running, also after its `close`. */
+export function abandonPolls(engine: object | undefined): void {
+  const polls = engine && closingPolls.get(engine);
+  polls?.forEach((transport) => transport.shouldClose?.());
+  polls?.clear();
+}
+
 /**
  * Ends the connection of a WebSocket without a close frame, when the pong for a last ping proves that its client has read all messages. If it ended
  * earlier and the client then wrote, a proxy would discard the rest. Where the library hides that connection, it sends `NO_PACKET`, at which the
@@ -84,6 +98,7 @@ export function endWebSocket(
   packets: unknown[] = [],
 ): Promise<void> {
   const socket = webSocket._socket;
+  noteOwnUpgrade(socket);
   const canPing = socket?.end && webSocket.ping && webSocket.on && webSocket.once;
   let isOpen = true;
   const confirmed = awaitConfirmation((confirm) => {

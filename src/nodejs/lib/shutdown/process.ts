@@ -22,6 +22,7 @@ const SHUTDOWN = Symbol.for("roomcast.shutdown");
 
 /** The steps in their order, with the name of each in warnings, and the remedy if it takes too long. */
 const STEPS = [
+  { key: "beforeDisconnect", name: "beforeDisconnect", remedy: "make it finish sooner" },
   { key: "disconnect", name: "closeInSlices", remedy: "lower timeoutMs" },
   { key: "beforeClose", name: "beforeClose", remedy: "make it finish sooner" },
   { key: "close", name: "io.close()", remedy: "end event streams and other long requests in beforeClose" },
@@ -96,7 +97,7 @@ class Shutdown {
     // The application may still be starting, and add participants in the meantime.
     while (this.participants.length > 0) {
       const participants = this.participants.splice(0);
-      for (const step of STEPS) {
+      for (const step of STEPS.filter(({ key }) => participants.some((it) => it[key]))) {
         await this.runStep(step, participants);
       }
       this.step = WORKERS;

@@ -2,6 +2,7 @@
 // holds it for 30 s, and a connection without a request, such as a browser's preconnect or an HTTP/2 session, for ever.
 
 import type { Server, Socket } from "node:net";
+import { noteConnections } from "./foreign-connections";
 import { CONFIRM_MS } from "./hang-up";
 import { Http2Sessions } from "./http2-sessions";
 import { recognizes } from "../internals/recognize";
@@ -44,6 +45,7 @@ export class QuietConnections {
     connectionsOf(httpServer).forEach(add);
     // With TLS, the first socket also counts the bytes of the handshake.
     httpServer.on("connection", add).on("secureConnection", add);
+    noteConnections(httpServer, open);
     this.http2.watch(httpServer);
     if (engine) {
       wrap(engine, "onWebSocket", (accept) => (request, ...rest) => {

@@ -2,12 +2,16 @@
 
 import { isMainThread } from "node:worker_threads";
 import { type Slices, closeInSlices } from "../clients";
+import { refuseClients } from "./connections";
+import { endForeignConnections } from "./foreign-connections";
 import type { Node } from "../node";
 import { joinShutdown } from "./process";
 import { LONGEST_MS, clearTimeout, setTimeout } from "../timers";
 
 /** The options of `closeOnSignal`. It passes those of `Slices` to `closeInSlices`. */
 export interface ShutdownOptions extends Slices {
+  /** Called and awaited first, while the clients are still connected and new ones are refused. Send a notice, or read the sockets here. */
+  beforeDisconnect?: (() => unknown) | undefined;
   /** Called and awaited when the clients are disconnected, before `io.close()`. It can still emit. End event streams and other servers here. */
   beforeClose?: (() => unknown) | undefined;
   /** Called and awaited last, when all servers have closed and all workers have exited. Close databases and flush logs here. */
@@ -21,12 +25,13 @@ export interface ShutdownOptions extends Slices {
 
 interface SocketIoServer {
   engine: any;
+  httpServer?: object;
   of(name: string): { adapter: any };
   close(listener?: () => void): unknown;
 }
 
 const DURATIONS_AND_COUNTS = ["clientsPerSlice", "intervalMs", "timeoutMs", "deadlineMs"];
-const HOOKS = ["beforeClose", "afterClose"];
+const HOOKS = ["beforeDisconnect", "beforeClose", "afterClose"];
 
 /**
  * Shuts the process down gracefully on SIGTERM, SIGINT or PM2's `shutdown` message: calls `closeInSlices` and `io.close()`, and exits. In a primary
@@ -53,9 +58,10 @@ export function closeOnSignal(
       "a worker thread receives no signals: send it a message, on which it calls `closeInSlices(io)` and `io.close()`",
     );
   }
-  const { beforeClose, afterClose, deadlineMs = 28_000, ...slices } = options;
+  const { beforeDisconnect, beforeClose, afterClose, deadlineMs = 28_000, ...slices } = options;
   joinShutdown({
     deadlineMs,
+    beforeDisconnect: beforeDisconnect && (() => callWithLastClients(io, beforeDisconnect)),
     disconnect: io && (() => closeInSlices(io, slices)),
     beforeClose,
     close: io && (() => closeServer(io)),
@@ -90,7 +96,24 @@ function checkOptions(options: ShutdownOptions): void {
   }
 }
 
-async function closeServer(io: SocketIoServer): Promise<void> {
+/** No client can connect after `hook` has begun, so it sees them all. */
+function callWithLastClients(io: SocketIoServer | undefined, hook: () => unknown): unknown {
+  if (io) {
+    nodeOf(io)?.leave();
+    if (io.engine) refuseClients(io);
+  }
+  return hook();
+}
+
+function closeServer(io: SocketIoServer): Promise<void> {
+  const closed = closeAndLeave(io);
+  if (io.httpServer) {
+    endForeignConnections(io.httpServer, closed);
+  }
+  return closed;
+}
+
+async function closeAndLeave(io: SocketIoServer): Promise<void> {
   const node = nodeOf(io);
   if (!node) {
     // A server that is alone may have another adapter. Then `io.close()` can return before the requests have finished.

@@ -1,6 +1,7 @@
 // `closeOnSignal` in a single process, and in a primary of `node:cluster` with its workers.
 
 import assert from "node:assert/strict";
+import { createConnection } from "node:net";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Server } from "socket.io";
@@ -43,6 +44,68 @@ describe("closeOnSignal in one process", OPTIONS, () => {
       assert.ok(ann.active, "the client tries to reconnect");
     });
   }
+
+  test("beforeDisconnect reaches every client, and no new one connects meanwhile", async (t) => {
+    const port = await stablePort();
+    const source = `
+      const io = new Server(createServer().listen(${port}, "127.0.0.1"), { adapter: createAdapter() });
+      closeOnSignal(io, {
+        async beforeDisconnect() { console.log(io.of("/").sockets.size + " connected"); await cue(); io.emit("notice"); },
+      });`;
+    const program = startProgram(t, source);
+    const notices = listen(await connect(t, port), "notice");
+    program.signal("SIGTERM");
+    await program.prints("1 connected");
+    const handshake = await fetch(`http://127.0.0.1:${port}/socket.io/?EIO=4&transport=polling`);
+    assert.equal(handshake.status, 503);
+    program.cue();
+    assert.equal(await program.ended, 0);
+    await until("the notice has arrived", () => notices.length === 1);
+  });
+
+  for (const moment of ["before", "after"]) {
+    test(`a foreign WebSocket from ${moment} the attachment gets its last data, and does not block the exit`, async (t) => {
+      const port = await stablePort();
+      const source = `
+        const http = createServer().listen(${port}, "127.0.0.1", () => console.log("up"));
+        const io = new Server({ adapter: createAdapter() });
+        if (${moment === "after"}) io.attach(http);
+        http.on("upgrade", (_, socket) => {
+          socket.on("error", () => {}).write("upgraded ");
+          if (!io.engine) io.attach(http);
+          closeOnSignal(io, { beforeClose: () => socket.write("last"), afterClose: () => console.log("after") });
+          console.log("upgraded");
+        });`;
+      const program = startProgram(t, source);
+      await program.prints("up");
+      // It never closes its side.
+      const client = createConnection({ port, host: "127.0.0.1", allowHalfOpen: true }).on("error", () => {});
+      t.after(() => client.destroy());
+      let received = "";
+      client.on("data", (data) => (received += data));
+      client.write(
+        "GET /hot-reload HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+      );
+      await program.prints("upgraded");
+      program.signal("SIGTERM");
+      assert.equal(await program.ended, 0);
+      assert.deepEqual([program.lines().at(-1), received], ["after", "upgraded last"]);
+    });
+  }
+
+  test("a closed server leaves no timer behind, although a client is between two polls", async (t) => {
+    const port = await stablePort();
+    const source = `
+      const options = { adapter: createAdapter({ keepMissed: true }), connectionStateRecovery: {} };
+      const io = new Server(createServer().listen(${port}, "127.0.0.1"), options);
+      await fetch("http://127.0.0.1:${port}/socket.io/?EIO=4&transport=polling").then((response) => response.text());
+      await closeInSlices(io);
+      await io.close();
+      console.log(process.getActiveResourcesInfo().filter((kind) => kind === "Timeout").length + " timers");`;
+    const program = startProgram(t, source);
+    assert.equal(await program.ended, 0);
+    assert.deepEqual(program.lines(), ["0 timers"]);
+  });
 
   test("the process exits when all its servers have closed, also one that is added late", async (t) => {
     const program = startProgram(

@@ -91,6 +91,19 @@ test("a range of ports for emits warns that it does not select a cluster", async
   await until("it warns", () => warningsOf(/whichever cluster has taken it/).length > 0);
 });
 
+test("servers with different paths and their own namespaces do not warn", async (t) => {
+  const adapter = createAdapter({ listen: "127.0.0.1:0" });
+  const http = createServer();
+  for (const name of ["/chat", "/staff"]) {
+    const io = new Server(http, { adapter, path: name });
+    io.of(name).on("connection", () => {});
+    t.after(() => io.close());
+  }
+  await setImmediate();
+  await setImmediate();
+  assert.deepEqual(warningsOf(/paths/), []);
+});
+
 test("servers with different paths in one cluster warn once, and so does a key", async (t) => {
   const shared = await settings(3);
   const servers = [];
