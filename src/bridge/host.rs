@@ -255,6 +255,14 @@ impl Host {
         }
     }
 
+    /// Makes [`awaits_cluster`](Self::awaits_cluster) apply to a server with a seed function, for a binding whose users do not open the
+    /// web server's port themselves.
+    pub fn await_seed_function(&self) {
+        if let (Some(_), Role::Server, Ok(node)) = (&self.seeds, self.role, self.node()) {
+            node.refuse_handshakes_until_ready();
+        }
+    }
+
     /// Whether Socket.IO handshakes get status 503, because this is a new container that is not ready yet.
     pub fn awaits_cluster(&self) -> bool {
         self.engine.awaits_cluster()

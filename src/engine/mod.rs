@@ -91,7 +91,7 @@ pub(crate) struct Engine {
     pub(crate) links: Links,
     /// Whether the cluster has replaced this process with a newer one that has the same id. Then it serves no clients.
     pub(crate) is_displaced: watch::Sender<bool>,
-    /// Set in a container: see [`awaits_cluster`](Self::awaits_cluster).
+    /// Set in a container, and for a seed function in Python: see [`awaits_cluster`](Self::awaits_cluster).
     pub(crate) is_ready_for_handshakes: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 

@@ -129,9 +129,7 @@ impl NodeBuilder {
         let (progress_tx, readiness) =
             watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
         if discovery.hosting == Hosting::Container {
-            let progress = readiness.clone();
-            let _ =
-                engine.is_ready_for_handshakes.set(Box::new(move || *progress.borrow() == Readiness::Ready));
+            refuse_handshakes_until_ready(&engine, readiness.clone());
         }
         let progress = readiness.clone();
         engine.flushes.watch_start(move || match *progress.borrow() {
@@ -491,6 +489,15 @@ impl Node {
         let result = after_sweep(&self.inner.discovery, &self.engine().router.clock, self.bootstrap()).await;
         result.unwrap_or_else(|| self.refused())
     }
+
+    /// Gives any server a container's rule for its first clients: see [`Engine::awaits_cluster`].
+    pub(crate) fn refuse_handshakes_until_ready(&self) {
+        refuse_handshakes_until_ready(self.engine(), self.inner.readiness.clone());
+    }
+}
+
+fn refuse_handshakes_until_ready(engine: &Engine, readiness: watch::Receiver<Readiness>) {
+    let _ = engine.is_ready_for_handshakes.set(Box::new(move || *readiness.borrow() == Readiness::Ready));
 }
 
 fn unusable(error: anyhow::Error) -> StartError {

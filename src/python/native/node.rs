@@ -65,6 +65,7 @@ impl Node {
             let host = launch.ok_or("the node has started before")?.start().await;
             let host = host
                 .inspect_err(|error| is_temporary.store(Launch::is_temporary(&**error), Ordering::Relaxed))?;
+            host.await_seed_function();
             let exchanges = Exchanges::accept(&host.node()?, Arc::clone(&host.queue), max_upload_bytes);
             let _ = started.set((host, exchanges));
             Ok(Vec::new())
@@ -74,6 +75,12 @@ impl Node {
     /// After a failed start: whether another attempt can succeed with the same settings.
     fn is_error_temporary(&self) -> bool {
         self.is_error_temporary.load(Ordering::Relaxed)
+    }
+
+    /// Supplies the seed function's result, or its error.
+    fn set_seeds(&self, seeds: Vec<String>, error: Option<String>) -> PyResult<()> {
+        self.host()?.set_seeds(error.map_or(Ok(seeds), |error| Err(std::io::Error::other(error))));
+        Ok(())
     }
 
     fn awaits_cluster(&self) -> bool {

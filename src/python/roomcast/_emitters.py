@@ -19,6 +19,7 @@ from ._lifecycle.running import Losses, Running, create_node, overflow_warning
 from ._node import Node
 from ._options import Options
 from ._runtime import AsyncioJobs, Runtime, Threads, Unswitched
+from ._seeds import SeedFunction, identity
 from ._sessions.codec import Codec
 
 NO_SERVERS = (
@@ -32,11 +33,11 @@ STOP_FLUSH_SECONDS = 20
 
 
 class Emitter(Running):
-    def __init__(self, node: Node, codec: Codec) -> None:
+    def __init__(self, node: Node, codec: Codec, seeds: SeedFunction | None) -> None:
         node.handlers["overflow"] = lambda header, _: node.log(
             logging.WARNING, overflow_warning(header)
         )
-        super().__init__(node, codec)
+        super().__init__(node, codec, seeds)
         self.users: weakref.WeakSet[Job] = weakref.WeakSet()
         self.is_linked = False
         # Whether the last automatic flush has timed out.
@@ -216,8 +217,10 @@ class Job:
             it for it in os.environ.items() if it[0].startswith("ROOMCAST_") and it[1]
         )
         folder = os.environ.get("TMPDIR") or None
-        engine = self._options.engine
-        settings = repr((engine, variables, folder, keys, self._is_async, codec.is_binary))
+        engine, seeds = self._options.engine, self._options.seed_function
+        settings = repr(
+            (engine, identity(seeds), variables, folder, keys, self._is_async, codec.is_binary)
+        )
         with _pool.lock:
             emitter = _pool.emitters.get(settings)
             if emitter is None:
@@ -226,7 +229,7 @@ class Job:
                     node.close()
                     node.runtime.wake.close()
                     return None
-                emitter = _pool.emitters[settings] = Emitter(node, codec)
+                emitter = _pool.emitters[settings] = Emitter(node, codec, seeds)
             if emitter is not self.emitter:
                 self._adopt(emitter, keys)
             emitter.node.runtime.enter()

@@ -19,6 +19,7 @@ from ._private import Internals
 from ._replay import Verdict
 from ._rooms import Rooms
 from ._runtime import run
+from ._seeds import SeedFunction
 from ._sessions.codec import codec_for
 from ._sessions.hooks import ServerHooks
 
@@ -34,7 +35,7 @@ class _Base:
         keep_missed: bool = False,
         cluster: str | None = None,
         secret: str | None = None,
-        seeds: str | Sequence[str] | None = None,
+        seeds: str | Sequence[str] | SeedFunction | None = None,
         listen: str | None = None,
         advertise: str | None = None,
         failure_domain: str | None = None,
@@ -80,7 +81,9 @@ class _Base:
                 generated one.
             seeds: Where to look for other servers, each as `host:port` or `host:first-last`. A
                 string may hold several, separated by commas. A server ignores its own address, so
-                all can have the same list. Default: none.
+                all can have the same list. It can also be a plain or async function that returns
+                the current list. That is called every few seconds, and a plain one may block. If it
+                fails, the last list stays in use. `docs/networks.md` has the rules. Default: none.
             listen: The UDP address for other servers: `ip:port`, or `:port` for all IPv4 addresses.
                 With a range such as `0.0.0.0:7946-7953`, each worker takes the first free port.
                 Allow two ports per worker, because old and new workers overlap during a reload.
@@ -136,7 +139,7 @@ class _Base:
         engine: dict[str, object] = {
             "cluster": _options.text("cluster", cluster),
             "secret": _options.text("secret", secret),
-            "seeds": _options.texts("seeds", seeds),
+            **_options.seeds(seeds),
             "listen": _options.text("listen", listen),
             "advertise": _options.text("advertise", advertise),
             "failureDomain": _options.text("failure_domain", failure_domain),
@@ -151,6 +154,7 @@ class _Base:
         }
         options = _options.Options(
             engine=engine,
+            seed_function=seeds if callable(seeds) else None,
             codec=codec_for(serializer, json),
             keep_missed=keep_missed,
             write_only=write_only,
@@ -439,6 +443,9 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
         at the first Socket.IO request, emit or presence watch. Call this at the application's
         startup to be reachable earlier, for jobs, server events or the status port.
+
+        With a function as `seeds`, it waits up to 12 s until the server is ready. After that,
+        Socket.IO handshakes get status 503 until it is.
 
         Raises:
             StartError: If a setting is wrong or missing, or the UDP port is in use.
@@ -913,6 +920,9 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
         at the first Socket.IO request, emit or presence watch. Call this at the application's
         startup to be reachable earlier, for jobs, server events or the status port.
+
+        With a function as `seeds`, it waits up to 12 s until the server is ready. After that,
+        Socket.IO handshakes get status 503 until it is.
 
         Raises:
             StartError: If a setting is wrong or missing, or the UDP port is in use.

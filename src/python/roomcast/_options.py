@@ -5,6 +5,7 @@ import re
 from collections.abc import Sequence
 
 from ._native import read_bytes, redact
+from ._seeds import SeedFunction
 from ._sessions.codec import Codec
 
 
@@ -12,6 +13,7 @@ from ._sessions.codec import Codec
 class Options:
     # In the form of `bridge/options.rs`. They hold the secret.
     engine: dict[str, object] = dataclasses.field(repr=False)
+    seed_function: SeedFunction | None
     codec: Codec
     keep_missed: bool
     write_only: bool
@@ -39,12 +41,20 @@ def text(name: str, value: object) -> str | None:
     raise TypeError(f"invalid argument {name}: expected a string, not {type(value).__name__}")
 
 
-def texts(name: str, value: object) -> list[str] | None:
+def texts(
+    name: str, value: object, expected: str = "a string or a list of strings"
+) -> list[str] | None:
     if value is None or isinstance(value, str):
         return None if value is None else [value]
     if isinstance(value, Sequence) and all(isinstance(item, str) for item in value):
         return list(value)
-    raise TypeError(f"invalid argument {name}: expected a string or a list of strings")
+    raise TypeError(f"invalid argument {name}: expected {expected}")
+
+
+def seeds(value: object) -> dict[str, object]:
+    if callable(value):
+        return {"hasSeedFunction": True}
+    return {"seeds": texts("seeds", value, "a string, a list of strings or a function")}
 
 
 def size(name: str, value: object) -> int | None:

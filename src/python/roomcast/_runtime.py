@@ -104,6 +104,10 @@ class Runtime(ABC):
         """Like `current_loop`, but `None` for any other loop than that of the clients."""
         return None
 
+    def can_await(self) -> bool:
+        """Whether `spawn` would now run a task on an event loop of asyncio."""
+        return False
+
     def soon(self, callback: Callable[[], None]) -> bool:
         """Calls back after the tasks that are ready now. Refuses outside the serving event loop."""
         return False
@@ -280,6 +284,9 @@ class Asyncio(Runtime):
 
     def serving_loop(self) -> object:
         return self._loop if _current_loop() is self._loop else None
+
+    def can_await(self) -> bool:
+        return self._loop is not None and self._loop.is_running()
 
     def soon(self, callback: Callable[[], None]) -> bool:
         if self._loop is None or _current_loop() is not self._loop:

@@ -118,6 +118,8 @@ class Core:
                 warn_once(f"roomcast cannot start yet, and keeps trying: {error}")
                 await server.node.runtime.sleep(RETRY_SECONDS)
                 continue
+            if not await server.await_seeds(lambda: is_wanted() and not _web.is_ending()):
+                return server
             self._begin_serving(server)
             if self.lifecycle.may_move:
                 self._follow_address(server)

@@ -4,7 +4,7 @@ import json
 import logging
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from .. import _messages, _native
 from .._errors import Error, LostError, StartError
@@ -15,6 +15,7 @@ from .._options import Options, with_argument_names
 from .._presence import Watches
 from .._private import Internals
 from .._runtime import Condition, Runtime
+from .._seeds import SeedFunction, SeedLookups
 from .._sessions.codec import Codec
 from .._sessions.connection import STEP_SECONDS
 from .._sessions.namespace import Namespaces
@@ -31,6 +32,9 @@ STARTUP_SECONDS = 4
 POLL_SECONDS = 0.1
 # How long an exit waits for the transports of sessions to take their queued messages.
 WRITE_SECONDS = 1
+# How long a start waits for a server with a seed function to be ready. One that finds no other
+# server needs 10 s.
+READY_SECONDS = 12
 
 
 def create_node(
@@ -45,7 +49,9 @@ def create_node(
 class Running:
     """A server or an emitter. Creating it begins the start."""
 
-    def __init__(self, node: Node, codec: Codec, upload_bytes: int = 0) -> None:
+    def __init__(
+        self, node: Node, codec: Codec, seeds: SeedFunction | None, upload_bytes: int = 0
+    ) -> None:
         self.node = node
         self.namespaces = Namespaces(node, codec)
         self.is_ready = False
@@ -55,6 +61,7 @@ class Running:
         # The number of lost messages at the last flush.
         self.lost = 0
         self._changed = Condition(node.runtime)
+        self._lookups = None if seeds is None else SeedLookups(node, seeds)
         self._starting = node.request(lambda id: node.native.start(id, upload_bytes))
         process.drain_at_exit()
 
@@ -64,6 +71,8 @@ class Running:
             await self._starting.result()
         except Error as error:
             raise StartError(str(error)) from None
+        if self._lookups:
+            self._lookups.begin()
 
     def is_alone(self) -> bool:
         return len(members_of(self.node)) <= 1
@@ -147,7 +156,8 @@ class Server(Running):
             node.native.listen(handler.namespace, handler.event, number)
         self._upload_bytes = int(min(internals.eio.max_http_buffer_size, sys.maxsize))
         node.handlers["overflow"] = self._on_overflow
-        super().__init__(node, codec, self._upload_bytes)
+        super().__init__(node, codec, options.seed_function, self._upload_bytes)
+        self._ready_deadline = time.monotonic() + READY_SECONDS
         self.namespaces.internals = internals
         self.namespaces.writes = writes
         self.watches = Watches(self.namespaces)
@@ -163,6 +173,22 @@ class Server(Running):
             lost = LostError(str(error))
             lost.missing = request.missing
             raise lost from None
+
+    async def await_seeds(self, is_wanted: Callable[[], bool]) -> bool:
+        """With a seed function, the engine's start does not wait for the other servers.
+
+        Returns false if the server was stopped meanwhile.
+        """
+        if self._lookups is None or self.is_ready:
+            return True
+        while (
+            self.node.native.awaits_cluster()
+            and not (self.is_ready or self.is_draining)
+            and time.monotonic() < self._ready_deadline
+            and is_wanted()
+        ):
+            await self.node.runtime.sleep(STEP_SECONDS)
+        return self.is_ready or not self.is_draining
 
     def begin_serving(self, pushes: dict[tuple[str, str], dict[str, object]]) -> None:
         """Call it once, after the start, with the node's lock."""

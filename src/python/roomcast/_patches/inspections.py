@@ -262,6 +262,12 @@ SEARCHES = (
         ("testing._serve._async_mode",),
     ),
     Search(
+        "the code and the closure of a job's seed function, for an emitter with the same one",
+        (),
+        "the job gets its own emitter",
+        ("_seeds.identity",),
+    ),
+    Search(
         "the handler of SIGTERM, for the web server that owns it",
         ("gunicorn", "uvicorn"),
         "the stack identifies the web server, and roomcast holds the signal back",

@@ -90,7 +90,16 @@ def arguments_of_released_programs(text: str, packet_class: type[object]) -> Non
     roomcast.Verdict(text)
 
 
+def seed_functions() -> None:
+    async def seeds() -> list[str]:
+        return ["10.0.0.7:7946"]
+
+    roomcast.AsyncManager(seeds=seeds)
+    roomcast.Manager(seeds=lambda: ("10.0.0.7:7946",))
+
+
 def mistakes(manager: roomcast.Manager, sid: str) -> None:
+    roomcast.Manager(seeds=float)  # type: ignore[arg-type]
     manager.emit("said", to=[["lobby"]])  # type: ignore[list-item]
     manager.count([["lobby"]])  # type: ignore[list-item]
     manager.clients([["lobby"]])  # type: ignore[list-item]
