@@ -92,6 +92,41 @@ async fn a_browser_is_forwarded_follows_a_shutdown_and_gets_binary_data_replayed
     assert_eq!(refusal["message"], "Invalid namespace");
 }
 
+/// As for hot reload. A handler that never reads also never sees the pong.
+#[tokio::test]
+async fn a_foreign_websocket_does_not_block_the_shutdown() {
+    use futures_util::StreamExt;
+    use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+    use tokio_tungstenite::tungstenite::protocol::Role;
+    use tokio_tungstenite::{WebSocketStream, client_async};
+
+    for reads in [true, false] {
+        let upgrade = async move |request: axum::extract::Request| {
+            let response = create_response_with_body(&request, axum::body::Body::empty).unwrap();
+            tokio::spawn(async move {
+                let io = hyper_util::rt::TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+                let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
+                while reads && socket.next().await.is_some() {}
+                std::future::pending::<()>().await;
+            });
+            response
+        };
+        let mut config = roomcast::Config::default();
+        config.drain_timeout = Duration::from_secs(if reads { 3600 } else { 1 });
+        let node = Node::builder().listen("127.0.0.1:0").config(config).start().await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let (stop, stopped) = oneshot::channel::<()>();
+        let serving = serve(&node, listener, Router::new().route("/reload", get(upgrade)));
+        let serving = tokio::spawn(serving.with_graceful_shutdown(stopped.map(drop)).into_future());
+        let stream = TcpStream::connect(addr).await.unwrap();
+        let (client, _) = client_async(format!("ws://{addr}/reload"), stream).await.unwrap();
+        tokio::spawn(client.count());
+        drop(stop);
+        tokio::time::timeout(Duration::from_secs(60), serving).await.unwrap().unwrap().unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_browser_finds_its_path_beside_an_admin_port_and_leaves_a_killed_server_at_once() {
     let run = async |node: Node, listener| {
