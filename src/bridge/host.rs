@@ -21,6 +21,7 @@ use super::{Options, Queue, Result};
 use crate::base::{parse, tasks};
 use crate::engine::Engine;
 use crate::engine::router::Pushes;
+use crate::gossip::hosting::Hosting;
 use crate::ingress::emitter::Emitter;
 use crate::node::builder::Service;
 use crate::node::error::StartError;
@@ -266,6 +267,11 @@ impl Host {
     /// Whether Socket.IO handshakes get status 503, because this is a new container that is not ready yet.
     pub fn awaits_cluster(&self) -> bool {
         self.engine.awaits_cluster()
+    }
+
+    /// Whether `ROOMCAST_CONTAINER` applies to this server.
+    pub fn is_container(&self) -> bool {
+        self.node().is_ok_and(|node| node.inner.discovery.hosting == Hosting::Container)
     }
 
     /// Why this server should not get clients now. `None` if it is ready.

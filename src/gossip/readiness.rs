@@ -13,7 +13,7 @@ pub(crate) const UNLISTED_MS: u64 = super::discovery::CACHED_TIME.as_secs() * 10
 /// The timeout while other servers may be running but do not respond, because a firewall drops packets or a machine is gone. During a
 /// rolling update, each new server would otherwise form its own cluster. A container waits no longer, because its host does not know
 /// that it is not ready, and has removed the old servers.
-const SILENCE_MS: u64 = 120_000;
+pub(super) const SILENCE_MS: u64 = 120_000;
 /// The same in a pod. Kubernetes reports a rolling update as failed after 10 minutes, and replaces the pods of a machine that has gone.
 const POD_SILENCE_MS: u64 = 900_000;
 /// How long new servers that reach only each other wait for silent hosts that the DNS lists.

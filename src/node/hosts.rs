@@ -2,13 +2,23 @@
 //!
 //! Invariant: a recognized host changes no setting.
 
-use std::sync::Once;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::NodeBuilder;
 use crate::base::parse::{each_port, own_addresses};
+use crate::gossip::hosting::Hosting;
+use crate::gossip::member::Member;
 
 /// The page with a recipe for each host.
 const RECIPES: &str = "docs/hosts.md";
+
+const SINGLE_INSTANCE: &str = "If you run one instance, ROOMCAST_SINGLE_INSTANCE=true turns this warning off";
+/// How long a server with seeds may be the only instance before it warns.
+const ONLY_INSTANCE_TIME: Duration = Duration::from_secs(60);
 
 /// The first row whose variable is set applies. The text after `=` is a prefix of the value.
 const HOSTS: [(&str, &str, Remedy); 13] = [
@@ -82,24 +92,29 @@ impl KnownHost {
             Remedy::Seeds => {
                 format!("Set ROOMCAST_SECRET, ROOMCAST_LISTEN and ROOMCAST_SEEDS, as in {RECIPES}")
             }
-            Remedy::None => format!(
-                "No cluster is possible on {name}, which documents no UDP between instances: use an adapter with a broker, or a host of {RECIPES}"
-            ),
+            Remedy::None => no_cluster(name),
         };
         Some(format!(
-            "this server runs on {name}, and has no seeds on other machines, so its broadcasts reach no other instance. {remedy}. If you \
-             run one instance, ROOMCAST_SINGLE_INSTANCE=true turns this warning off"
+            "this server runs on {name}, and has no seeds on other machines, so its broadcasts reach no other instance. {remedy}. \
+             {SINGLE_INSTANCE}"
         ))
     }
 }
 
 impl NodeBuilder {
     /// Warns if the settings do not fit a known host, once in a process.
-    pub(crate) fn check_host(&mut self) {
+    pub(crate) fn check_host(&self) {
         static WARNED: Once = Once::new();
-        if let Some(warning) = self.known_host.take().and_then(|host| host.warning(self.has_remote_seeds())) {
+        if let Some(warning) = self.known_host.and_then(|host| host.warning(self.has_remote_seeds())) {
             WARNED.call_once(|| tracing::warn!("{warning}"));
         }
+    }
+
+    /// The host for [`expect_others`], if that applies.
+    pub(super) fn doubtful_host(&self) -> Option<KnownHost> {
+        let is_doubtful =
+            |host: &KnownHost| self.hosting == Hosting::Container || matches!(host.remedy, Remedy::None);
+        self.known_host.filter(|host| is_doubtful(host) && self.has_remote_seeds())
     }
 
     fn has_remote_seeds(&self) -> bool {
@@ -107,6 +122,29 @@ impl NodeBuilder {
             |seed: String| own_addresses(&seed).first().is_some_and(|addr| addr.ip().is_loopback());
         self.seed_function.is_some() || !self.seeds.iter().flat_map(|seed| each_port(seed)).all(is_local)
     }
+}
+
+/// Warns if a server with seeds meets no other instance. A name that lists only the asking instance looks like a single replica. The
+/// variables of a host without UDP do not suffice for that warning, because Dokku sets Heroku's.
+pub(super) async fn expect_others(host: KnownHost, mut members: watch::Receiver<Arc<Vec<Member>>>) {
+    let node = members.borrow()[0].id.clone();
+    let has_other =
+        |members: &Arc<Vec<Member>>| members.iter().any(|it| it.addr.ip() != members[0].addr.ip());
+    if timeout(ONLY_INSTANCE_TIME, members.wait_for(has_other)).await.is_ok() {
+        return;
+    }
+    let remedy = match host.remedy {
+        Remedy::None => no_cluster(host.name),
+        _ => "Check that ROOMCAST_SEEDS lists them all".to_owned(),
+    };
+    tracing::warn!(%node,
+        "this server has found no other instance: if several run, their clients miss each other's messages. {remedy}. {SINGLE_INSTANCE}");
+}
+
+fn no_cluster(host: &str) -> String {
+    format!(
+        "No cluster is possible on {host}, which documents no UDP between instances: use an adapter with a broker, or a host of {RECIPES}"
+    )
 }
 
 #[cfg(test)]
@@ -140,6 +178,22 @@ mod tests {
         }
         assert_eq!(warning(&[], &[]), None);
         assert_eq!(warning(&[("AWS_EXECUTION_ENV", "CloudShell"), ("RENDER", "gpu")], &[]), None);
+    }
+
+    #[tokio::test]
+    async fn a_server_with_seeds_warns_unless_it_meets_another_instance() {
+        let node = crate::Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let own = node.members().remove(0);
+        node.stop().await;
+        let get = |name: &str| (name == "K_SERVICE").then(|| "chat".to_owned());
+        let host = NodeBuilder::from_vars(get).unwrap().seeds(["chat:7946"]).doubtful_host().unwrap();
+        tokio::time::pause();
+        for (other, is_warned) in [("127.0.0.1:7947", true), ("10.0.0.2:7946", false)] {
+            let other = Member { addr: other.parse().unwrap(), ..own.clone() };
+            let (_published, members) = watch::channel(Arc::new(vec![own.clone(), other]));
+            let log = crate::tests::log_of(expect_others(host, members)).await;
+            assert_eq!(log.contains("no other instance") && log.contains("on Cloud Run"), is_warned);
+        }
     }
 
     #[test]

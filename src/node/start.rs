@@ -16,6 +16,7 @@ use super::actors::Actors;
 use super::advertise::{advertised, wait_to_be_found};
 use super::builder::{IdSource, NodeBuilder};
 use super::files::warn_at_limit;
+use super::hosts::expect_others;
 use super::{BOOTSTRAP_TIMEOUT, DISCOVERY_TIMEOUT, Inner, Node, await_bootstrap};
 use crate::base::clock::Clock;
 use crate::base::domain::Domain;
@@ -99,6 +100,7 @@ impl NodeBuilder {
             )));
         }
         let is_simulated = self.simulated.is_some();
+        let doubtful_host = self.doubtful_host().filter(|_| !is_emitter);
         let session_keys = self.session_keys().map_err(unusable)?;
         #[cfg(feature = "events")]
         let ticket_keys = self.ticket_keys()?;
@@ -205,6 +207,9 @@ impl NodeBuilder {
         if !is_emitter && !has_seeds {
             // Not in the task list, because it finishes before the server stops.
             tasks::spawn(wait_to_be_found(id.clone(), has_secret, Arc::clone(&discovery), members.clone()));
+        }
+        if let Some(host) = doubtful_host {
+            tasks::spawn(expect_others(host, members.clone()));
         }
         let inner = Inner {
             engine,

@@ -44,7 +44,7 @@ impl Membership {
         let more = if silent.len() > 1 { format!(" and {} more", silent.len() - 1) } else { String::new() };
         let reason = format!(
             "it reaches only other new servers, and gets no answer from {first}{more}, which the DNS lists: check that no firewall or \
-             network policy drops UDP between the servers"
+             network policy drops UDP between the servers, and that the DNS has no stale record"
         );
         if now_ms + head_start_ms < ISLAND_MS {
             return Some(format!("{reason}; it waits for up to {} s", ISLAND_MS / 1000));

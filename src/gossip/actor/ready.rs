@@ -6,7 +6,7 @@ use actix::Context;
 
 use super::{Deps, Membership, Stage};
 use crate::gossip::hosting::Hosting;
-use crate::gossip::readiness::{Alone, REACHING_MS, Readiness, UNLISTED_MS};
+use crate::gossip::readiness::{Alone, REACHING_MS, Readiness, SILENCE_MS, UNLISTED_MS};
 use crate::gossip::table::Input;
 use crate::peers::LinkError;
 use crate::peers::peer::LinkState;
@@ -92,7 +92,8 @@ impl Membership {
         if readiness != before {
             match (&before, &readiness) {
                 (_, Readiness::Refused(reason)) => tracing::error!(%node, reason, "cannot join the cluster"),
-                (Readiness::Unanswered(reason), Readiness::Ready) if is_alone => {
+                // Before that time, the seeds have dropped the silent hosts, or their ports are closed.
+                (Readiness::Unanswered(reason), Readiness::Ready) if is_alone && now_ms >= SILENCE_MS => {
                     tracing::error!(%node, reason, "starts alone: its clients and those of other servers may miss each other's messages");
                 }
                 (Readiness::Unlisted, Readiness::Ready)

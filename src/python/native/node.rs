@@ -87,6 +87,10 @@ impl Node {
         self.host().is_ok_and(|host| host.awaits_cluster())
     }
 
+    fn is_container(&self) -> bool {
+        self.host().is_ok_and(|host| host.is_container())
+    }
+
     fn has_no_servers(&self) -> PyResult<bool> {
         let _runtime = self.runtime.enter();
         Ok(self.host()?.has_no_servers())

@@ -60,3 +60,21 @@ def test_a_server_without_seeds_on_a_known_host_warns_once(language, tmp_path):
     server.signal()
     server.wait()
     assert server.output.count("No cluster is possible on Heroku") == 1
+
+
+@pytest.mark.parametrize("starts_early", [False, True])
+def test_a_container_that_joins_on_first_use_warns(starts_early):
+    port = free_port()
+    source = f"""if True:
+        import roomcast, socketio
+        from aiohttp import web
+        app, manager = web.Application(), roomcast.AsyncManager()
+        socketio.AsyncServer(async_mode="aiohttp", client_manager=manager).attach(app)
+        if {starts_early}:
+            app.on_startup.append(lambda _: manager.start())
+        web.run_app(app, host="127.0.0.1", port={port})"""
+    env = {"ROOMCAST_CONTAINER": "true", "ROOMCAST_SINGLE_INSTANCE": "true", "ROOMCAST_LISTEN": "127.0.0.1:0"}
+    server = Process(sys.executable, "-c", source, env=env)
+    until(lambda: status(port, "/socket.io/?EIO=4&transport=polling") == 200)
+    server.kill()
+    assert ("call `manager.start()`" in server.output) != starts_early

@@ -553,15 +553,14 @@ impl<'c> World<'c> {
         let got = Arc::default();
         let plain = Arc::clone(&got);
         let awaits_readiness = self.has_containers;
-        let start = async move |node: roomcast::Node| {
-            tokio::spawn(async move {
-                let commands = serve(node.clone(), memberships, buffer, plain).await;
-                if awaits_readiness {
-                    node.ready().await;
-                }
-                commands
-            })
+        let starting = async move |node: roomcast::Node| {
+            let commands = serve(node.clone(), memberships, buffer, plain).await;
+            if awaits_readiness {
+                node.ready().await;
+            }
+            commands
         };
+        let start = async move |node| tokio::spawn(starting(node));
         let mut absent_until = self.now();
         let starting = self.cluster.on(server, start).await;
         while !starting.is_finished() {

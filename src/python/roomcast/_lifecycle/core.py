@@ -25,6 +25,10 @@ from .listeners import Listener
 from .running import Running, Server, create_node
 from .shutdown import Shutdown
 
+LATE_CONTAINER = (
+    "this container has joined the cluster only at its first client, so a deploy can stop the old "
+    "containers before any new one has joined: call `manager.start()` when the application starts"
+)
 NO_AUDIENCE = (
     "an emit reaches nobody, because this process has had no Socket.IO client and knows no other "
     "worker. If clients connect to another port, give both managers the same `cluster` name"
@@ -193,8 +197,13 @@ class Core:
                 await self.joined()
             with self.lock:
                 step = lifecycle.on_request(arrived_on)
+            if step is Step.REFUSE:
+                return None
             if step is not Step.RESTART:
-                return None if step is Step.REFUSE else await self.joined()
+                joined = await self.joined()
+                if server is None and joined.node.native.is_container():
+                    warn_once(LATE_CONTAINER)
+                return joined
             await self.shutdown.stop()
 
     async def switch_to(self, internals: Internals) -> None:
