@@ -105,9 +105,13 @@ try-packages: build-packages
 test-wheel PYTHON VERSIONS *ARGUMENTS:
     cluster-tests/scripts/test-wheel.sh "$@"
 
-# Checks that the crate and both bindings compile for macOS and Windows; needs rustup.
+# Checks that the crate, its test kit and both bindings compile for macOS and Windows; needs rustup.
 check-platforms:
     cluster-tests/scripts/check-platforms.sh
+
+# Plays the README's examples and a crash with the Linux-only code paths off.
+test-other-systems:
+    cluster-tests/scripts/test-other-systems.sh
 
 # Benchmarks server-to-server messaging against Redis, NATS and raw QUIC. `--help` lists the options of this and the next four recipes.
 bench-server-to-server *OPTIONS:

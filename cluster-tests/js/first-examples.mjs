@@ -1,5 +1,6 @@
 // `first-examples.mjs server.mjs` or `first-examples.mjs server.py PYTHON` runs one of the README's first examples as it is printed, with
 // default clients. The current folder is a project with roomcast. The example gets another port, a status port, and one more event, which names the worker.
+// With `--crash` as the third argument, a worker is then killed, and its clients connect to the others.
 
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
@@ -67,11 +68,8 @@ async function play(url, status, clients) {
     assert.ok(clients.length < MAX_CLIENTS, "all clients have reached the same worker");
     clients.push(...(await Promise.all([connect(url), connect(url), connect(url), connect(url)])));
   }
-  clients.forEach(({ socket }, number) => socket.emit("say", `from ${number}`));
-  await until("every client hears every client", () =>
-    clients.every(({ heard }) => heard.size === clients.length),
-  );
-  if (process.platform === "linux") {
+  await chat(clients);
+  if (process.platform === "linux" && process.env.ROOMCAST_PASS_WEBSOCKETS !== "false") {
     await until("all have a WebSocket", () =>
       clients.every(({ socket }) => socket.io.engine.transport.name === "websocket"),
     );
@@ -79,7 +77,33 @@ async function play(url, status, clients) {
     const forwarded = Array.from(metrics.matchAll(/^roomcast_forwarded_clients\S* (\d+)/gm), (it) => it[1]);
     assert.deepEqual(new Set(forwarded), new Set(["0"]), "a worker forwards WebSockets");
   }
-  return `${clients.length} clients on ${workers()} workers hear each other`;
+  const result = `${clients.length} clients on ${workers()} workers hear each other`;
+  if (process.argv[4] !== "--crash") {
+    return result;
+  }
+  await crash(url, clients);
+  return `${result}, also after a crash`;
+}
+
+async function chat(clients) {
+  clients.forEach(({ heard }) => heard.clear());
+  clients.forEach(({ socket }, number) => socket.emit("say", `from ${number}`));
+  await until("every client hears every client", () =>
+    clients.every(({ heard }) => heard.size === clients.length),
+  );
+}
+
+/** The crash also ends the connections that the worker has forwarded. */
+async function crash(url, clients) {
+  const [{ pid: killed }] = clients;
+  process.kill(killed, "SIGKILL");
+  await until("the worker's clients are disconnected", () =>
+    clients.every(({ socket, pid }) => pid !== killed || !socket.connected),
+  );
+  for (const [index, { socket }] of clients.entries()) {
+    if (!socket.connected) clients[index] = await connect(url);
+  }
+  await chat(clients);
 }
 
 async function run({ file, source, command }) {

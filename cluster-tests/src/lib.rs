@@ -37,6 +37,7 @@ pub mod history;
 mod local;
 #[doc(hidden)]
 pub mod network;
+#[cfg(unix)]
 mod programs;
 #[doc(hidden)]
 pub mod relay;

@@ -11,7 +11,7 @@ pub(crate) use self::unix::{open_withheld, withhold};
 #[cfg(not(all(unix, feature = "bridge")))]
 pub(crate) fn withhold<T>(_: &T) {}
 
-#[cfg(all(not(unix), feature = "bridge"))]
+#[cfg(not(all(unix, feature = "bridge")))]
 pub(crate) fn open_withheld<T>(open: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
     open()
 }
@@ -21,6 +21,7 @@ pub(crate) fn open_withheld<T>(open: impl FnOnce() -> std::io::Result<T>) -> std
 mod unix {
     use std::io;
     use std::mem::ManuallyDrop;
+    use std::net::SocketAddr;
     use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,6 +42,8 @@ mod unix {
     struct Withheld {
         descriptor: RawFd,
         file: Stat,
+        /// The address of a bound socket. On macOS, all sockets have the inode 0.
+        address: Option<SocketAddr>,
     }
 
     /// Opens a descriptor and marks it, with no fork in between. For one that holds a port from the start.
@@ -64,7 +67,8 @@ mod unix {
     /// Marks a descriptor for [`release_in_child`], until it is closed.
     pub(crate) fn withhold(descriptor: &impl AsFd) {
         let Ok(file) = rustix::fs::fstat(descriptor) else { return };
-        let new = Withheld { descriptor: descriptor.as_fd().as_raw_fd(), file };
+        let new =
+            Withheld { descriptor: descriptor.as_fd().as_raw_fd(), file, address: address_of(descriptor) };
         WITHHELD.rcu(|all| {
             let open = all.iter().filter(|it| it.descriptor != new.descriptor && it.open().is_some());
             open.copied().chain([new]).collect::<Vec<_>>()
@@ -95,19 +99,34 @@ mod unix {
         IS_LOCKED.store(false, Ordering::Release);
     }
 
+    fn address_of(descriptor: &impl AsFd) -> Option<SocketAddr> {
+        socket2::SockRef::from(descriptor).local_addr().ok()?.as_socket().filter(|it| it.port() != 0)
+    }
+
     impl Withheld {
         /// `None` if the descriptor was closed, and perhaps reused.
         fn open(&self) -> Option<ManuallyDrop<OwnedFd>> {
             // SAFETY: it is never closed here, and a query fails if another thread has closed it.
             let descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(self.descriptor) });
             let now = rustix::fs::fstat(&*descriptor).ok()?;
-            (now.st_dev == self.file.st_dev && now.st_ino == self.file.st_ino).then_some(descriptor)
+            let is_same_file = now.st_dev == self.file.st_dev && now.st_ino == self.file.st_ino;
+            let has_address = || self.address.is_none_or(|it| address_of(&*descriptor) == Some(it));
+            (is_same_file && has_address()).then_some(descriptor)
         }
     }
 
     #[cfg(test)]
     mod tests {
         use super::*;
+
+        #[test]
+        fn another_socket_with_the_same_number_and_inode_is_not_withheld() {
+            let [closed, reused] = [(); 2].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+            let file = rustix::fs::fstat(&reused).unwrap();
+            let entry =
+                |socket| Withheld { descriptor: reused.as_raw_fd(), file, address: address_of(socket) };
+            assert!(entry(&reused).open().is_some() && entry(&closed).open().is_none());
+        }
 
         #[test]
         #[expect(clippy::disallowed_methods, reason = "it holds a stall")]

@@ -63,6 +63,9 @@ const LISTS_QUEUE: usize = 1024;
 const FIRST_LOOKUP: Duration = Duration::from_millis(500);
 /// How often to check whether the certificate is due for renewal, or its files have changed.
 const CERTIFICATE_PAUSE: Duration = Duration::from_secs(10);
+/// How often the wall clock is read meanwhile, and the change that ends that pause.
+const CLOCK_PAUSE: Duration = Duration::from_millis(500);
+const CLOCK_JUMP: Duration = Duration::from_secs(600);
 
 /// A server's socket, and the values that a simulation supplies together with it.
 struct Bound {
@@ -571,7 +574,7 @@ impl GossipSender for Links {
 async fn keep_certificates(endpoint: Arc<Endpoint>, node: NodeId) {
     let mut is_failing = false;
     loop {
-        tokio::time::sleep(CERTIFICATE_PAUSE).await;
+        pause_certificates(wall_clock).await;
         let renewed = if endpoint.identity.reads_files() {
             let endpoint = Arc::clone(&endpoint);
             let renewing = tokio::task::spawn_blocking(move || endpoint.renew(wall_clock()));
@@ -589,6 +592,16 @@ async fn keep_certificates(endpoint: Arc<Endpoint>, node: NodeId) {
             }
         }
         is_failing = renewed.is_err();
+    }
+}
+
+/// Waits for [`CERTIFICATE_PAUSE`], or until the wall clock has jumped. Timers stand still while a laptop sleeps, and certificates expire.
+async fn pause_certificates(wall_clock: impl Fn() -> SystemTime) {
+    let (began, end) = (wall_clock(), Instant::now() + CERTIFICATE_PAUSE);
+    let has_jumped =
+        || wall_clock().duration_since(began).unwrap_or_else(|back| back.duration()) > CLOCK_JUMP;
+    while Instant::now() < end && !has_jumped() {
+        tokio::time::sleep(CLOCK_PAUSE).await;
     }
 }
 
@@ -635,6 +648,16 @@ mod tests {
         for listen in [taken, "192.0.2.1:0".parse().unwrap()] {
             let error = NodeBuilder::new().listen(listen).start().await.unwrap_err().to_string();
             assert!(error.contains(&listen.to_string()) && error.contains("a free port"), "{error}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_certificate_is_checked_at_once_when_a_laptop_wakes() {
+        for (slept_s, pause) in [(0, CERTIFICATE_PAUSE), (86_400, CLOCK_PAUSE)] {
+            let began = Instant::now();
+            let slept = || if began.elapsed().is_zero() { 0 } else { slept_s };
+            pause_certificates(|| UNIX_EPOCH + began.elapsed() + Duration::from_secs(slept())).await;
+            assert_eq!(began.elapsed(), pause);
         }
     }
 

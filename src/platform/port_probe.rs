@@ -113,9 +113,13 @@ impl UdpProbe {
 
 impl ProbeSocket for UdpProbe {
     fn probe(&mut self) -> Option<Refusal> {
-        // No QUIC packet is that short, so a running server ignores it.
-        let error = self.socket.send(&[0]).err()?;
-        if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) {
+        let is_refusal = |result: io::Result<usize>| {
+            result.is_err_and(|it| {
+                matches!(it.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset)
+            })
+        };
+        // Windows reports a refusal only to `recv`. No QUIC packet is as short as the probe, so a running server ignores it.
+        if !is_refusal(self.socket.recv(&mut [0])) && !is_refusal(self.socket.send(&[0])) {
             return None;
         }
         Some(if firewall::has_refused(&self.socket, self.addr) { Refusal::Firewall } else { Refusal::Host })
@@ -168,6 +172,20 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+
+    #[test]
+    fn a_refusal_is_read_without_a_further_probe() {
+        let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let addr = server.local_addr().unwrap();
+        let mut probe = UdpProbe::open(addr).unwrap();
+        assert_eq!([probe.probe(), probe.probe()], [None; 2]);
+        // A socket that is connected elsewhere refuses packets, and keeps other tests from its port.
+        server.connect(addr).unwrap();
+        assert_eq!(probe.probe(), None);
+        // From now on, `send` fails for another reason.
+        socket2::SockRef::from(&probe.socket).shutdown(std::net::Shutdown::Write).unwrap();
+        assert!(std::iter::repeat_with(|| probe.probe()).take(1_000_000).any(|it| it == Some(Refusal::Host)));
+    }
 
     /// Counts its probes, and reports one refusal after the leading ones.
     struct Counting(Arc<AtomicUsize>);

@@ -165,9 +165,7 @@ pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSoc
     // Linux clamps a size above its limit, and other systems reject it. The server runs with whatever size it gets.
     let _ = socket.set_recv_buffer_size(config.udp_buffer_bytes);
     let _ = socket.set_send_buffer_size(config.udp_buffer_bytes);
-    forks::withhold(&socket);
-    socket.bind(&listen.into())?;
-    Ok(socket.into())
+    forks::open_withheld(|| socket.bind(&listen.into()).map(|()| socket.into()))
 }
 
 /// Wraps a bound socket for [`Endpoint`]. Simulations supply their own socket.

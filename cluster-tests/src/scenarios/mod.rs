@@ -17,9 +17,10 @@ use roomcast::Config;
 use serde_json::Value;
 
 use crate::agent::LOBBY;
-use crate::backend::Configure;
+use crate::backend::{Backend, Configure};
 use crate::cluster::{Cluster, Postmortem, Setup};
 use crate::history::{Entry, What};
+#[cfg(unix)]
 use crate::programs::Programs;
 
 /// The interval between a client's lobby messages in a cluster of five servers. It grows with the cluster, so that the total rate stays the
@@ -139,9 +140,18 @@ impl Scenario {
         let login = if auth.is_null() { String::new() } else { format!("--auth '{auth}' ") };
         let repeat = format!("just partition --run '{command}' {login}{} {seed}", self.name);
         let setup = Setup { repeat, ..self.setup(seed) };
-        let programs = Programs::new(command, auth, self.servers, &config, seed);
         let play = async |cluster: &mut Cluster| self.play(cluster).await;
-        Cluster::play(setup, Box::new(programs), postmortem, play).await
+        Cluster::play(setup, self.programs(command, auth, &config, seed), postmortem, play).await
+    }
+
+    #[cfg(unix)]
+    fn programs(&self, command: &str, auth: Value, config: &Config, seed: u64) -> Box<dyn Backend> {
+        Box::new(Programs::new(command, auth, self.servers, config, seed))
+    }
+
+    #[cfg(not(unix))]
+    fn programs(&self, _: &str, _: Value, _: &Config, _: u64) -> Box<dyn Backend> {
+        panic!("a scenario stalls and ends programs with signals, so it needs a Unix system")
     }
 
     fn setup(&self, seed: u64) -> Setup {

@@ -63,7 +63,16 @@ fn inspect(descriptor: i32) -> Option<(i32, String, bool)> {
     (!roomcast::bridge::Host::is_own_listener(&address)).then_some((descriptor, address, is_listening))
 }
 
-#[cfg(not(unix))]
-fn inspect(_: i32) -> Option<(i32, String, bool)> {
-    None
+/// Windows does not list a process's sockets, so this gets only those that a web server names. A bound one counts as listening.
+#[cfg(windows)]
+fn inspect(descriptor: i32) -> Option<(i32, String, bool)> {
+    let handle = descriptor.try_into().ok()?;
+    #[expect(unsafe_code, reason = "the socket is only queried, which fails if it has been closed")]
+    let borrowed = unsafe { std::os::windows::io::BorrowedSocket::borrow_raw(handle) };
+    let socket = socket2::SockRef::from(&borrowed);
+    if socket.r#type().ok()? != socket2::Type::STREAM || socket.peer_addr().is_ok() {
+        return None;
+    }
+    let address = socket.local_addr().ok()?.as_socket().filter(|address| address.port() != 0)?.to_string();
+    (!roomcast::bridge::Host::is_own_listener(&address)).then_some((descriptor, address, true))
 }

@@ -74,6 +74,9 @@ def _of(transport: asyncio.WriteTransport, is_latest: Callable[[], bool]) -> Out
 
 
 def _is_full(descriptor: int) -> bool:
+    if not hasattr(select, "poll"):
+        # On Windows. Elsewhere, `select` fails for descriptors above 1023.
+        return not select.select([], [descriptor], [], 0)[1]
     poller = select.poll()
     poller.register(descriptor, select.POLLOUT)
     return not poller.poll(0)
