@@ -58,7 +58,10 @@ impl Membership {
         let discovery = &self.deps.discovery;
         let own = self.deps.identity.advertise;
         let has_tried = || {
+            // Further lookups may show the servers that a capped answer has omitted.
+            let may_find_more = self.peers.is_alone() && discovery.doubts_answers();
             !discovery.is_resolving()
+                && !may_find_more
                 && self.servers.has_tried(&self.seed_addresses(), own, BRIEF_TRY_MS, now_ms)
         };
         if !discovery.is_swept() && (!self.is_sweeping() || has_tried()) {

@@ -439,11 +439,14 @@ impl History {
         })
     }
 
-    /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap.
+    /// Whether an emitter may have given up on a message in a long partition, and reported that during the gap. A flush makes a message due
+    /// without a silent server, for which the emitter still holds it until the partition ends.
     fn may_have_given_up(&self, gap: &Range<Duration>) -> bool {
         self.said.iter().any(|said| {
-            let held = said.at..said.due;
-            said.due > said.at + GIVEN_UP && self.is_cut(&held) && overlaps(gap, &held, NOTICED)
+            let cut =
+                self.emitter_cuts.iter().find(|cut| said.source == Source::Emitter && cut.contains(&said.at));
+            let held = said.at..cut.map_or(said.due, |cut| cut.end.max(said.due));
+            held.end > said.at + GIVEN_UP && self.is_cut(&held) && overlaps(gap, &held, NOTICED)
         })
     }
 

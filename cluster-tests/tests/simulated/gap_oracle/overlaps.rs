@@ -56,6 +56,26 @@ fn every_verdict_is_right_when_faults_overlap() {
     }
 }
 
+/// Otherwise it would emit before it has found the others, and their clients would be told "lost".
+#[test]
+fn a_new_server_takes_no_client_while_the_answers_have_only_its_own_address() {
+    seeded::play_and_sum(1..=4, |seed| {
+        world::play_with_service(seed, &[], Some(Service::with_max_records(1)), async |world| {
+            world.rate = 0;
+            for server in [1, 2] {
+                world.drain(server);
+                world.drained().await;
+            }
+            for _ in 0..4 {
+                world.start(1, 0).await;
+                assert_eq!(world.cluster.on(1, async |node| node.members().len()).await, 2);
+                world.drain(1);
+                world.drained().await;
+            }
+        })
+    });
+}
+
 pub(super) async fn overlap(world: &mut World<'_>) {
     let longest_ms = world.pick(&[3_000, 10_000, 10_000, 25_000]);
     let events = world.cluster.pick(1..4);
