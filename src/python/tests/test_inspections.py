@@ -121,6 +121,13 @@ def test_only_a_running_library_with_other_names_warns(
     assert len(warnings()) == count
 
 
+def test_a_function_is_found_by_its_name_in_another_major_version(warnings: Warnings, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "library", library := module_from("library", "def run(port): return sys._getframe()"))
+    call = first_call(LIBRARY._replace(renamed=("run",)), [library.run(80)])
+    assert (call and call["port"]) == 80
+    assert warnings() == []
+
+
 @pytest.mark.parametrize(("error", "count"), [(KeyError, 0), (AttributeError, 1)])
 def test_a_missing_attribute_of_a_variable_warns(error, count, warnings):
     with LIBRARY.reading():
@@ -173,3 +180,18 @@ def test_hypercorn_with_another_name_warns_once_and_serves(name: str, tmp_path: 
     server.wait()
     [warning] = complaints(server)
     assert re.search(r"cannot inspect .* so a shutdown may drop .* tested version: Hypercorn \d", warning)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("interface", ["asgi", "asginl"])
+@pytest.mark.parametrize(("infix", "count"), [("asyncio", 0), ("unknown", 1)], ids=["Granian 3", "unknown"])
+def test_granian_is_recognized_by_the_names_of_version_3(interface: str, infix: str, count: int, tmp_path: Path) -> None:
+    shutil.copytree(importlib.metadata.distribution("granian").locate_file("granian"), tmp_path / "granian")
+    for file in tmp_path.glob("granian/server/*.py"):
+        source = file.read_text().replace("_spawn_asgi_", f"_spawn_asgi_{infix}_")
+        file.write_text(source + ("\nMPServer._spawn_wsgi_gevent_worker = print\n" if file.stem == "mp" else ""))
+    server = start("granian", "--interface", interface, workers=1, env={"PYTHONPATH": f"{tmp_path}:{APPS}:{PACKAGE.parent}"})
+    server.get("/app/say/hello")
+    server.signal()
+    server.wait()
+    assert sum("cannot inspect MPServer" in line for line in complaints(server)) == count

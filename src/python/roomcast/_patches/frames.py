@@ -34,7 +34,7 @@ def calls(inspection: Inspection, frames: Iterable[FrameType]) -> Iterator[Call]
     own = [it for it in frames if it.f_globals.get("__name__") == inspection.module]
     if not own:
         return
-    names = [function.rpartition(".")[2] for function in inspection.functions]
+    names = [function.rpartition(".")[2] for function in inspection.functions + inspection.renamed]
     found = [frame for frame in own if frame.f_code.co_name in names]
     if not found and is_imported(inspection.module) and not _has_functions(inspection):
         inspection.warn()
@@ -50,14 +50,19 @@ def first_call(inspection: Inspection, frames: Iterable[FrameType]) -> Call | No
 
 
 def _has_functions(inspection: Inspection) -> bool:
-    module = sys.modules[inspection.module]
-    for name in inspection.functions:
+    versions = filter(None, [inspection.functions, inspection.renamed])
+    return any(_defines(inspection.module, functions) for functions in versions)
+
+
+def _defines(module_name: str, functions: tuple[str, ...]) -> bool:
+    module = sys.modules[module_name]
+    for name in functions:
         try:
             function = operator.attrgetter(name)(module)
         except AttributeError:
             return False
         # A renamed function may keep its old name as an alias. A decorator's wrapper is local.
-        if getattr(function, "__module__", None) == inspection.module:
+        if getattr(function, "__module__", None) == module_name:
             actual = getattr(function, "__qualname__", name)
             if "<locals>" not in actual and actual.rpartition(".")[2] != name.rpartition(".")[2]:
                 return False

@@ -44,6 +44,8 @@ class Inspection(NamedTuple):
     variables: tuple[str, ...]
     #: Completes "roomcast cannot inspect it, so".
     fallback: str
+    #: Replaces `functions` in a major version that the tests do not pin.
+    renamed: tuple[str, ...] = ()
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
@@ -113,6 +115,13 @@ GRANIAN_WORKER = Inspection(
     ),
     (),
     _UNRECOGNIZED,
+    # Granian 3
+    renamed=(
+        "MPServer._spawn_asgi_asyncio_worker",
+        "MPServer._spawn_asgi_asyncio_lifespan_worker",
+        "MPServer._spawn_wsgi_worker",
+        "MPServer._spawn_wsgi_gevent_worker",
+    ),
 )
 GUNICORN_WORKER = Inspection(
     "gunicorn",
