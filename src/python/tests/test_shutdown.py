@@ -11,6 +11,7 @@ import socket
 import ssl
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from puppets import MODES
 from web_servers import (
     SETUPS,
     UWSGI,
+    Link,
     PinnedClient,
     ask,
     begin_request,
@@ -523,6 +525,28 @@ def test_clients_return_after_a_reload(name):
     until(lambda: all(client.connects > 1 for client in clients), lambda: clients)
     assert_all_get_a_broadcast(server, clients)
     assert [line for line in complaints(server) if "just after all workers were restarted" not in line] == []
+
+
+@pytest.mark.parametrize("name", slow("threads", "gevent", "gevent-preload", "uvicorn-worker"))
+def test_new_clients_wait_for_the_next_worker_of_gunicorn(name: str) -> None:
+    server = start(name, workers=1)
+
+    def handshake() -> int:
+        with contextlib.closing(Link("127.0.0.1", server.port, DEADLINE_SECONDS)) as link:
+            return link.fetch("GET", "/socket.io/?EIO=4&transport=polling").status
+
+    pids = set(server.pids)
+    for _ in range(3):
+        server.signal(signal.SIGHUP)
+        with ThreadPoolExecutor(30) as pool:
+            attempts = []
+            for _ in range(30):
+                attempts.append(pool.submit(handshake))
+                time.sleep(0.04)
+        statuses = [attempt.result() for attempt in attempts]
+        # The old worker serves the connections that are in the accept queue when it closes its port.
+        assert statuses.count(200) >= len(statuses) - 3, statuses
+        pids |= find_workers(server, 1, without=pids)
 
 
 @pytest.mark.parametrize("name", slow("threads-preload", "gevent", "uvicorn-worker"))

@@ -117,13 +117,16 @@ class Shutdown:
     async def leave(self, server: Server) -> None:
         """For a signal or a closed port.
 
-        The drain follows when the process exits, so that running requests can still emit.
+        The drain follows when the process exits, so that running requests can still emit, or
+        shortly before the web server would kill it.
         """
+        began = time.monotonic()
         drain_seconds = shutdown_times.drain_seconds()
         process.allow_signal_delay(self, shutdown_times.CLIENTS_SECONDS + 2 * drain_seconds)
         # The drain needs the rest of that time.
-        requests_deadline = time.monotonic() + shutdown_times.CLIENTS_SECONDS + drain_seconds
+        requests_deadline = began + shutdown_times.CLIENTS_SECONDS + drain_seconds
         try:
+            _web.stop_accepting()
             await self.release_clients()
             if process.is_signal_fatal(self):
                 server.is_closing_ports = True
@@ -131,6 +134,12 @@ class Shutdown:
                 await self.stop(for_good=True)
         finally:
             self.release_signals()
+        if grace := _web.grace_seconds():
+            # One WebSocket of the application would keep the worker until it is killed.
+            drain_at = began + max(grace - drain_seconds, grace / 2)
+            await server.node.runtime.sleep(max(drain_at - time.monotonic(), 0))
+            if self._host.active_server() is server:
+                await self.stop(for_good=True)
 
     async def _drain(self, server: Server) -> None:
         await server.drain()

@@ -135,7 +135,7 @@ GUNICORN_GEVENT = Inspection(
     "gunicorn.workers.ggevent",
     ("GeventWorker.run",),
     ("servers",),
-    "passed WebSockets do not count toward worker_connections",
+    "a reload may refuse new clients, and passed WebSockets do not count toward worker_connections",
 )
 HYPERCORN_WORKER = Inspection(
     "Hypercorn",

@@ -100,6 +100,15 @@ def is_ending() -> bool:
     return any(server.is_ending() for server in _ALL)
 
 
+def stop_accepting() -> None:
+    for server in _ALL:
+        server.stop_accepting()
+
+
+def grace_seconds() -> float | None:
+    return next(filter(None, (server.grace_seconds() for server in _ALL)), None)
+
+
 def reloads_without_overlap() -> bool:
     return any(server.reloads_without_overlap() for server in _ALL)
 

@@ -192,6 +192,13 @@ class WebServer:
     def is_ending(self) -> bool:
         return False
 
+    def stop_accepting(self) -> None:
+        """New sessions are about to be refused. Another worker could serve them instead."""
+
+    def grace_seconds(self) -> float | None:
+        """How long this ending worker waits for connections, if it is killed after that."""
+        return None
+
     def reloads_without_overlap(self) -> bool:
         """Whether a reload tells old workers to end before new ones have started."""
         return False

@@ -7,8 +7,9 @@ import socket
 import sys
 from typing import Any
 
+from .._lifecycle.shutdown_times import STEP_SECONDS
 from .._patches import patch, patch_object
-from .._patches.inspections import GUNICORN_WORKER
+from .._patches.inspections import GUNICORN_GEVENT, GUNICORN_WORKER
 from .._private import Environ, Function
 from .._runtime import run
 from .accept_queue import close_port
@@ -19,6 +20,7 @@ from .base import (
     Scene,
     WebServer,
     descriptors_of,
+    loaded,
     sigterm_owner,
     workers,
 )
@@ -62,6 +64,22 @@ class Gunicorn(WebServer):
 
     def is_ending(self) -> bool:
         return not getattr(self.worker(), "alive", True)
+
+    def stop_accepting(self) -> None:
+        """A gevent worker notices its end up to a second late. Its port is closed here, and not
+        only paused, because the close serves the accept queue, which all workers share.
+        """
+        main = Scene(None).call(GUNICORN_GEVENT) if self.is_ending() else None
+        with GUNICORN_GEVENT.reading():
+            for server in main["servers"] if main else ():
+                # A gevent server is not thread-safe.
+                if server.loop is loaded("gevent", "get_hub")().loop:
+                    server.close()
+                    # The handshakes from that queue are not to be refused.
+                    loaded("gevent", "sleep")(STEP_SECONDS)
+
+    def grace_seconds(self) -> float | None:
+        return self.graceful_timeout() if self.is_ending() else None
 
     def reloads_without_overlap(self) -> bool:
         return BASE in sys.modules

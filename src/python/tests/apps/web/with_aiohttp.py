@@ -15,6 +15,13 @@ async def echo(request):
     return web.Response(body=await request.read())
 
 
+async def foreign(request: web.Request) -> web.WebSocketResponse:
+    connection = web.WebSocketResponse()
+    await connection.prepare(request)
+    await connection.receive()
+    return connection
+
+
 async def say_goodbye(_):
     print("on_shutdown", flush=True)
     await sio.emit("goodbye", "soon")
@@ -24,6 +31,7 @@ sio, route = chat.create("aiohttp")
 app = web.Application()
 app.router.add_get("/app/{action}/{text}", handle)
 app.router.add_post("/echo", echo)
+app.router.add_get("/foreign", foreign)
 sio.attach(app)
 if "GOODBYE" in os.environ:
     app.on_shutdown.append(say_goodbye)
@@ -42,4 +50,5 @@ elif __name__ == "__main__":
     for _ in range(int(os.environ["WORKERS"]) - 1):
         if os.fork() == 0:
             break
-    web.run_app(app, host="127.0.0.1", port=int(os.environ["PORT"]), reuse_port=os.environ["WORKERS"] != "1")
+    timeout = float(os.environ.get("SHUTDOWN_TIMEOUT", "60"))
+    web.run_app(app, host="127.0.0.1", port=int(os.environ["PORT"]), reuse_port=os.environ["WORKERS"] != "1", shutdown_timeout=timeout)

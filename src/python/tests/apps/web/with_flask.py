@@ -1,6 +1,8 @@
+import contextlib
 import os
 
 import roomcast
+import simple_websocket
 from flask import Flask, request, session
 from flask_socketio import SocketIO
 
@@ -54,6 +56,14 @@ def route(action, text):
             sio.sleep(0.02)
         sio.emit("said", text)
     return probes.state(manager)
+
+
+@app.route("/foreign", websocket=True)
+def foreign() -> str:
+    connection = simple_websocket.Server(request.environ)
+    with contextlib.suppress(simple_websocket.ConnectionClosed):
+        connection.receive()
+    return ""
 
 
 def stall_before_closing():

@@ -9,7 +9,7 @@ from pathlib import Path
 
 # Before Sanic, so that roomcast has to notice that import.
 import roomcast  # noqa: F401
-from sanic import Sanic, response
+from sanic import Request, Sanic, Websocket, response
 
 from . import chat, probes
 
@@ -48,6 +48,11 @@ app.before_server_stop(lambda _: probes.report("before_server_stop"))
 @app.get("/app/<action>/<text>")
 async def handle(_, action, text):
     return response.text(await app.ctx.route(action, text))
+
+
+@app.websocket("/foreign")
+async def foreign(_: Request, connection: Websocket) -> None:
+    await connection.recv()
 
 
 @app.get("/manager/<action>")

@@ -5,7 +5,7 @@ import os
 import signal
 
 import socketio
-from tornado import process, web
+from tornado import process, web, websocket
 
 from . import chat
 
@@ -19,6 +19,7 @@ class Handler(web.RequestHandler):
 
 async def main():
     app = web.Application([("/socket.io/", socketio.get_tornado_handler(sio)), ("/app/(.*)/(.*)", Handler)])
+    app.add_handlers(".*", [("/foreign", websocket.WebSocketHandler)])
     app.listen(0, "127.0.0.1")
     server = app.listen(int(os.environ["PORT"]), "127.0.0.1", reuse_port=os.environ["WORKERS"] != "1")
     ending = asyncio.Event()
