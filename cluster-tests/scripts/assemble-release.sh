@@ -10,7 +10,7 @@ rm -rf "${2:?}"/{files,npm}
 mkdir -p "$2/files"
 out=$(cd "$2" && pwd)
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+trap 'clean_up rm -rf "$scratch"' EXIT
 
 "$SCRIPTS/prepare.sh" packages src/nodejs
 (cd "$ROOT/src/nodejs" && rm -rf dist && npm run --silent build -- --noCheck && node pack.mjs "$out/npm" "$binaries"/*)

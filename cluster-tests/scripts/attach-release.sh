@@ -11,7 +11,7 @@ folder=$(cd "$1" && pwd)
 cd "$ROOT"
 tag=v$VERSION
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+trap 'clean_up rm -rf "$scratch"' EXIT
 
 # A new release is a draft until it has its first files.
 gh release view "$tag" >/dev/null 2>&1 ||

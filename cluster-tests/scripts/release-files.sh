@@ -13,6 +13,11 @@ fail() {
     exit 1
 }
 
+# `clean_up COMMAND...` runs a command whose failure must not fail the script. Windows, for one, cannot remove a file that is in use.
+clean_up() {
+    "$@" || echo "warning: the clean-up \`$*\` has failed" >&2
+}
+
 # Prints this machine's platform, as in the names of the files.
 host_platform() {
     node -p 'const { platform, arch, report } = process;

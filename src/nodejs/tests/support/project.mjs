@@ -15,8 +15,8 @@ export const REPOSITORY = join(PACKAGE, "../..");
 /** Creates a project with this package's development dependencies. Its folder is removed after the test file has run. */
 export function makeProject() {
   const folder = mkdtempSync(join(tmpdir(), "roomcast-project-"));
-  // `rmSync` would take ten times as long.
-  after(() => rm(folder, { recursive: true }));
+  // `rmSync` would take ten times as long. Windows cannot remove a file that is in use, which must not fail a release's trial.
+  after(() => rm(folder, { recursive: true }).catch(console.warn));
   const { devDependencies } = readJson(join(PACKAGE, "package.json"));
   writeFileSync(
     join(folder, "package.json"),

@@ -41,8 +41,15 @@ def main():
         finally:
             for client in clients.values():
                 client.eio.disconnect(abort=True)
-            server.terminate()
+            stop(server)
     print(f"{version.strip()} works in {sys.prefix}")
+
+
+def stop(server):
+    if sys.platform == "win32":
+        # There, `terminate` kills only the supervisor, and its workers keep the environment's files open.
+        subprocess.run(["taskkill", "/pid", str(server.pid), "/t", "/f"], check=False)
+    server.terminate()
 
 
 def say_across_workers(url, clients):
