@@ -1,6 +1,9 @@
 # Builds the npm packages, the wheels and the command line for all platforms, and tries each on a machine of its kind. A pushed tag attaches
 # them to a GitHub release. A run that is started by hand attaches nothing, and can publish on npm and PyPI, which trust this file name and
 # the environments `npm` and `pypi` instead of a token. `docs/releasing.md` has the steps for both.
+#
+# A failure on macOS or Windows fails the run, but only leaves that platform out. GitHub skips a job after a failure of any ancestor, so each
+# job after `others` has `!cancelled()` and names the results that it needs. "Re-run failed jobs" repeats them all, and they add what is missing.
 name: packages
 
 on:
@@ -72,8 +75,41 @@ jobs:
           if-no-files-found: error
           overwrite: true
 
-  assemble-linux:
-    needs: build-linux
+  others:
+    needs: check-tag
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, macos-15-intel, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cluster-tests/scripts/build-binaries.sh target/binaries
+      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
+      - run: cluster-tests/scripts/try-packages.sh target/packages/files
+      - if: github.event_name != 'push'
+        run: PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
+      # Last, so that only a platform that has passed is in the release.
+      - uses: actions/upload-artifact@v7
+        with:
+          name: binaries-${{ matrix.runner }}
+          path: target/binaries
+          if-no-files-found: error
+          overwrite: true
+
+  assemble:
+    needs: [build-linux, others]
+    if: ${{ !cancelled() && needs.build-linux.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -91,16 +127,25 @@ jobs:
           pattern: binaries-*
           path: target/binaries
           merge-multiple: true
+      - name: Report the platforms that are left out
+        run: |
+          for platform in darwin-x64 darwin-arm64 win32-x64; do
+            if [ ! -d "target/binaries/$platform" ]; then
+              echo "::warning::$platform is left out, because its build or its trial has failed"
+              echo "- **$platform is left out.** See its job in \`others\`, and docs/releasing.md." >>"$GITHUB_STEP_SUMMARY"
+            fi
+          done
       - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
       - uses: actions/upload-artifact@v7
         with:
-          name: packages-linux
+          name: packages
           path: target/packages
           if-no-files-found: error
           overwrite: true
 
   try-linux:
-    needs: assemble-linux
+    needs: assemble
+    if: ${{ !cancelled() && needs.assemble.result == 'success' }}
     strategy:
       fail-fast: false
       matrix:
@@ -127,9 +172,8 @@ jobs:
           python-version: "3.10"
       - uses: actions/download-artifact@v8
         with:
-          pattern: packages-linux
+          name: packages
           path: target/packages
-          merge-multiple: true
       - if: matrix.libc == 'glibc'
         run: sh -ec "$TRY"
       - if: matrix.libc == 'musl'
@@ -137,9 +181,9 @@ jobs:
           docker run --rm --init --env GITHUB_EVENT_NAME --volume "$PWD:/roomcast" --workdir /roomcast node:22-alpine \
             sh -ec "apk add bash curl python3; $TRY"
 
-  attach-linux:
+  attach:
     needs: try-linux
-    if: github.event_name == 'push'
+    if: ${{ !cancelled() && github.event_name == 'push' && needs.try-linux.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -150,64 +194,8 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v8
         with:
-          pattern: packages-linux
+          name: packages
           path: target/packages
-          merge-multiple: true
-      - run: cluster-tests/scripts/attach-release.sh target/packages/files
-        env:
-          GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
-
-  others:
-    needs: check-tag
-    strategy:
-      fail-fast: false
-      matrix:
-        runner: [macos-15, macos-15-intel, windows-2025]
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: actions/setup-node@v7
-        with:
-          node-version: 22
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.13"
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: cluster-tests/scripts/build-binaries.sh target/binaries
-      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
-      - run: cluster-tests/scripts/try-packages.sh target/packages/files
-      - if: github.event_name != 'push'
-        run: PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
-      # The package `roomcast` comes from Linux.
-      - run: rm -r target/packages/npm/roomcast target/packages/files/roomcast-[0-9]*.tgz*
-      - uses: actions/upload-artifact@v7
-        with:
-          name: packages-${{ matrix.runner }}
-          path: target/packages
-          if-no-files-found: error
-          overwrite: true
-
-  # Also runs if a platform has failed, because only the others have an artifact.
-  attach-others:
-    needs: [attach-linux, others]
-    if: ${{ !cancelled() && needs.attach-linux.result == 'success' }}
-    runs-on: ubuntu-24.04
-    timeout-minutes: 15
-    permissions:
-      contents: write
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: actions/download-artifact@v8
-        with:
-          pattern: packages-*
-          path: target/packages
-          merge-multiple: true
       - run: cluster-tests/scripts/attach-release.sh target/packages/files
         env:
           GH_TOKEN: ${{ github.token }}
@@ -233,10 +221,11 @@ jobs:
           name: python-source
           path: target/python-dist
           if-no-files-found: error
+          overwrite: true
 
   publish-python:
-    needs: [try-linux, others, source-archive]
-    if: inputs.publish
+    needs: [try-linux, source-archive]
+    if: ${{ !cancelled() && inputs.publish && needs.try-linux.result == 'success' && needs.source-archive.result == 'success' }}
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:
@@ -249,9 +238,8 @@ jobs:
           merge-multiple: true
       - uses: actions/download-artifact@v8
         with:
-          pattern: packages-*
+          name: packages
           path: packages
-          merge-multiple: true
       - run: cp packages/files/*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
@@ -259,13 +247,17 @@ jobs:
           skip-existing: true
 
   publish:
-    needs: [try-linux, others]
-    if: inputs.publish
+    needs: try-linux
+    if: ${{ !cancelled() && inputs.publish && needs.try-linux.result == 'success' }}
     runs-on: ubuntu-24.04
     environment: npm
     permissions:
+      contents: read
       id-token: write
     steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: actions/setup-node@v7
         with:
           # Trusted publishing needs npm 11.5.1, and Node.js 22 comes with npm 10.
@@ -273,14 +265,6 @@ jobs:
           registry-url: https://registry.npmjs.org
       - uses: actions/download-artifact@v8
         with:
-          pattern: packages-*
+          name: packages
           path: packages
-          merge-multiple: true
-      # The addons first: nobody gets `roomcast` without them. What an earlier try has published stays.
-      - run: |
-          for folder in packages/npm/roomcast-* packages/npm/roomcast; do
-            package=$(jq -r '"\(.name)@\(.version)"' "$folder/package.json")
-            if [ -z "$(npm view "$package" version 2>/dev/null)" ]; then
-              npm publish --access public "./$folder"
-            fi
-          done
+      - run: cluster-tests/scripts/publish-npm.sh packages/npm

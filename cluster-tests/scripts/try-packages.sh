@@ -13,7 +13,7 @@ main() {
     scratch=$(mktemp -d)
     node "$ROOT/cluster-tests/js/serve-release.mjs" "$files" "v$VERSION" >"$scratch/url" &
     server=$!
-    trap 'kill "$server"; cd /; rm -rf "$scratch"' EXIT
+    trap 'clean_up kill "$server"; cd /; clean_up rm -rf "$scratch"' EXIT
     until [ -s "$scratch/url" ]; do
         kill -0 "$server"
         sleep 0.1
@@ -22,7 +22,9 @@ main() {
     downloads=$url/releases/download/v$VERSION
 
     hide_rust
-    for part in checksums command npm pnpm pip; do
+    local parts=(checksums command npm pnpm pip)
+    [ ! -e "$files/roomcast-$platform-$VERSION.tgz" ] || parts+=(separate_addon)
+    for part in "${parts[@]}"; do
         echo "--- $part"
         mkdir "$scratch/$part"
         cd "$scratch/$part"
@@ -46,7 +48,6 @@ try_command() {
 try_npm() {
     echo '{}' >package.json
     commands docs/install.md allow-remote | run
-    [[ $platform == linux-* ]] || commands docs/install.md --save-optional | sed "s/darwin-arm64/$platform/" | run
     npm install socket.io-client
     # As in a Docker build: from the lock file, with an empty cache.
     npm ci --ignore-scripts --cache "$scratch/npm-cache"
@@ -60,7 +61,6 @@ try_pnpm() {
     PATH=$scratch/tools/node_modules/.bin:$PATH
     echo '{}' >package.json
     pnpm add --store-dir "$scratch/store" socket.io socket.io-client "roomcast@$downloads/roomcast-$VERSION.tgz"
-    [[ $platform == linux-* ]] || pnpm add --store-dir "$scratch/store" --save-optional "$downloads/roomcast-$platform-$VERSION.tgz"
     rm -rf node_modules "$scratch/store"
     pnpm install --store-dir "$scratch/store" --frozen-lockfile --ignore-scripts
     has_version node_modules/.bin/roomcast
@@ -86,6 +86,16 @@ try_pip() {
     # The clients are installed there.
     cd "$scratch/npm"
     first_example server.py "$bin/python"
+}
+
+# As if this platform had passed only after the package `roomcast` was attached.
+try_separate_addon() {
+    echo '{}' >package.json
+    commands docs/install.md allow-remote | run
+    commands docs/install.md --save-optional | sed "s/darwin-arm64/$platform/" | run
+    npm install socket.io-client
+    rm -r node_modules/roomcast/addons
+    first_example server.mjs
 }
 
 # Replaces each folder of the PATH that has Rust with links to its other programs.

@@ -1,33 +1,41 @@
 // `node pack-release.mjs FROM TO` turns the packages of `pack.mjs` into those that users install by URL, without a registry.
 //
-// The Linux addons move into `roomcast` itself, because package managers block install scripts and transitive URL dependencies. The others
-// stay packages of their own: they are built later, and a file whose hash is in lock files cannot be replaced.
+// All addons go into `roomcast` itself, because package managers block install scripts and transitive URL dependencies. Those of macOS and
+// Windows are also packages of their own: a platform may pass its trial after `roomcast` is attached, and that file is never replaced.
 
 import { copyFileSync, cpSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 
+/** The packages that a release may get later than `roomcast`. */
+const SEPARATE = ["roomcast-darwin-x64", "roomcast-darwin-arm64", "roomcast-win32-x64"];
+
 const [from, to] = process.argv.slice(2);
 const main = join(to, "roomcast");
-/** @type {(name: string) => boolean} */
-const isIncluded = (name) => name.startsWith("roomcast-linux-");
+const names = readdirSync(from);
 
-mkdirSync(join(main, "addons"), { recursive: true });
-for (const name of readdirSync(from)) {
-  if (isIncluded(name)) {
-    copyFileSync(join(from, name, "roomcast.node"), join(main, "addons", `${name}.node`));
-    copyFileSync(join(from, name, "THIRD-PARTY-LICENSES"), join(main, "addons/THIRD-PARTY-LICENSES"));
-  } else {
-    cpSync(join(from, name), join(to, name), {
-      recursive: true,
-      filter: (path) => path !== join(from, name, "node_modules"),
-    });
-  }
+for (const name of names.filter((name) => name === "roomcast" || SEPARATE.includes(name))) {
+  cpSync(join(from, name), join(to, name), {
+    recursive: true,
+    filter: (path) => path !== join(from, name, "node_modules"),
+  });
 }
+
+const addons = names.filter((name) => name !== "roomcast");
+mkdirSync(join(main, "addons"), { recursive: true });
+for (const name of addons) {
+  copyFileSync(join(from, name, "roomcast.node"), join(main, "addons", `${name}.node`));
+}
+// Each system links other crates.
+const licences = new Set(
+  addons.map((name) => readFileSync(join(from, name, "THIRD-PARTY-LICENSES"), "utf8")),
+);
+writeFileSync(join(main, "addons/THIRD-PARTY-LICENSES"), [...licences].join("\n"));
 
 // Optional dependencies would be installed from the registry, where anybody could own these names. Optional peers are not, and they let
 // strict package managers resolve an addon that the project has added.
-const { optionalDependencies, ...manifest } = JSON.parse(readFileSync(join(main, "package.json"), "utf8"));
-for (const name of Object.keys(optionalDependencies).filter((name) => !isIncluded(name))) {
+const manifest = JSON.parse(readFileSync(join(main, "package.json"), "utf8"));
+delete manifest.optionalDependencies;
+for (const name of SEPARATE) {
   manifest.peerDependencies[name] = manifest.version;
   manifest.peerDependenciesMeta[name] = { optional: true };
 }

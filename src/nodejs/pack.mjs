@@ -10,7 +10,6 @@ import { fileURLToPath } from "node:url";
 import { getPlatform } from "./dist/addon-loader.js";
 import { readLicences } from "./licences.mjs";
 
-const PLATFORMS = ["linux-x64", "linux-x64-musl", "linux-arm64", "linux-arm64-musl", "darwin-x64", "darwin-arm64", "win32-x64"];
 const here = fileURLToPath(new URL(".", import.meta.url));
 const folder = resolve(process.argv[2]);
 const binaries = process.argv.slice(3);
@@ -30,7 +29,8 @@ function write(name, manifest) {
   return to;
 }
 
-const optionalDependencies = Object.fromEntries(PLATFORMS.map((name) => [`roomcast-${name}`, version]));
+const platforms = binaries.length ? binaries.map((from) => basename(from)) : [getPlatform()];
+const optionalDependencies = Object.fromEntries(platforms.map((name) => [`roomcast-${name}`, version]));
 const main = write("roomcast", { ...common, files: ["dist"], optionalDependencies });
 cpSync(join(here, "dist"), join(main, "dist"), { recursive: true });
 copyFileSync(join(here, "README.md"), join(main, "README.md"));

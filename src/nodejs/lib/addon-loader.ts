@@ -15,15 +15,7 @@ export function loadAddon(): unknown {
     const file = existsSync(built) ? built : findIncluded();
     return file ? require(file) : loadPlatformPackage();
   } catch (error) {
-    const platform = getPlatform();
-    throw new Error(
-      `the addon of roomcast for ${platform} cannot be loaded (${String(error).split("\n")[0]}). If you use a bundler, mark ` +
-        "roomcast as external (see docs/frameworks.md). Otherwise: install the package " +
-        `roomcast-${platform} from where you got roomcast, or build roomcast on this platform. A GitHub release has the Linux addons ` +
-        "inside roomcast, and the others as files to add with `npm install --save-optional URL`: see docs/install.md. npm leaves an " +
-        "addon's package out with --omit=optional and when node_modules comes from another platform",
-      { cause: error },
-    );
+    throw new Error(explain(error), { cause: error });
   }
 }
 
@@ -40,6 +32,29 @@ export function getPlatform(): string {
   const isMusl = !(report.getReport() as any).header.glibcVersionRuntime;
   report.excludeNetwork = excludeNetwork;
   return isMusl ? `${host}-musl` : host;
+}
+
+/** Names the likely cause of a failure to load the addon, and its remedy. */
+function explain(error: unknown): string {
+  const platform = getPlatform();
+  const failure = `the addon of roomcast for ${platform} cannot be loaded`;
+  const detail = String(error).split("\n")[0];
+  if (isBundled()) {
+    return `${failure} from a bundle (${detail}): mark roomcast as external, see docs/frameworks.md`;
+  }
+  if (!(error as NodeJS.ErrnoException).code?.endsWith("MODULE_NOT_FOUND")) {
+    return `${failure} (${detail}): install roomcast again on this machine, or build it from source, see docs/install.md`;
+  }
+  return (
+    `${failure} because it is not installed: install the package roomcast-${platform} from where you got roomcast. If a GitHub ` +
+    "release has it as a separate file, add that with `npm install --save-optional URL`. Otherwise build roomcast from source, see " +
+    "docs/install.md. npm leaves an addon's package out with --omit=optional and when node_modules comes from another platform"
+  );
+}
+
+/** A bundler moves this code out of its file. In an ES module, `__dirname` does not even exist. */
+function isBundled(): boolean {
+  return typeof __dirname === "undefined" || !existsSync(join(__dirname, "addon-loader.js"));
 }
 
 /** The path of this platform's addon in `addons`, if it is there. Both paths are computed in place, for file tracers. */

@@ -1,9 +1,18 @@
-// The scripts that prepare and publish a GitHub release. A folder stands in for the release.
+// The scripts that prepare and publish a GitHub release. Folders stand in for the release and for npm's registry.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { cpSync, existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  readdirSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -23,11 +32,20 @@ download) cp "$RELEASE/$5" "$7" ;;
 edit) rm -f "$RELEASE.draft" ;;
 *) exit 2 ;;
 esac`;
+/** The folder `REGISTRY` gets the manifests. Refuses the package named in `BREAK`, and a second upload. */
+const NPM = `#!/bin/sh
+case $1 in
+view) ls "$REGISTRY/\${2%@*}" ;;
+publish) [ "$4" != "./$BREAK" ] && [ ! -e "$REGISTRY/$4" ] && cp "$4/package.json" "$REGISTRY/$4" ;;
+pkg) PATH=\${PATH#*:} exec npm "$@" ;;
+*) exit 2 ;;
+esac`;
 
 const { version } = readJson(join(PACKAGE, "package.json"));
 const scratch = mkdtempSync(join(tmpdir(), "roomcast-release-"));
 after(() => rmSync(scratch, { recursive: true }));
 writeFileSync(join(scratch, "gh"), GH, { mode: 0o755 });
+writeFileSync(join(scratch, "npm"), NPM, { mode: 0o755 });
 
 const makeFolder = () => mkdtempSync(join(scratch, "folder-"));
 const read = (...path) => readFileSync(join(...path), "utf8");
@@ -131,6 +149,29 @@ test("a damaged file, a deleted file and a moved tag are refused", () => {
   assert.deepEqual(readdirSync(release).sort(), ["COMMIT", "a.sha256"]);
 });
 
+test("if npm refuses the addon for Windows, roomcast is published without it, and a second run adds it", () => {
+  const registry = makeFolder();
+  const listed = () => Object.keys(readJson(join(registry, "roomcast")).optionalDependencies);
+  const { status, stderr } = publish(registry, "roomcast-win32-x64");
+  assert.match(stderr, /roomcast is published, but npm has refused: roomcast-win32-x64/);
+  assert.deepEqual([status, listed()], [1, ["roomcast-linux-x64"]]);
+  assert.equal(publish(registry).status, 0);
+  assert.deepEqual(readdirSync(registry).sort(), ["roomcast", "roomcast-linux-x64", "roomcast-win32-x64"]);
+});
+
+test("roomcast is not published without an addon for Linux", () => {
+  const registry = makeFolder();
+  assert.equal(publish(registry, "roomcast-linux-x64").status, 1);
+  assert.deepEqual(readdirSync(registry), []);
+});
+
+test("a failed clean-up does not change the result of a script", () => {
+  for (const status of [0, 3]) {
+    const script = `source ${SCRIPTS}/release-files.sh; trap 'clean_up false' EXIT; exit ${status}`;
+    assert.equal(end("bash", ["-ec", script], REPOSITORY).status, status);
+  }
+});
+
 /** A repository with the scripts, the manifests, and all files that need the URL. */
 function makeClone() {
   const clone = makeFolder();
@@ -162,4 +203,16 @@ function attach(release, files, broken = "") {
   }
   const env = { ...process.env, PATH: `${scratch}:${process.env.PATH}`, RELEASE: release, BREAK: broken };
   return spawnSync(join(REPOSITORY, SCRIPTS, "attach-release.sh"), [folder], { env, encoding: "utf8" });
+}
+
+function publish(registry, broken = "") {
+  const folder = makeFolder();
+  const optionalDependencies = { "roomcast-linux-x64": version, "roomcast-win32-x64": version };
+  for (const name of ["roomcast", ...Object.keys(optionalDependencies)]) {
+    mkdirSync(join(folder, name));
+    const manifest = { name, version, ...(name === "roomcast" && { optionalDependencies }) };
+    writeFileSync(join(folder, name, "package.json"), JSON.stringify(manifest));
+  }
+  const env = { ...process.env, PATH: `${scratch}:${process.env.PATH}`, REGISTRY: registry, BREAK: broken };
+  return spawnSync(join(REPOSITORY, SCRIPTS, "publish-npm.sh"), [folder], { env, encoding: "utf8" });
 }
