@@ -15,6 +15,8 @@ import { nextTurn, sleep } from "../timers";
 
 /** How often a closing HTTP server is checked for open connections, in milliseconds. */
 const POLL_MS = 10;
+/** The default of the drain timeout, in milliseconds. */
+const DRAIN_MS = 5000;
 
 /**
  * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
@@ -71,6 +73,28 @@ export function closeInOrder(io: Server, node: Node): void {
     await Promise.all([closed.finally(() => ended), departed]);
     abandonPolls(io.engine);
   });
+}
+
+/**
+ * Watches an HTTP server that has no Socket.IO server, and returns a function that closes it as `io.close()` would. The nodes deliver what its
+ * running requests emit.
+ */
+export function prepareClose(httpServer: HttpServer): (nodes: Node[]) => Promise<void> {
+  const quiet = new QuietConnections();
+  quiet.watch(httpServer, undefined);
+  return async (nodes) => {
+    let end = () => {};
+    freePort(httpServer, new Promise((resolve) => (end = resolve)), quiet);
+    // `freePort` expects the call that Socket.IO makes.
+    httpServer.close();
+    const requests = finishRequests(httpServer);
+    quiet.endUntil(requests, 2 * Math.max(DRAIN_MS, ...nodes.map(({ departure }) => departure.timeoutMs)));
+    await Promise.all([
+      requests,
+      ...nodes.map(({ departure }) => departure.close(Promise.resolve(), requests)),
+    ]);
+    end();
+  };
 }
 
 /** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */

@@ -1,9 +1,12 @@
 // `closeOnSignal`: checks its arguments, and turns them into steps of the process's shutdown.
 
+import { Server as NetServer } from "node:net";
 import { isMainThread } from "node:worker_threads";
 import { type Slices, closeInSlices } from "../clients";
+import { prepareClose } from "./closing";
 import { refuseClients } from "./connections";
 import { endForeignConnections } from "./foreign-connections";
+import type { HttpServer } from "../internals/types";
 import type { Node } from "../node";
 import { joinShutdown } from "./process";
 import { LONGEST_MS, clearTimeout, setTimeout } from "../timers";
@@ -33,6 +36,9 @@ interface SocketIoServer {
 const DURATIONS_AND_COUNTS = ["clientsPerSlice", "intervalMs", "timeoutMs", "deadlineMs"];
 const HOOKS = ["beforeDisconnect", "beforeClose", "afterClose"];
 
+/** The Socket.IO servers that close on a signal. */
+const servers = new Set<SocketIoServer>();
+
 /**
  * Shuts the process down gracefully on SIGTERM, SIGINT or PM2's `shutdown` message: calls `closeInSlices` and `io.close()`, and exits. In a primary
  * of `node:cluster`, it also stops the workers and waits for them. Call it once for each Socket.IO server; the process exits when all have closed.
@@ -40,14 +46,15 @@ const HOOKS = ["beforeDisconnect", "beforeClose", "afterClose"];
  * @example
  * closeOnSignal(io, { afterClose: () => database.end() });
  *
- * @param target - a Socket.IO server, or the module `node:cluster` in a primary that has none
+ * @param target - a Socket.IO server, an HTTP server whose requests emit, or the module `node:cluster` in a primary that has no server
  */
 export function closeOnSignal(
-  target: SocketIoServer | { readonly isPrimary: boolean },
+  target: SocketIoServer | { readonly listening: boolean } | { readonly isPrimary: boolean },
   options: ShutdownOptions = {},
 ): void {
   const io = isServer(target) ? target : undefined;
-  if (!io && typeof (target as { isPrimary?: unknown } | undefined)?.isPrimary !== "boolean") {
+  const httpServer = target instanceof NetServer ? (target as HttpServer) : undefined;
+  if (!io && !httpServer && typeof (target as { isPrimary?: unknown } | undefined)?.isPrimary !== "boolean") {
     throw new TypeError(
       "expected a Socket.IO server: write `closeOnSignal(io)`, or `closeOnSignal(cluster)` in a primary that has none",
     );
@@ -59,12 +66,15 @@ export function closeOnSignal(
     );
   }
   const { beforeDisconnect, beforeClose, afterClose, deadlineMs = 28_000, ...slices } = options;
+  if (io) {
+    servers.add(io);
+  }
   joinShutdown({
     deadlineMs,
     beforeDisconnect: beforeDisconnect && (() => callWithLastClients(io, beforeDisconnect)),
     disconnect: io && (() => closeInSlices(io, slices)),
     beforeClose,
-    close: io && (() => closeServer(io)),
+    close: io ? () => closeServer(io) : httpServer && prepareHttpClose(httpServer),
     drain: io && (() => nodeOf(io)?.drain()),
     afterClose,
   });
@@ -111,6 +121,18 @@ function closeServer(io: SocketIoServer): Promise<void> {
     endForeignConnections(io.httpServer, closed);
   }
   return closed;
+}
+
+/** A Socket.IO server that is attached by the time of the shutdown closes its HTTP server itself. */
+function prepareHttpClose(httpServer: HttpServer): () => Promise<void> {
+  const close = prepareClose(httpServer);
+  return async () => {
+    if (![...servers].some((io) => io.httpServer === httpServer)) {
+      const closed = close([...new Set([...servers].flatMap((io) => nodeOf(io) ?? []))]);
+      endForeignConnections(httpServer, closed);
+      await closed;
+    }
+  };
 }
 
 async function closeAndLeave(io: SocketIoServer): Promise<void> {

@@ -93,6 +93,40 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     });
   }
 
+  test("an HTTP server without Socket.IO finishes its requests before afterClose, and their emits arrive", async (t) => {
+    const { bob, env } = await startRemaining(t);
+    const port = await stablePort();
+    const source = `
+      ${IO}
+      const http = createServer(async (request, response) => {
+        if (request.url === "/slow") { console.log("running"); await cue(); console.log("done"); }
+        io.emit(request.url);
+        response.end();
+      }).listen(${port}, "127.0.0.1", () => console.log("up"));
+      closeOnSignal(io);
+      // Frameworks close it again.
+      closeOnSignal(http, { afterClose: () => new Promise((resolve) => http.close(resolve)).then(() => console.log("after")) });`;
+    const program = startProgram(t, source, env);
+    const get = (path) =>
+      fetch(`http://127.0.0.1:${port}${path}`).then(
+        ({ status }) => status,
+        () => "refused",
+      );
+    const [quick, slow] = [listen(bob, "/quick"), listen(bob, "/slow")];
+    await program.prints("up");
+    await until("the servers are linked", async () => (await get("/quick")) && quick.length > 0);
+    const running = get("/slow");
+    await program.prints("running");
+    program.signal("SIGTERM");
+    await until("the port is free", async () => (await get("/quick")) === "refused");
+    await sleep(500);
+    program.cue();
+    assert.deepEqual([await running, await program.ended], [200, 0]);
+    assert.deepEqual(program.lines(), ["up", "running", "done", "after"]);
+    assert.doesNotMatch(program.stderr, COMPLAINT);
+    await until("the last emit has arrived", () => slow.length === 1);
+  });
+
   test("a closed server leaves no timer behind, although a client is between two polls", async (t) => {
     const port = await stablePort();
     const source = `
