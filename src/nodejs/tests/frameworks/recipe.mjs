@@ -12,14 +12,20 @@ import { balance } from "../support/balancer.mjs";
 import { SECRET, until } from "../cluster.mjs";
 import { stablePort } from "../ports.mjs";
 import { REPOSITORY } from "../support/project.mjs";
+import { WORKLOADS } from "./workloads.mjs";
 
 /** The origin that the Sails recipe allows. */
 const ORIGIN = { origin: "https://chat.example" };
+/** Sails responds only to clients that name a version of its SDK. */
+const QUERY = { __sails_io_sdk_version: "1.2.1" };
+/** Enough for four batches, so that some clients stay for 600 ms of the shutdown. */
+const CROWD = 200;
+const PROBE = new URL("probe.mjs", import.meta.url);
 
-/** The files of a section, by the path in their first line, and its start command. */
-export function readRecipe(heading) {
-  const sections = readFileSync(join(REPOSITORY, "docs/frameworks.md"), "utf8").split(/^## /m);
-  const recipe = { files: {} };
+/** The files of a section, by the path in their first line, its start command, and its workload. */
+export function readRecipe(heading, page = join(REPOSITORY, "docs/frameworks.md")) {
+  const sections = readFileSync(page, "utf8").split(/^## /m);
+  const recipe = { files: {}, workload: WORKLOADS[heading] };
   for (const [, language, code] of sections
     .find((text) => text.startsWith(`${heading}\n`))
     .matchAll(/^```(\w+)\n(.*?)^```/gms)) {
@@ -31,9 +37,9 @@ export function readRecipe(heading) {
 
 /**
  * Checks delivery, upgrades and shutdown. `exit` is the expected code or signal, and `check` gets both servers, each with a `client`.
- * Returns the output of the server that got several signals.
+ * With a `workload`, which the application must contain, the shutdown happens under load. Returns the output of the server that got several signals.
  */
-export async function checkRecipe(t, folder, command, { event = "message", exit = 0, check } = {}) {
+export async function checkRecipe(t, folder, command, { event = "message", exit = 0, check, workload } = {}) {
   const one = await startServer(t, folder, command);
   const two = await startServer(t, folder, command, one.address);
   const servers = [one, two];
@@ -42,9 +48,7 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   const balanced = Array.from({ length: 5 }, () => connect(t, balancer, event));
   servers.forEach((server) => (server.client = connect(t, server.url, event)));
   const clients = [...balanced, one.client, two.client];
-  await until("all clients have upgraded", () =>
-    clients.every((client) => client.connected && client.io.engine.transport.name === "websocket"),
-  );
+  await until("all clients have upgraded", () => clients.every(isUpgraded));
 
   const haveText = (clients, text) => clients.every(({ texts }) => texts.includes(text));
   for (const { url } of servers) {
@@ -63,18 +67,21 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
     [],
   );
 
+  const checkLoad = workload && (await startLoad(t, one, workload));
   // The request runs until it gets its body, and emits only then.
   const running = startPost(`${one.url}/messages`, { expect: "100-continue" });
   await once(running.request, "continue");
   upstreams.shift();
   one.child.kill("SIGTERM");
-  await poll("the port is free", async () => (await probe(one.url)) === "ECONNREFUSED");
+  await until("the first batch is disconnected", () => !one.client.connected);
   // npm passes on a signal that the server has also got itself. Neither kind may end the request, or start a second shutdown.
   one.child.kill("SIGTERM");
   one.child.kill("SIGINT");
+  await poll("the port is free", async () => (await probe(one.url)) === "ECONNREFUSED");
   await sleep(300);
   assert.equal(one.child.exitCode ?? one.child.signalCode, null, "a second signal has ended the server");
   await running.finish({ text: "late" });
+  await checkLoad?.();
   assert.equal(await one.exited, exit);
   await until("the emit of the running request has arrived", () => haveText([two.client], "late"));
   assert.deepEqual(
@@ -88,8 +95,53 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   });
   two.child.kill("SIGTERM");
   assert.equal(await two.exited, exit);
-  assert.doesNotMatch(one.output + two.output, /needs? sticky|Error\b/);
+  assert.doesNotMatch(one.output + two.output, /needs? sticky|Error\b|each gets the other's/);
   return one.output;
+}
+
+/**
+ * Gives a server clients that keep emitting, a stream of requests, a running request and a foreign WebSocket. Returns a function to call after the
+ * signal, which finishes the running request and checks the shutdown.
+ */
+export async function startLoad(t, server, { emit = ["work", {}], hasNoHook }, socketUrl = server.url) {
+  const clients = [];
+  while (clients.length < CROWD) {
+    clients.push(...Array.from({ length: 20 }, () => connect(t, socketUrl, "unused")));
+    await until("the crowd has upgraded", () => clients.every(isUpgraded));
+  }
+  const running = startPost(`${server.url}/work`, { expect: "100-continue" });
+  await once(running.request, "continue");
+  const upgrade = { agent: false, headers: { connection: "Upgrade", upgrade: "websocket" } };
+  const [, foreign] = await once(request(`${server.url}/other`, upgrade).end(), "upgrade");
+  foreign.on("error", () => {}).resume();
+  t.after(() => foreign.destroy());
+
+  const answers = { before: 0, during: 0 };
+  const requests = [];
+  const traffic = setInterval(() => {
+    const phase = clients.every(({ connected }) => connected) ? "before" : "during";
+    for (const client of clients.filter(({ connected }, index) => connected && index % 20 === 19)) {
+      client.emit(...emit, (...answer) => (answers[phase] += JSON.stringify(answer).includes("isDone")));
+    }
+    const sent = startPost(`${server.url}/work`, { "x-work": requests.length });
+    requests.push(sent.finish({}).catch((error) => error));
+  }, 25);
+  t.after(() => clearInterval(traffic));
+  await until("the load is running", () => answers.before > 0 && server.output.includes("accepted"));
+  assert.ok(!foreign.destroyed, "the foreign WebSocket is open");
+
+  return async () => {
+    await running.finish({});
+    // At the deadline, the code is 1.
+    assert.equal(await server.exited, 0);
+    clearInterval(traffic);
+    clients.forEach((client) => client.disconnect());
+    assert.ok(answers.during > 0, "the last clients get responses while the first are disconnected");
+    for (const [, index] of server.output.matchAll(/^accepted (\d+)$/gm)) {
+      assert.ifError(await requests[index]);
+    }
+    assert.deepEqual(server.output.match(/^.* resource$/gm), hasNoHook ? null : ["closed the resource"]);
+  };
 }
 
 /** Posts JSON, and asserts that the request succeeds. */
@@ -102,13 +154,14 @@ export function poll(what, condition) {
   return until(what, async () => (await condition()) || sleep(100, false));
 }
 
-async function startServer(t, cwd, command, seed) {
+/** With `isApart`, Socket.IO is not on the port of the routes. */
+export async function startServer(t, cwd, command, seed, isApart) {
   const port = await stablePort();
   const server = { url: `http://127.0.0.1:${port}`, address: `127.0.0.1:${port}`, output: "" };
   const cluster = { ROOMCAST_LISTEN: server.address, ROOMCAST_SEEDS: seed, ROOMCAST_SECRET: SECRET };
   server.child = spawn("env", command.split(" "), {
     cwd,
-    env: { PATH: process.env.PATH, PORT: port, ...cluster },
+    env: { PATH: process.env.PATH, PORT: port, NODE_OPTIONS: `--import=${PROBE}`, ...cluster },
   });
   const { child } = server;
   [child.stdout, child.stderr].forEach((stream) => stream.on("data", (text) => (server.output += text)));
@@ -120,13 +173,13 @@ async function startServer(t, cwd, command, seed) {
   });
   await poll("Socket.IO responds", async () => {
     assert.equal(child.exitCode, null, server.output);
-    return (await probe(server.url)) === 400;
+    return (await probe(server.url)) === (isApart ? 404 : 400);
   });
   return server;
 }
 
 /** Requests no transport, which Socket.IO rejects with status 400. Returns the status or the error code. */
-function probe(url) {
+export function probe(url) {
   return once(request(`${url}/socket.io/`, { agent: false, headers: ORIGIN }).end(), "response").then(
     ([response]) => response.resume().statusCode,
     ({ code }) => code,
@@ -135,7 +188,7 @@ function probe(url) {
 
 /** A client with the default transports and reconnection. */
 function connect(t, url, event) {
-  const client = Object.assign(io(url, { forceNew: true, extraHeaders: ORIGIN }), {
+  const client = Object.assign(io(url, { forceNew: true, extraHeaders: ORIGIN, query: QUERY }), {
     texts: [],
     failures: [],
   });
@@ -145,6 +198,10 @@ function connect(t, url, event) {
   );
   t.after(() => client.disconnect());
   return client;
+}
+
+function isUpgraded(client) {
+  return client.connected && client.io.engine.transport.name === "websocket";
 }
 
 function startPost(url, headers) {

@@ -8,8 +8,9 @@ import { run } from "../../support/project.mjs";
 process.env.NEXT_TELEMETRY_DISABLED = "1";
 
 test("the Next.js recipe works from a standalone build", needsFrameworks, async (t) => {
-  const { files, command } = readRecipe("Next.js");
+  const { files, command, workload } = readRecipe("Next.js");
+  workload.add(files);
   const application = makeApplication(["next", "socket.io"], files);
   run(process.execPath, ["node_modules/next/dist/bin/next", "build"], application);
-  await checkRecipe(t, await deploy(application, ".next/standalone"), command);
+  await checkRecipe(t, await deploy(application, ".next/standalone"), command, { workload });
 });

@@ -14,12 +14,13 @@ const CONFIG = {
 };
 
 test("the Nuxt recipe works from a production build", needsFrameworks, async (t) => {
-  const { files, command } = readRecipe("Nuxt");
+  const { files, command, workload } = readRecipe("Nuxt");
+  workload.add(files);
   const application = makeApplication(["nuxt", "socket.io"], {
     ...files,
     "nuxt.config.mjs": `export default ${JSON.stringify(CONFIG)};`,
     "app/app.vue": "<template><p>Chat</p></template>",
   });
   run(process.execPath, ["node_modules/nuxt/bin/nuxt.mjs", "build"], application);
-  await checkRecipe(t, await deploy(application, ".output"), command);
+  await checkRecipe(t, await deploy(application, ".output"), command, { workload });
 });
