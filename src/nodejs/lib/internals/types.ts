@@ -269,6 +269,10 @@ export interface NodeSocket {
   _server?: HttpServer | null | undefined;
 }
 
+export interface NodeProcess {
+  _getActiveHandles?(): object[];
+}
+
 export interface NodeRequest extends IncomingMessage {
   _addHeaderLines?(rawHeaders: string[], count: number): void;
 }

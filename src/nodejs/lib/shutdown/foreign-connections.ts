@@ -2,7 +2,7 @@
 // never end by themselves, so a closed HTTP server would wait for them until the shutdown's deadline.
 
 import type { Socket } from "node:net";
-import type { NodeSocket } from "../internals/types";
+import type { NodeProcess, NodeSocket } from "../internals/types";
 import { inform } from "../log";
 import { clearInterval, setInterval } from "../timers";
 
@@ -46,7 +46,7 @@ function isForeign(socket: Socket): boolean {
 
 /** Only the process lists the connections that were upgraded before Socket.IO was attached, as in an API route of Next.js. */
 function connectionsOf(httpServer: object): Set<Socket> {
-  const handles = (process as { _getActiveHandles?(): Socket[] })._getActiveHandles?.() ?? [];
+  const handles = ((process as NodeProcess)._getActiveHandles?.() ?? []) as Socket[];
   const earlier = handles.filter((handle) => (handle as NodeSocket).server === httpServer);
   return new Set([...(known.get(httpServer) ?? []), ...earlier]);
 }
