@@ -12,8 +12,8 @@ const PAGES = [
   "src/nodejs/README.md",
   ...readdirSync(join(REPOSITORY, "docs"), { recursive: true }).map((page) => `docs/${page}`),
 ];
-/** Its code needs the frameworks, so the `frameworks` tests build and run it. */
-const RECIPES = "docs/frameworks.md";
+/** Their code needs frameworks or a host's SDK, so the tests `frameworks` and `hosts` check it. */
+const RECIPES = ["docs/frameworks.md", "docs/hosts.md"];
 /** The names that a snippet may use without declaring them. */
 const AROUND = `
   declare const { Server }: typeof import("socket.io");
@@ -78,7 +78,7 @@ test(
     for (const name of readdirSync(join(PACKAGE, "tests/released")).filter((name) => name.endsWith(".ts"))) {
       cpSync(join(PACKAGE, "tests/released", name), join(folder, `released-${name}`));
     }
-    const code = PAGES.filter((page) => page.endsWith(".md") && page !== RECIPES).flatMap((page) =>
+    const code = PAGES.filter((page) => page.endsWith(".md") && !RECIPES.includes(page)).flatMap((page) =>
       codeOf(page).map((code) => ({ page, code })),
     );
     assert.ok(code.length >= 7, `only ${code.length} pieces of code are found`);
