@@ -2,14 +2,14 @@
 
 use std::io;
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use quinn::AsyncUdpSocket;
 
 use super::Node;
 use super::hosts::KnownHost;
 use crate::base::ids::Incarnation;
-use crate::base::parse::{bind, each_port, list, plain};
+use crate::base::parse::{bind, each_port, list, own_addresses, plain};
 use crate::base::trace::Tracer;
 use crate::gossip::discovery::{Resolver, SeedFunction, SystemResolver};
 use crate::gossip::hosting::Hosting;
@@ -348,5 +348,27 @@ impl NodeBuilder {
             port.warn_if_ambiguous(&node);
         }
         Ok(node)
+    }
+}
+
+impl NodeBuilder {
+    /// Warns if the settings do not fit a known host, once in a process.
+    pub(crate) fn check_host(&self) {
+        static WARNED: Once = Once::new();
+        if let Some(warning) = self.known_host.and_then(|host| host.warning(self.has_remote_seeds())) {
+            WARNED.call_once(|| tracing::warn!("{warning}"));
+        }
+    }
+
+    /// The host for [`expect_others`](super::hosts::expect_others), if that applies.
+    pub(super) fn doubtful_host(&self) -> Option<KnownHost> {
+        let is_doubtful = |host: &KnownHost| self.hosting == Hosting::Container || !host.documents_udp();
+        self.known_host.filter(|host| is_doubtful(host) && self.has_remote_seeds())
+    }
+
+    fn has_remote_seeds(&self) -> bool {
+        let is_local =
+            |seed: String| own_addresses(&seed).first().is_some_and(|addr| addr.ip().is_loopback());
+        self.seed_function.is_some() || !self.seeds.iter().flat_map(|seed| each_port(seed)).all(is_local)
     }
 }

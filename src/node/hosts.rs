@@ -2,15 +2,12 @@
 //!
 //! Invariant: a recognized host changes no setting.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::NodeBuilder;
-use crate::base::parse::{each_port, own_addresses};
-use crate::gossip::hosting::Hosting;
 use crate::gossip::member::Member;
 
 /// The page with a recipe for each host.
@@ -72,8 +69,12 @@ impl KnownHost {
         Some(Self { name, remedy, has_container_setting: is_set("ROOMCAST_CONTAINER") })
     }
 
+    pub(super) fn documents_udp(self) -> bool {
+        !matches!(self.remedy, Remedy::None)
+    }
+
     /// `has_seeds` is whether a seed can lead to another machine.
-    fn warning(self, has_seeds: bool) -> Option<String> {
+    pub(super) fn warning(self, has_seeds: bool) -> Option<String> {
         let name = self.name;
         let remedy = match self.remedy {
             Remedy::Container(_) if has_seeds && !self.has_container_setting => {
@@ -98,29 +99,6 @@ impl KnownHost {
             "this server runs on {name}, and has no seeds on other machines, so its broadcasts reach no other instance. {remedy}. \
              {SINGLE_INSTANCE}"
         ))
-    }
-}
-
-impl NodeBuilder {
-    /// Warns if the settings do not fit a known host, once in a process.
-    pub(crate) fn check_host(&self) {
-        static WARNED: Once = Once::new();
-        if let Some(warning) = self.known_host.and_then(|host| host.warning(self.has_remote_seeds())) {
-            WARNED.call_once(|| tracing::warn!("{warning}"));
-        }
-    }
-
-    /// The host for [`expect_others`], if that applies.
-    pub(super) fn doubtful_host(&self) -> Option<KnownHost> {
-        let is_doubtful =
-            |host: &KnownHost| self.hosting == Hosting::Container || matches!(host.remedy, Remedy::None);
-        self.known_host.filter(|host| is_doubtful(host) && self.has_remote_seeds())
-    }
-
-    fn has_remote_seeds(&self) -> bool {
-        let is_local =
-            |seed: String| own_addresses(&seed).first().is_some_and(|addr| addr.ip().is_loopback());
-        self.seed_function.is_some() || !self.seeds.iter().flat_map(|seed| each_port(seed)).all(is_local)
     }
 }
 
@@ -150,6 +128,7 @@ fn no_cluster(host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::NodeBuilder;
 
     fn warning(variables: &[(&str, &str)], seeds: &[&str]) -> Option<String> {
         let get = |wanted: &str| Some(variables.iter().find(|(name, _)| *name == wanted)?.1.to_owned());
