@@ -81,9 +81,10 @@ function shareNamespace(io: Server, other: Server): boolean {
   return usedNamespaces(other).some((name) => names.has(name));
 }
 
-/** Every server has the main namespace. Beside others, as with a NestJS gateway, it counts only if it has a handler. */
+/** Every server has the main namespace. Beside others, as with a NestJS gateway, it counts only if it has a handler or a middleware. */
 function usedNamespaces(io: Server): string[] {
   const hasHandler = ["connection", "connect"].some((event) => io.sockets.listenerCount(event) > 0);
+  const hasMiddleware = Boolean((io.sockets as { _fns?: unknown[] })._fns?.length);
   const names = [...io._nsps.keys()];
-  return hasHandler || names.length === 1 ? names : names.filter((name) => name !== "/");
+  return hasHandler || hasMiddleware || names.length === 1 ? names : names.filter((name) => name !== "/");
 }

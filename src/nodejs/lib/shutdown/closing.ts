@@ -18,6 +18,18 @@ const POLL_MS = 10;
 /** The default of the drain timeout, in milliseconds. */
 const DRAIN_MS = 5000;
 
+/** The HTTP servers that each Socket.IO server was attached to, and those of all Socket.IO servers. */
+const attached = new WeakMap<object, HttpServer[]>();
+const withSocketIo = new WeakSet<HttpServer>();
+
+export function httpServersOf(io: object): HttpServer[] {
+  return attached.get(io) ?? [];
+}
+
+export function hasSocketIo(httpServer: HttpServer): boolean {
+  return withSocketIo.has(httpServer);
+}
+
 /**
  * Makes `io.close()` deliver the received messages, free the port before clients are disconnected, and wait for the adapters. By itself, Socket.IO
  * keeps the port until the adapters have closed, and versions before 4.7.5 neither close them nor return a promise.
@@ -26,6 +38,8 @@ export function closeInOrder(io: Server, node: Node): void {
   const quiet = new QuietConnections();
   const sticky = new StickyRequests();
   onAttached(io, (httpServer, engine) => {
+    attached.set(io, [...httpServersOf(io), httpServer]);
+    withSocketIo.add(httpServer);
     quiet.watch(httpServer, engine);
     sticky.watch(httpServer, engine);
     // After the code that sets up the server.

@@ -29,8 +29,8 @@ export function endForeignConnections(httpServer: object, closed: Promise<unknow
     const foreign = [...connectionsOf(httpServer)].filter(isForeign);
     const found = foreign.filter((socket) => !ending.has(socket));
     foreign.filter((socket) => ending.has(socket)).forEach((socket) => socket.destroy());
-    // Unlike `destroy`, this sends what the application has written.
-    found.forEach((socket) => ending.add(socket.end()));
+    // Unlike `destroy`, this sends what the application has written. Its next write fails, and it may have no listener for that.
+    found.forEach((socket) => ending.add(socket.on("error", () => {}).end()));
     if (found.length > 0) {
       inform(`closed ${found.length} upgraded connections of other listeners on the HTTP server`);
     }

@@ -3,10 +3,11 @@
 import { Server as NetServer } from "node:net";
 import { isMainThread } from "node:worker_threads";
 import { type Slices, closeInSlices } from "../clients";
-import { prepareClose } from "./closing";
+import { hasSocketIo, httpServersOf, prepareClose } from "./closing";
 import { refuseClients } from "./connections";
 import { endForeignConnections } from "./foreign-connections";
 import type { HttpServer } from "../internals/types";
+import { warn } from "../log";
 import type { Node } from "../node";
 import { joinShutdown } from "./process";
 import { LONGEST_MS, clearTimeout, setTimeout } from "../timers";
@@ -71,7 +72,7 @@ export function closeOnSignal(
   }
   joinShutdown({
     deadlineMs,
-    beforeDisconnect: beforeDisconnect && (() => callWithLastClients(io, beforeDisconnect)),
+    beforeDisconnect: beforeDisconnect && (() => callWithLastClients(beforeDisconnect)),
     disconnect: io && (() => closeInSlices(io, slices)),
     beforeClose,
     close: io ? () => closeServer(io) : httpServer && prepareHttpClose(httpServer),
@@ -106,9 +107,9 @@ function checkOptions(options: ShutdownOptions): void {
   }
 }
 
-/** No client can connect after `hook` has begun, so it sees them all. */
-function callWithLastClients(io: SocketIoServer | undefined, hook: () => unknown): unknown {
-  if (io) {
+/** No client can connect to any of the servers after `hook` has begun, so it sees them all. */
+function callWithLastClients(hook: () => unknown): unknown {
+  for (const io of servers) {
     nodeOf(io)?.leave();
     if (io.engine) refuseClients(io);
   }
@@ -116,6 +117,12 @@ function callWithLastClients(io: SocketIoServer | undefined, hook: () => unknown
 }
 
 function closeServer(io: SocketIoServer): Promise<void> {
+  if (httpServersOf(io).some((httpServer) => httpServer !== io.httpServer && httpServer.listening)) {
+    warn(
+      "`io.close()` closes only the last HTTP server that a Socket.IO server was attached to: give each HTTP server its own " +
+        "`new Server(httpServer, { adapter })` with the same adapter, and call `closeOnSignal` for each",
+    );
+  }
   const closed = closeAndLeave(io);
   if (io.httpServer) {
     endForeignConnections(io.httpServer, closed);
@@ -128,6 +135,9 @@ function prepareHttpClose(httpServer: HttpServer): () => Promise<void> {
   const close = prepareClose(httpServer);
   return async () => {
     if (![...servers].some((io) => io.httpServer === httpServer)) {
+      if (hasSocketIo(httpServer)) {
+        warn("the clients of Socket.IO keep this HTTP server open: call `closeOnSignal(io)` too");
+      }
       const closed = close([...new Set([...servers].flatMap((io) => nodeOf(io) ?? []))]);
       endForeignConnections(httpServer, closed);
       await closed;

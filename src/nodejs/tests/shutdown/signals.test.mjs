@@ -49,7 +49,9 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     const port = await stablePort();
     const source = `
       const io = new Server(createServer().listen(${port}, "127.0.0.1"), { adapter: createAdapter() });
-      closeOnSignal(io, {
+      closeOnSignal(io);
+      // As in NestJS, the hook is that of another call.
+      closeOnSignal(io.httpServer, {
         async beforeDisconnect() { console.log(io.of("/").sockets.size + " connected"); await cue(); io.emit("notice"); },
       });`;
     const program = startProgram(t, source);
@@ -71,7 +73,8 @@ describe("closeOnSignal in one process", OPTIONS, () => {
         const io = new Server({ adapter: createAdapter() });
         if (${moment === "after"}) io.attach(http);
         http.on("upgrade", (_, socket) => {
-          socket.on("error", () => {}).write("upgraded ");
+          socket.write("upgraded ");
+          socket.on("finish", () => socket.write("too late"));
           if (!io.engine) io.attach(http);
           closeOnSignal(io, { beforeClose: () => socket.write("last"), afterClose: () => console.log("after") });
           console.log("upgraded");
@@ -125,6 +128,21 @@ describe("closeOnSignal in one process", OPTIONS, () => {
     assert.deepEqual(program.lines(), ["up", "running", "done", "after"]);
     assert.doesNotMatch(program.stderr, COMPLAINT);
     await until("the last emit has arrived", () => slow.length === 1);
+  });
+
+  test("a server that the shutdown cannot close is named", async (t) => {
+    for (const [call, remedy] of [
+      ["closeOnSignal(http)", /call `closeOnSignal\(io\)` too/],
+      ["closeOnSignal(io.attach(createServer()))", /give each HTTP server its own `new Server/],
+    ]) {
+      const source = `
+        const http = createServer().listen(0, "127.0.0.1", () => console.log("up"));
+        const io = new Server(http, { adapter: createAdapter() });
+        ${call};`;
+      const program = startProgram(t, source);
+      await stop(program);
+      assert.match(program.stderr, remedy);
+    }
   });
 
   test("a closed server leaves no timer behind, although a client is between two polls", async (t) => {
