@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `publish-npm.sh FOLDER` publishes the packages of `assemble-release.sh` on npm's registry, and skips those that an earlier run has published.
 #
-# The addons go first, and `roomcast` lists only published ones. If npm refuses that of macOS or Windows, as it does for a new package without
+# The addons go first, and `roomcast` lists only names that exist. If npm refuses that of macOS or Windows, as it does for a new package without
 # a trusted publisher, the others are still published, and the script fails at its end.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
@@ -15,7 +15,8 @@ refused=
 for name in roomcast-*; do
     publish "$name" && continue
     [[ $name != roomcast-linux-* ]] || fail "npm has refused $name, so roomcast is not published"
-    (cd roomcast && npm pkg delete "optionalDependencies.$name")
+    # Anybody could register a name that has no version yet. After any other failure, a second run completes the release.
+    [ -n "$(npm view "$name" version 2>/dev/null)" ] || (cd roomcast && npm pkg delete "optionalDependencies.$name")
     refused+=" $name"
 done
 publish roomcast

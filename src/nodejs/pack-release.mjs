@@ -32,11 +32,12 @@ const licences = new Set(
 writeFileSync(join(main, "addons/THIRD-PARTY-LICENSES"), [...licences].join("\n"));
 
 // Optional dependencies would be installed from the registry, where anybody could own these names. Optional peers are not, and they let
-// strict package managers resolve an addon that the project has added.
+// strict package managers resolve an addon that the project has added. With an exact version, an update of `roomcast` alone would
+// break `npm ci`, so the loader compares the versions instead.
 const manifest = JSON.parse(readFileSync(join(main, "package.json"), "utf8"));
 delete manifest.optionalDependencies;
 for (const name of SEPARATE) {
-  manifest.peerDependencies[name] = manifest.version;
+  manifest.peerDependencies[name] = "*";
   manifest.peerDependenciesMeta[name] = { optional: true };
 }
 manifest.files.push("addons");

@@ -4,9 +4,15 @@
 /* eslint-disable @typescript-eslint/no-require-imports -- the path of the addon is known only at run time */
 
 import { existsSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { isAbsolute, join } from "node:path";
 // Compiles to a plain `require`, which file tracers understand.
 import os = require("os");
+
+/** The platforms for which a release can have an addon. */
+const PLATFORMS = /^(linux-(x64|arm64)(-musl)?|darwin-(x64|arm64)|win32-x64)$/;
+
+/** The addon's package belongs to another version of roomcast. */
+class VersionMismatch extends Error {}
 
 /** Loads the addon, or throws an error that says how to install it. */
 export function loadAddon(): unknown {
@@ -39,11 +45,20 @@ function explain(error: unknown): string {
   const platform = getPlatform();
   const failure = `the addon of roomcast for ${platform} cannot be loaded`;
   const detail = String(error).split("\n")[0];
+  if (error instanceof VersionMismatch) {
+    return `${failure} because ${error.message}: update the package roomcast-${platform} to the same version, or remove it`;
+  }
   if (isBundled()) {
     return `${failure} from a bundle (${detail}): mark roomcast as external, see docs/frameworks.md`;
   }
   if (!(error as NodeJS.ErrnoException).code?.endsWith("MODULE_NOT_FOUND")) {
     return `${failure} (${detail}): install roomcast again on this machine, or build it from source, see docs/install.md`;
+  }
+  if (!PLATFORMS.test(platform)) {
+    return `${failure} because no release has one for this platform: see docs/install.md`;
+  }
+  if (process.platform === "linux" && existsSync(join(__dirname, "..", "addons"))) {
+    return `${failure} because this copy has only the addons of other platforms: build the application where you deploy it, see docs/frameworks.md`;
   }
   return (
     `${failure} because it is not installed: install the package roomcast-${platform} from where you got roomcast. If a GitHub ` +
@@ -52,9 +67,13 @@ function explain(error: unknown): string {
   );
 }
 
-/** A bundler moves this code out of its file. In an ES module, `__dirname` does not even exist. */
+/** A bundler moves this code out of its file. In an ES module, `__dirname` does not even exist, and webpack can make it relative. */
 function isBundled(): boolean {
-  return typeof __dirname === "undefined" || !existsSync(join(__dirname, "addon-loader.js"));
+  return (
+    typeof __dirname === "undefined" ||
+    !isAbsolute(__dirname) ||
+    !existsSync(join(__dirname, "addon-loader.js"))
+  );
 }
 
 /** The path of this platform's addon in `addons`, if it is there. Both paths are computed in place, for file tracers. */
@@ -84,11 +103,21 @@ function isGlibcMapped(): boolean {
  */
 function loadPlatformPackage(): unknown {
   try {
+    checkVersion(require(`roomcast-${os.platform()}-${os.arch()}/package.json`));
     return require(`roomcast-${os.platform()}-${os.arch()}`);
   } catch (error) {
     if (!getPlatform().endsWith("-musl")) {
       throw error;
     }
   }
+  checkVersion(require(`roomcast-${os.platform()}-${os.arch()}-musl/package.json`));
   return require(`roomcast-${os.platform()}-${os.arch()}-musl`);
+}
+
+/** A package that the project has added itself stays as it is when roomcast is updated. */
+function checkVersion(addon: { version: string }): void {
+  const { version } = require("../package.json") as { version: string };
+  if (addon.version !== version) {
+    throw new VersionMismatch(`it has version ${addon.version}, and roomcast has ${version}`);
+  }
 }

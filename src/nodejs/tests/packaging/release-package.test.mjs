@@ -51,7 +51,24 @@ test("a failed platform is told that its addon is missing, and can add it from a
   const [project, name] = [install(partial), `roomcast-${FAILED}`];
   cpSync(join(complete, "release", name), join(project, "node_modules", name), { recursive: true });
   assert.equal(loadOn(project, FAILED), FAILED);
-  assert.deepEqual(manifest.peerDependenciesMeta[name], { optional: true });
+  assert.deepEqual(
+    [manifest.peerDependencies[name], manifest.peerDependenciesMeta[name]],
+    ["*", { optional: true }],
+  );
+
+  const file = join(project, "node_modules", name, "package.json");
+  writeFileSync(file, JSON.stringify({ ...readJson(file), version: "0.7.0" }));
+  assert.throws(
+    () => loadOn(project, FAILED),
+    /it has version 0\.7\.0, .* update the package roomcast-win32-x64/,
+  );
+});
+
+test("nobody is sent to a package that no release has", () => {
+  const project = install(complete);
+  assert.throws(() => loadOn(project, "freebsd-x64"), /no release has one for this platform/);
+  rmSync(join(project, "node_modules/roomcast/addons/roomcast-linux-x64.node"));
+  assert.throws(() => loadOn(project, "linux-x64"), /build the application where you deploy it/);
 });
 
 test("only a bundle is told to mark roomcast as external", () => {
@@ -141,7 +158,8 @@ function loadOn(folder, name, { maps, globals } = {}) {
       arch,
       report: { getReport: () => ({ header: musl ? {} : { glibcVersionRuntime: "2.17" } }) },
     },
-    require: (id) => modules[id] ?? readFileSync(require.resolve(id), "utf8"),
+    require: (id) =>
+      modules[id] ?? (id.endsWith(".json") ? JSON.parse : String)(readFileSync(require.resolve(id))),
     ...globals,
   };
   runInNewContext(readFileSync(file, "utf8"), context);

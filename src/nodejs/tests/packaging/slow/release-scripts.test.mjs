@@ -35,7 +35,7 @@ esac`;
 /** The folder `REGISTRY` gets the manifests. Refuses the package named in `BREAK`, and a second upload. */
 const NPM = `#!/bin/sh
 case $1 in
-view) ls "$REGISTRY/\${2%@*}" ;;
+view) ls "$REGISTRY/\${2%@*}" || ls "$REGISTRY/$2.earlier" ;;
 publish) [ "$4" != "./$BREAK" ] && [ ! -e "$REGISTRY/$4" ] && cp "$4/package.json" "$REGISTRY/$4" ;;
 pkg) PATH=\${PATH#*:} exec npm "$@" ;;
 *) exit 2 ;;
@@ -157,6 +157,13 @@ test("if npm refuses the addon for Windows, roomcast is published without it, an
   assert.deepEqual([status, listed()], [1, ["roomcast-linux-x64"]]);
   assert.equal(publish(registry).status, 0);
   assert.deepEqual(readdirSync(registry).sort(), ["roomcast", "roomcast-linux-x64", "roomcast-win32-x64"]);
+});
+
+test("an addon with an earlier version stays listed after a failure, for the second run", () => {
+  const registry = makeFolder();
+  writeFileSync(join(registry, "roomcast-win32-x64.earlier"), "");
+  assert.equal(publish(registry, "roomcast-win32-x64").status, 1);
+  assert.ok("roomcast-win32-x64" in readJson(join(registry, "roomcast")).optionalDependencies);
 });
 
 test("roomcast is not published without an addon for Linux", () => {
