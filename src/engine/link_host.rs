@@ -14,11 +14,12 @@ use crate::base::event::Event;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::engine::router::Pushes;
 use crate::peers::config::LinkConfig;
-use crate::peers::link::{CpuLoad, LinkHost};
+use crate::peers::link::{Broadcast, CpuLoad, LinkHost};
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
+use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::load::LoadReport;
-use crate::quic::wire::{FrameLimits, Header, RoomsPart};
+use crate::quic::wire::{BroadcastHeader, FrameLimits, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
@@ -103,6 +104,33 @@ impl LinkHost for Engine {
             _ => self.rpc.on_message(Some(from), header, &payload),
         }
         false
+    }
+
+    fn takes_run_with(&self, header: &BroadcastHeader<'_>) -> bool {
+        // With replay, each message passes the log and its own gate. A traced one has its own span.
+        #[cfg(feature = "events")]
+        if self.replay.is_enabled() {
+            return false;
+        }
+        self.backlogs.has_websockets() && header.flags & VOLATILE == 0 && header.trace.is_none()
+    }
+
+    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> bool {
+        for (header, payload) in run.iter_mut() {
+            #[cfg(feature = "events")]
+            super::replay::remove_trailer(header, payload);
+            if from.slot == PeerSlot::EMITTER {
+                self.router.taps.copy(Some(&from.id), header, payload);
+            }
+        }
+        let Some((first, _)) = run.first() else { return false };
+        let (adapters, counters) = (self.adapters.of(first.ns), &self.router.counters);
+        adapters.iter().for_each(|adapter| adapter.deliver_run(run, late_us));
+        count(
+            if adapters.is_empty() { &counters.no_namespace } else { &counters.delivered },
+            run.len() as u64,
+        );
+        adapters.iter().any(|adapter| adapter.has_small_buffers())
     }
 
     fn is_application_event(&self, id: u64) -> bool {

@@ -6,6 +6,7 @@
 mod acknowledged;
 mod alerts;
 mod balancer;
+mod batches;
 mod browser;
 mod cli;
 mod delivery;

@@ -28,7 +28,6 @@ use super::backlog::SocketBacklogs;
 use super::members::RoomMembers;
 use super::replay::room_names;
 use super::selection::is_listed;
-use super::workarounds::departures::MARK;
 use super::{InitRes, RoomcastAdapter, RoomcastAdapterCtr};
 use crate::adapters::native::AskError;
 use crate::base::ids::NamespaceId;
@@ -126,11 +125,12 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     pub(super) fn leave_all(&self, sid: Sid) {
         let mut members = self.members.lock();
-        let mut rooms = self.local.socket_rooms(sid);
-        if rooms.remove(&MARK) {
-            self.local.del(sid, Vec::from_iter(rooms));
-        } else {
+        let (listed, temporary): (Vec<_>, Vec<_>) =
+            self.local.socket_rooms(sid).into_iter().partition(is_listed);
+        if temporary.is_empty() {
             self.local.del_all(sid);
+        } else {
+            self.local.del(sid, listed);
         }
         members.retain_rooms(sid, |_| false);
     }

@@ -1,6 +1,7 @@
 //! Queues messages for local sockets, and charges them to their [`Backlog`]s. A message is charged before it is queued, because a
 //! transport may write it immediately.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
@@ -14,6 +15,7 @@ use super::connection::Connection;
 use super::workarounds::overflow::{Recipient, payload_bytes};
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::backlog::{Backlog, Lease};
+use crate::peers::peer::count;
 
 /// The sockets of a namespace whose connect handler or middleware has taken roomcast's `SocketRef`.
 #[derive(Default)]
@@ -38,6 +40,8 @@ pub(super) struct Plan {
     /// These were charged with the lease.
     charged: Vec<Arc<Recipient>>,
     lease: Option<Arc<Lease>>,
+    /// The clients with a backlog for which it is queued, now or from their overflow.
+    clients: usize,
     drops: usize,
 }
 
@@ -64,6 +68,18 @@ impl SocketBacklogs {
     /// `read` runs under the table's lock, so it must not probe a socket.
     pub(super) fn with_recipients(&self, read: impl FnOnce(&HashMap<Sid, Arc<Recipient>>)) {
         read(&self.0.read().recipients);
+    }
+
+    /// Keeps the sockets that can take a [batch](super::batches) now, and has their writers look for batches.
+    pub(super) fn retain_batch_takers(&self, sids: &mut Vec<Sid>) {
+        let table = self.0.read();
+        sids.retain(|sid| {
+            let recipient = table.recipients.get(sid).filter(|it| !it.is_closed() && !it.may_be_full());
+            let fill = recipient.and_then(|it| it.backlog.as_ref()).map(|backlog| &backlog.fill);
+            fill.filter(|fill| fill.takes_batches.load(Ordering::Relaxed) && !table.kicked.contains(sid))
+                .inspect(|fill| fill.has_batches.store(true, Ordering::Release))
+                .is_some()
+        });
     }
 
     /// Whether the sockets have the recommended buffer size, and an overflow behind it.
@@ -134,6 +150,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             }
         }
         drop(table);
+        self.count_single(plan.clients);
         let mut selection = opts;
         if has_ready {
             for sid in untracked {
@@ -217,10 +234,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 continue;
             }
             let lease = plan.lease.get_or_insert_with(|| backlogs.new_lease(bytes));
-            plan.drops += usize::from(!self.overflow(&recipient, packet, lease));
+            let is_kept = self.overflow(&recipient, packet, lease);
+            *(if is_kept { &mut plan.clients } else { &mut plan.drops }) += 1;
             plan.excepted.push(recipient.sid);
         }
+        self.count_single(plan.clients);
         plan
+    }
+
+    /// Counts the recipients of a broadcast that is no part of a batch.
+    pub(super) fn count_single(&self, clients: usize) {
+        count(&self.ctr.engine.router.counters.client_deliveries[1], clients as u64);
     }
 
     /// socketioxide does not report which socket's buffer was full, so after a failure this probes each recipient.
@@ -247,6 +271,7 @@ fn without_volatile(opts: BroadcastOptions) -> BroadcastOptions {
 impl Plan {
     fn charge(&mut self, recipient: &Arc<Recipient>, bytes: usize) {
         let Some(backlog) = &recipient.backlog else { return };
+        self.clients += 1;
         backlog.fill.add(bytes);
         if let Some(lease) = self.lease.as_ref().filter(|_| backlog.counts(bytes)) {
             backlog.charge(lease);

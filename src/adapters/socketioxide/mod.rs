@@ -37,6 +37,7 @@ mod acks;
 mod adapter;
 mod aliases;
 mod backlog;
+mod batches;
 mod connection;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

@@ -59,11 +59,13 @@ impl<E: SocketEmitter> ReplayTarget for Target<E> {
             }
         }
         let recipient = self.recipient.as_ref();
-        recipient.is_none_or(|recipient| recipient.has_room())
+        let is_queued = recipient.is_none_or(|recipient| recipient.has_room())
             && !matches!(
                 adapter.try_enqueue(packet, self.sid, recipient),
                 Err(SocketError::InternalChannelFull)
-            )
+            );
+        adapter.count_single(usize::from(is_queued && !is_control && backlog.is_some()));
+        is_queued
     }
 
     fn wants_replay(&self) -> bool {

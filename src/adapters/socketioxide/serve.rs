@@ -20,6 +20,7 @@ use crate::engine::room_names::RoomNames;
 use crate::engine::{
     Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
 };
+use crate::peers::link::Broadcast;
 use crate::peers::peer::count;
 use crate::quic::wire::events::{check_encoded, decode_value, is_envelope};
 use crate::quic::wire::flags::SOCKET_ID;
@@ -35,20 +36,11 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) {
-        if !self.is_for_this_server(header) || header.kind == PayloadKind::Native {
-            return;
-        }
-        match self.packet(header, payload).and_then(|packet| Ok((packet, options(header)?))) {
-            Ok((packet, opts)) => {
-                let delivered = self.with_ids(opts, |opts| self.deliver_locally(packet, opts, late_us, gate));
-                if let Err(errors) = delivered
-                    && let Ok(opts) = options(header)
-                {
-                    self.with_ids(opts, |opts| self.dropped(opts, &errors));
-                }
-            }
-            Err(error) => self.warn_of_unreadable(&error),
-        }
+        self.deliver_except(header, payload, late_us, gate, None);
+    }
+
+    fn deliver_run(&self, run: &[Broadcast<'_>], late_us: Option<u64>) {
+        self.deliver_in_batches(run, late_us);
     }
 
     fn recipients(&self, header: &BroadcastHeader<'_>) -> usize {
@@ -161,6 +153,36 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
+    /// See [`Adapter::deliver`]. The sockets in the room `served` have the message already.
+    pub(super) fn deliver_except(
+        &self,
+        header: &BroadcastHeader<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+        served: Option<&Room>,
+    ) {
+        if !self.is_for_this_server(header) || header.kind == PayloadKind::Native {
+            return;
+        }
+        let selection = || -> Result<BroadcastOptions, FrameError> {
+            let mut opts = options(header)?;
+            opts.except.extend(served.cloned());
+            Ok(opts)
+        };
+        match self.packet(header, payload).and_then(|packet| Ok((packet, selection()?))) {
+            Ok((packet, opts)) => {
+                let delivered = self.with_ids(opts, |opts| self.deliver_locally(packet, opts, late_us, gate));
+                if let Err(errors) = delivered
+                    && let Ok(opts) = selection()
+                {
+                    self.with_ids(opts, |opts| self.dropped(opts, &errors));
+                }
+            }
+            Err(error) => self.warn_of_unreadable(&error),
+        }
+    }
+
     /// Whether a message is for this Socket.IO server. Another one with the same namespace may share the node.
     fn is_for_this_server(&self, header: &BroadcastHeader<'_>) -> bool {
         header.server.is_none_or(|server| server == self.server.as_str())

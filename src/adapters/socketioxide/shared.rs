@@ -16,7 +16,7 @@ use super::workarounds::overflow::payload_bytes;
 use crate::engine::replay::{Gate, SessionId};
 
 /// For fewer clients, the checks cost more than the encoding.
-const MIN_CLIENTS: usize = 4;
+pub(super) const MIN_CLIENTS: usize = 4;
 /// Excepting a socket from a broadcast costs about as much as this many individual deliveries.
 pub(super) const EXCEPT_COST: usize = 3;
 
@@ -65,6 +65,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             is_unchanged.then(|| (self.charge(sids(), bytes), self.local.broadcast(packet, opts)))
         })?;
         self.settle(plan, queued.is_err());
+        self.count_single(ready.len());
         if queued
             .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
         {

@@ -11,6 +11,7 @@ pub(crate) use self::handle::AdapterHandle;
 pub(crate) use self::table::AdapterTable;
 use super::presence::PresenceSource;
 use super::rpc::{Reply, Request};
+use crate::peers::link::Broadcast;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The delivery gate of replay.
@@ -31,6 +32,11 @@ pub(crate) trait Adapter: PresenceSource + Any {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     );
+
+    /// Delivers a [run](crate::peers::link::LinkHost::deliver_run) of messages that are not stored for replay, and keeps nothing of it.
+    fn deliver_run(&self, run: &[Broadcast<'_>], late_us: Option<u64>) {
+        run.iter().for_each(|(header, payload)| self.deliver(header, payload, late_us, None));
+    }
 
     /// An estimate of the clients that [`deliver`](Self::deliver) would serve one by one. It must not take longer with more clients.
     #[cfg(feature = "events")]

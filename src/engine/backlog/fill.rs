@@ -14,6 +14,9 @@ const WINDOW_BYTES: usize = 256 << 10;
 /// The least that a WebSocket writes for an event beside its payload.
 const FRAMING_BYTES: usize = 4;
 
+/// Separates Engine.IO packets: those of a batch, and those in the response to a poll.
+pub(crate) const SEPARATOR: u8 = 0x1e;
+
 #[derive(Default)]
 pub(crate) struct Fill {
     /// The messages since the queue was last empty: an upper bound for those that the adapter has in it.
@@ -27,6 +30,10 @@ pub(crate) struct Fill {
     /// Whether messages have waited for the window. From then on, a WebSocket keeps `flight`.
     is_paced: AtomicBool,
     pub(crate) flight: Mutex<Flight>,
+    /// Whether the session has completed its upgrade to a WebSocket whose writer can split batches.
+    pub(crate) takes_batches: AtomicBool,
+    /// Set before the first batch is queued. Until then, the writer does not look for any.
+    pub(crate) has_batches: AtomicBool,
 }
 
 impl Fill {

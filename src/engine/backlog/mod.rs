@@ -65,6 +65,8 @@ pub(crate) struct Backlogs {
     all: Mutex<WeakMap<usize, Backlog>>,
     /// The sessions whose WebSocket a task is about to accept.
     upgrades: Mutex<WeakMap<task::Id, Backlog>>,
+    /// Whether the writer of a WebSocket has ever taken a backlog over.
+    has_websockets: AtomicBool,
     warning: Warning,
 }
 
@@ -123,9 +125,9 @@ pub(crate) struct WeakMap<K, V> {
 
 impl Backlogs {
     pub(super) fn new(router: &Arc<Router>) -> Arc<Self> {
-        let (bytes, behind, all, upgrades, warning) = Default::default();
+        let (bytes, behind, all, upgrades, has_websockets, warning) = Default::default();
         let (router, limit) = (Arc::downgrade(router), AtomicUsize::new(usize::MAX));
-        Arc::new(Self { router, limit, bytes, behind, all, upgrades, warning })
+        Arc::new(Self { router, limit, bytes, behind, all, upgrades, has_websockets, warning })
     }
 
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
@@ -154,7 +156,13 @@ impl Backlogs {
     pub(crate) fn take_upgrade(&self) -> Option<Arc<Backlog>> {
         let backlog = self.upgrades.lock().remove(&task::try_id()?)?;
         backlog.begin_upgrade();
+        self.has_websockets.store(true, Ordering::Relaxed);
         Some(backlog)
+    }
+
+    /// Whether any client could [take batches](Fill::takes_batches).
+    pub(crate) fn has_websockets(&self) -> bool {
+        self.has_websockets.load(Ordering::Relaxed)
     }
 
     /// The lease for a message with this payload. `None` if it need not be charged.
@@ -251,6 +259,7 @@ impl Backlog {
         queue.credit(bytes);
         if let Some(probe_bytes) = queue.probe_bytes {
             queue.probe_bytes = probe_bytes.checked_sub(bytes);
+            self.fill.takes_batches.store(queue.probe_bytes.is_none(), Ordering::Relaxed);
             queue.has_answered_probe = true;
             let held_poll = queue.held_poll.take();
             drop(queue);
@@ -394,6 +403,7 @@ impl Backlog {
 
     /// The session's WebSocket has closed. That ends the session, unless its upgrade was incomplete.
     pub(crate) fn websocket_closed(&self) {
+        self.fill.takes_batches.store(false, Ordering::Relaxed);
         let mut queue = self.queue.lock();
         let (_hang_up, was_upgraded) = (queue.hang_up.take(), queue.probe_bytes.is_none());
         drop(queue);

@@ -173,6 +173,17 @@ impl Replay {
     }
 }
 
+/// Removes the offset that a sender with replay has appended, for a server that keeps no messages.
+pub(crate) fn remove_trailer(header: &BroadcastHeader<'_>, payload: &mut Bytes) {
+    let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
+    if header.kind != PayloadKind::Native
+        && header.flags & HAS_TRAILER != 0
+        && let Some((_, plain)) = encoded.without_trailer()
+    {
+        *payload = plain;
+    }
+}
+
 /// Whether a client could request the message later. Volatile messages and messages to a single socket are not logged.
 pub(super) fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
     let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;

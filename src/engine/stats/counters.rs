@@ -43,7 +43,7 @@ pub(crate) struct Counters {
     pub(crate) no_namespace: AtomicU64,
     /// Messages that local clients did not receive, because their buffers were full or Node.js could not decode the message.
     pub(crate) client_drops: AtomicU64,
-    /// Broadcasts that a binding has written to a client as part of a batch, and by themselves.
+    /// Broadcasts that have gone to a client as part of a batch, and by themselves.
     pub(crate) client_deliveries: [AtomicU64; 2],
     /// Connections that were closed because their clients did not read.
     pub(crate) stuck_clients: AtomicU64,

@@ -35,12 +35,15 @@ use crate::peers::liveness::Evidence;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::load::LoadReport;
-use crate::quic::wire::{FrameLimits, Header, RoomsPart};
+use crate::quic::wire::{BroadcastHeader, FrameLimits, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
 /// How long to wait for the peer to close the connection with a reason, after a stream has ended. Servers of older versions need a second.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A received broadcast, and its payload.
+pub(crate) type Broadcast<'a> = (BroadcastHeader<'a>, Bytes);
 
 /// The interface through which links call the server.
 pub(crate) trait LinkHost: Send + Sync + 'static {
@@ -65,6 +68,10 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Handles a new frame. Runs on the link's task, so it must not block. A [late](crate::base::clock::offset::ClockOffset::late_since)
     /// message was emitted before `late_us` on the local clock. Returns whether the message goes to clients with small buffers.
     fn deliver(&self, from: &Arc<Peer>, header: &Header<'_>, payload: Bytes, late_us: Option<u64>) -> bool;
+    /// Whether this broadcast may be part of a run. Never true for a volatile one, which has no sequence number.
+    fn takes_run_with(&self, header: &BroadcastHeader<'_>) -> bool;
+    /// Like [`deliver`](Self::deliver), for a **run**: consecutive broadcasts to the same rooms, which were read together.
+    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> bool;
     /// Whether the request with this id, which this server has sent, is a server event of the application.
     fn is_application_event(&self, _id: u64) -> bool {
         false

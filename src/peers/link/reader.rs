@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backpressure::Backpressure;
 use super::unreliable::Datagrams;
-use super::{LinkHost, Shared, Signals};
+use super::{Broadcast, LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
@@ -42,6 +42,8 @@ const ACK_BYTES: usize = 256 * 1024;
 const SMALL_STEP_FRAMES: u32 = 32;
 /// The same for other clients. The steps of 16 links fit into the recommended buffer.
 const STEP_FRAMES: u32 = 256;
+/// The most broadcasts in a [run](LinkHost::deliver_run). Two runs fit into a small buffer, even if they are queued one by one.
+const RUN_FRAMES: usize = SMALL_STEP_FRAMES as usize;
 /// After this many datagrams, the reader returns to the ordered stream.
 const MAX_VOLATILE: usize = 256;
 /// After this time the reader yields to other tasks.
@@ -185,11 +187,14 @@ impl Reader {
         while let Some(length) = frame_len(&block[at..], &self.reader.limits)? {
             let start = at + LENGTH_BYTES;
             at = start + length;
-            self.frame(block, start..at)?;
+            let frames = match self.frame(block, start..at)? {
+                Some(first) => self.deliver_run(first, block, &mut at),
+                None => 1,
+            };
             if self.held.has_ready() {
                 self.release().await?;
             }
-            if self.ends_step(begun) {
+            if self.ends_step(frames, begun) {
                 self.yield_step(&mut begun).await?;
             }
             // Not only between blocks, because after a pause one block can hold the whole flow control window.
@@ -222,7 +227,7 @@ impl Reader {
         let mut begun = Instant::now();
         for _ in 0..MAX_VOLATILE {
             self.is_limited |= self.datagrams.take(message, self.delivered())?;
-            if self.ends_step(begun) {
+            if self.ends_step(1, begun) {
                 self.yield_step(&mut begun).await?;
             }
             let Some(next) = self.datagrams.arrived() else { return Ok(()) };
@@ -241,12 +246,14 @@ impl Reader {
         Ok(())
     }
 
-    /// Counts a frame. Returns whether to yield after it. To save time, the clock is read only for every fourth frame.
+    /// Counts frames. Returns whether to yield after them. To save time, the clock is read only for every fourth frame.
     #[inline]
-    fn ends_step(&mut self, begun: Instant) -> bool {
-        self.step += 1;
-        self.step.is_multiple_of(if self.is_limited { SMALL_STEP_FRAMES } else { STEP_FRAMES })
-            || (self.step.is_multiple_of(4) && begun.elapsed() >= STEP_TIME)
+    fn ends_step(&mut self, frames: u32, begun: Instant) -> bool {
+        let before = self.step;
+        self.step += frames;
+        let passes_multiple_of = |period: u32| before / period != self.step / period;
+        passes_multiple_of(if self.is_limited { SMALL_STEP_FRAMES } else { STEP_FRAMES })
+            || (passes_multiple_of(4) && begun.elapsed() >= STEP_TIME)
     }
 
     /// The last frame that was delivered.
@@ -271,7 +278,12 @@ impl Reader {
         Ok(())
     }
 
-    fn frame(&mut self, block: &Bytes, range: Range<usize>) -> Result<(), LinkError> {
+    /// Handles a frame. A broadcast that is due now and may begin a run is returned, for [`deliver_run`](Self::deliver_run).
+    fn frame<'a>(
+        &mut self,
+        block: &'a Bytes,
+        range: Range<usize>,
+    ) -> Result<Option<Broadcast<'a>>, LinkError> {
         let frame = &block[range.clone()];
         let mut header = Header::Broadcast(BroadcastHeader::default());
         let used = read_header(frame, &mut header)?;
@@ -286,7 +298,7 @@ impl Reader {
             } else {
                 self.is_limited |= self.host.deliver(&self.peer, &header, payload(), self.late_us);
             }
-            return Ok(());
+            return Ok(None);
         }
         self.tally.add(header.kind(), LENGTH_BYTES + frame.len(), &self.peer.counters.received);
         if header.is_numbered() {
@@ -307,11 +319,17 @@ impl Reader {
                 let late_us = self.late_us(&header);
                 if self.must_wait(&header) {
                     self.hold(backdated, block.slice(range), late_us, self.host.rooms().opened_us());
+                } else if range.end < block.len()
+                    && !self.datagrams.is_waiting()
+                    && let Header::Broadcast(to) = &header
+                    && self.host.takes_run_with(to)
+                {
+                    return Ok(Some((to.clone(), payload())));
                 } else {
                     self.is_limited |= self.host.deliver(&self.peer, &header, payload(), late_us);
                 }
             }
-            return Ok(());
+            return Ok(None);
         }
         match header {
             Header::Heartbeat(heartbeat) => {
@@ -338,7 +356,33 @@ impl Reader {
             }
             _ => return Err(LinkError::Violation("a hello in the middle of a link".into())),
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Delivers `first` together with the broadcasts to the same rooms that follow it in `block`, from `at` on. Moves `at` past them, and
+    /// returns the length of the run. Any other frame ends the run, also an invalid one, and is left to the caller.
+    fn deliver_run<'a>(&mut self, first: Broadcast<'a>, block: &'a Bytes, at: &mut usize) -> u32 {
+        let mut run = vec![first];
+        while run.len() < RUN_FRAMES
+            && let Ok(Some(length)) = frame_len(&block[*at..], &self.reader.limits)
+            && let (start, end) = (*at + LENGTH_BYTES, *at + LENGTH_BYTES + length)
+            && let Ok((header, used)) = decode_header(&block[start..end])
+            && let kind = header.kind()
+            && let Header::Broadcast(to) = header
+            && (to.ns, &to.rooms) == (run[0].0.ns, &run[0].0.rooms)
+            && self.host.takes_run_with(&to)
+        {
+            self.tally.add(kind, LENGTH_BYTES + length, &self.peer.counters.received);
+            self.unacked += length;
+            if self.inbox.accept() {
+                run.push((to, block.slice(start + used..end)));
+            } else {
+                count(&self.peer.counters.duplicates, 1);
+            }
+            *at = end;
+        }
+        self.is_limited |= self.host.deliver_run(&self.peer, &mut run, self.late_us);
+        run.len() as u32
     }
 
     /// Volatile messages need no acknowledgement. But a numbered frame may wait behind them, and the peer then expects heartbeats.
@@ -431,7 +475,7 @@ impl Reader {
             let seq = message.backdated.map_or(message.seq, |(than, _)| than);
             self.is_limited |= self.datagrams.release(Seq(seq.0.saturating_sub(1)))?;
             self.is_limited |= deliver_held(&self.peer, &*self.host, &message)?;
-            if self.ends_step(begun) {
+            if self.ends_step(1, begun) {
                 self.yield_step(&mut begun).await?;
             }
         }

@@ -47,6 +47,11 @@ impl Datagrams {
         poll_once(self.conn.read_datagram())?.ok()
     }
 
+    /// Whether a message waits for a frame that precedes it.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.early.is_empty()
+    }
+
     /// Handles a datagram. `delivered` is the last delivered frame. Returns the same as [`LinkHost::deliver`](super::LinkHost::deliver).
     pub(super) fn take(&mut self, mut message: Bytes, delivered: Seq) -> Result<bool, LinkError> {
         let mut after = Seq(0);

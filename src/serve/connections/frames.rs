@@ -4,7 +4,7 @@
 use crate::engine::forwarding::flush::NOOP;
 
 /// The first byte of an uncompressed text, of a ping and of a pong.
-const TEXT: u8 = 0x81;
+pub(super) const TEXT: u8 = 0x81;
 const PING: u8 = 0x89;
 const PONG: u8 = 0x8a;
 const MASKED: u8 = 0x80;

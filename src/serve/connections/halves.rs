@@ -4,15 +4,19 @@ use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::Connections;
+use super::batches::{self, Split};
 use super::first_request::FirstHead;
+use super::frames::Position;
 use super::hang_up::{Closable, HangUp};
 use super::read_progress::ReadProgress;
 use super::turns::WriteTurn;
@@ -75,6 +79,7 @@ pub(super) fn split<I: Io>(
         has_blocked: false,
         turn: WriteTurn::Quiet,
         backlog: None,
+        unsent: Bytes::new(),
         output,
         number,
         connections,
@@ -134,6 +139,8 @@ pub struct Writer<I> {
     turn: WriteTurn,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
+    /// The frames of split batches that the connection has not taken yet.
+    unsent: Bytes,
     output: Option<Arc<Output>>,
     number: u64,
     connections: Connections,
@@ -213,6 +220,35 @@ impl<I: AsyncWrite> Writer<I> {
         turn
     }
 
+    fn write(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let len = bufs.iter().map(|buf| buf.len()).sum();
+        let written = self.call(cx, len, |paced, cx, backlog| paced.write(cx, bufs, backlog));
+        self.credit(bufs.first().map_or(&[], |first| first), written)
+    }
+
+    fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            let unsent = self.unsent.clone();
+            match ready!(self.write(cx, &[IoSlice::new(&unsent)]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                // Frees the buffer, which an idle client would otherwise keep.
+                written if written == unsent.len() => self.unsent = Bytes::new(),
+                written => self.unsent.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// What to write for the beginning of `bufs`, if they may have batches.
+    fn split(&self, bufs: &[IoSlice<'_>]) -> Option<Split> {
+        self.backlog.as_ref().filter(|it| !self.is_over && it.fill.has_batches.load(Ordering::Acquire))?;
+        let (first, closable) = (bufs.first()?, &self.io.0.lock().io);
+        Some(match closable.position().filter(|_| !closable.discards_writes())? {
+            Position::Boundary => batches::split(first),
+            within_frame => Split::Unchanged(within_frame.step().min(first.len())),
+        })
+    }
+
     /// Credits written bytes to the session's backlog. `start` is the beginning of the buffer being written.
     fn credit(&mut self, start: &[u8], written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match (&self.backlog, &written) {
@@ -246,9 +282,17 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_turn(cx));
-        let len = bufs.iter().map(|buf| buf.len()).sum();
-        let written = self.call(cx, len, |paced, cx, backlog| paced.write(cx, bufs, backlog));
-        self.credit(bufs.first().map_or(&[], |first| first), written)
+        ready!(self.poll_unsent(cx))?;
+        match self.split(bufs) {
+            None => self.write(cx, bufs),
+            Some(Split::Unchanged(bytes)) => self.write(cx, &[IoSlice::new(&bufs[0][..bytes])]),
+            Some(Split::Replaced(bytes, frames)) => {
+                self.unsent = frames.into();
+                // The next write or the flush continues.
+                let _ = self.poll_unsent(cx)?;
+                Poll::Ready(Ok(bytes))
+            }
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -256,6 +300,7 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_unsent(cx))?;
         let flushed = ready!(self.call(cx, (), |paced, cx, _| Pin::new(&mut paced.io).poll_flush(cx)));
         if let Some(output) = &self.output {
             output.on_flushed();
@@ -271,6 +316,7 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_unsent(cx))?;
         self.call(cx, (), |paced, cx, _| Pin::new(&mut paced.io).poll_shutdown(cx))
     }
 }

@@ -121,6 +121,10 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
         matches!(self.state, State::Open(_))
     }
 
+    pub(super) fn discards_writes(&self) -> bool {
+        matches!(self.state, State::Ended)
+    }
+
     pub(super) fn position(&self) -> Option<&Position> {
         self.position.as_ref()
     }

@@ -25,6 +25,7 @@
 
 pub(crate) mod accept_queue;
 pub(crate) mod backlog_end;
+mod batches;
 pub(crate) mod first_request;
 mod frames;
 mod halves;

@@ -28,10 +28,9 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::engine::backlog::Backlog;
+use crate::engine::backlog::fill::SEPARATOR;
 use crate::engine::forwarding::requests::parameter;
 
-/// Separates the packets in the response to a poll.
-const SEPARATOR: u8 = 0x1e;
 /// The packet with which an upgrade ends a poll.
 const NOOP: &[u8] = b"6";
 const PING: u8 = b'2';
