@@ -3,8 +3,7 @@
 //! Only socketioxide's broadcast can share a packet. It evaluates the selection again, so joins wait meanwhile, and it does not report whose
 //! buffer was full, so only clients with short queues take part.
 //!
-//! In `just bench-busy-rooms`, this doubles the rate of a room with 900 replay clients. At half of that rate, the median latency is 56 ms
-//! instead of 476 ms.
+//! In `just bench-busy-rooms`, this raises the rate of a room with 900 replay clients by 60 %.
 
 use socketioxide_core::Sid;
 use socketioxide_core::adapter::errors::SocketError;

@@ -5,8 +5,8 @@
 //! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once. Nor does it wait
 //! while its queue may fill up, because `socket.emit` would then fail.
 //!
-//! Beside a room of 900 in `just bench-busy-rooms`, a quiet room has a median latency of 16 ms instead of 80 ms at half load, and of 61 ms
-//! instead of 136 ms at saturation. The busy room's own rate and latency are no worse.
+//! Beside a room of 900 in `just bench-busy-rooms`, a quiet room has a median latency of 8 ms instead of 42 ms at half load, and of 49 ms
+//! instead of 93 ms at saturation. The busy room's own rate is about a tenth lower.
 
 use std::pin::Pin;
 use std::sync::Arc;
