@@ -366,7 +366,7 @@ impl NodeBuilder {
         self.known_host.filter(|host| is_doubtful(host) && self.has_remote_seeds())
     }
 
-    fn has_remote_seeds(&self) -> bool {
+    pub(super) fn has_remote_seeds(&self) -> bool {
         let is_local =
             |seed: String| own_addresses(&seed).first().is_some_and(|addr| addr.ip().is_loopback());
         self.seed_function.is_some() || !self.seeds.iter().flat_map(|seed| each_port(seed)).all(is_local)

@@ -84,7 +84,7 @@ function shareNamespace(io: Server, other: Server): boolean {
 /** Every server has the main namespace. Beside others, as with a NestJS gateway, it counts only if it has a handler or a middleware. */
 function usedNamespaces(io: Server): string[] {
   const hasHandler = ["connection", "connect"].some((event) => io.sockets.listenerCount(event) > 0);
-  const hasMiddleware = Boolean((io.sockets as { _fns?: unknown[] })._fns?.length);
+  const hasMiddleware = Boolean(io._nsps.get("/")?._fns?.length);
   const names = [...io._nsps.keys()];
   return hasHandler || hasMiddleware || names.length === 1 ? names : names.filter((name) => name !== "/");
 }
