@@ -12,7 +12,7 @@ const PAGE: &str = "docs/reference.md";
 const CONSTANTS: &[(&str, &str, &str)] = &[
     ("It finds no server", "gossip/readiness.rs", "LONELY_MS"),
     ("New servers reach only", "gossip/readiness.rs", "ISLAND_MS"),
-    ("It is a pod that the DNS", "gossip/discovery.rs", "CACHED_TIME"),
+    ("It is a pod or container", "gossip/discovery.rs", "CACHED_TIME"),
     ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
     ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),
     ("Rooms, excepted rooms", "quic/wire/mod.rs", "MAX_ROOMS"),
