@@ -1,7 +1,6 @@
 //! Queues messages for local sockets, and charges them to their [`Backlog`]s. A message is charged before it is queued, because a
 //! transport may write it immediately.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
@@ -75,10 +74,8 @@ impl SocketBacklogs {
         let table = self.0.read();
         sids.retain(|sid| {
             let recipient = table.recipients.get(sid).filter(|it| !it.is_closed() && !it.may_be_full());
-            let fill = recipient.and_then(|it| it.backlog.as_ref()).map(|backlog| &backlog.fill);
-            fill.filter(|fill| fill.takes_batches.load(Ordering::Relaxed) && !table.kicked.contains(sid))
-                .inspect(|fill| fill.has_batches.store(true, Ordering::Release))
-                .is_some()
+            let backlog = recipient.and_then(|it| it.backlog.as_ref());
+            !table.kicked.contains(sid) && backlog.is_some_and(|backlog| backlog.admit_batch())
         });
     }
 

@@ -1,8 +1,8 @@
 //! Queues consecutive broadcasts of another server to the same clients as one **batch**: one Engine.IO message, whose packets are joined
 //! by the record separator. The writer of a tracked WebSocket splits it into frames again.
 //!
-//! A batch is complete when it is queued, and takes the place of its first message. So no packet can overtake a part of it, not even one
-//! that bypasses the adapter. Clients without such a writer, or with a long queue, get the same messages one by one.
+//! A batch is complete when it is queued, and takes the place of its first message. So no packet to its client can overtake a part of it, not
+//! even one that bypasses the adapter. Clients without such a writer, or with a long queue, get the same messages right afterwards, one by one.
 
 use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};

@@ -10,7 +10,7 @@ use super::flight::Flight;
 
 /// Messages that can wait elsewhere are queued only up to this many bytes, so that a ping reaches a slow client in time. It is more than
 /// two polls take by default.
-const WINDOW_BYTES: usize = 256 << 10;
+pub(super) const WINDOW_BYTES: usize = 256 << 10;
 /// The least that a WebSocket writes for an event beside its payload.
 const FRAMING_BYTES: usize = 4;
 

@@ -219,6 +219,18 @@ impl Backlog {
         bytes >= SMALL_BYTES || self.is_behind.load(Ordering::Relaxed)
     }
 
+    /// Whether a batch may be queued now. If so, the writer looks for batches from now on. Takes no lock.
+    ///
+    /// A batch needs only one slot of the buffer. So a slow client gets none, or its next ping would wait behind many more messages.
+    pub(crate) fn admit_batch(&self) -> bool {
+        let is_slow = self.is_behind.load(Ordering::Relaxed) && self.fill.bytes() >= fill::WINDOW_BYTES;
+        let is_admitted = self.fill.takes_batches.load(Ordering::Relaxed) && !is_slow;
+        if is_admitted {
+            self.fill.has_batches.store(true, Ordering::Release);
+        }
+        is_admitted
+    }
+
     /// Adds a message that is about to be queued for the client.
     pub(crate) fn charge(&self, lease: &Arc<Lease>) {
         let mut queue = self.queue.lock();
@@ -653,6 +665,22 @@ mod tests {
         upgraded.credit_websocket(20 * MESSAGE);
         assert!(!upgraded.is_evicted() && upgraded.is_empty());
         assert_eq!(all.behind.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test]
+    async fn only_an_open_websocket_whose_client_keeps_up_takes_batches() {
+        let backlog = client(&server().backlogs, true);
+        probe(&backlog);
+        assert!(!backlog.admit_batch() && !backlog.fill.has_batches.load(Ordering::Relaxed));
+        backlog.credit_websocket(1);
+        backlog.fill.add(fill::WINDOW_BYTES);
+        assert!(backlog.admit_batch());
+        backlog.set_behind(None);
+        assert!(!backlog.admit_batch());
+        backlog.fill.take(fill::WINDOW_BYTES);
+        assert!(backlog.admit_batch());
+        backlog.websocket_closed();
+        assert!(!backlog.admit_batch());
     }
 
     #[tokio::test]
