@@ -338,12 +338,13 @@ test("a standby is requested as in 0.8.0", async (t) => {
     return answer;
   });
   const { succession } = adapter.recovery.shared;
-  t.mock.method(succession.host, "isLeaving", () => true, { times: 1 });
+  const isLeaving = t.mock.method(succession.host, "isLeaving", () => true);
   const standby = await succession.requestStandby(
     "/chat",
     async () => ["announced"],
     performance.now() + 5000,
   );
+  isLeaving.mock.restore();
   assert.deepEqual(sent, ADDED_0_8_0.standby);
   assert.equal(standby, JSON.parse(sent[1].answer));
 });
