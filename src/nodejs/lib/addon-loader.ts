@@ -116,7 +116,11 @@ function loadPlatformPackage(): unknown {
 
 /** A package that the project has added itself stays as it is when roomcast is updated. */
 function checkVersion(addon: { version: string }): void {
-  const { version } = require("../package.json") as { version: string };
+  // Neither a bundle nor a package from Git has the manifest there.
+  if (isBundled() || !existsSync(join(__dirname, "..", "package.json"))) {
+    return;
+  }
+  const { version } = require(join(__dirname, "..", "package.json")) as { version: string };
   if (addon.version !== version) {
     throw new VersionMismatch(`it has version ${addon.version}, and roomcast has ${version}`);
   }

@@ -32,9 +32,9 @@ function readImports() {
     return target ?? assert.fail(`${file} imports ${specifier}, which is not in lib`);
   };
   const importsOf = (file) =>
-    Array.from(readFileSync(new URL(file, LIB), "utf8").matchAll(RELATIVE_IMPORT), ([, path]) => path)
-      .filter((path) => path !== "../package.json")
-      .map((path) => resolve(file, path));
+    Array.from(readFileSync(new URL(file, LIB), "utf8").matchAll(RELATIVE_IMPORT), ([, path]) =>
+      resolve(file, path),
+    );
   return new Map(files.map((file) => [file, importsOf(file)]));
 }
 
