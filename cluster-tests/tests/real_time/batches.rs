@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
 
 use axum::Router;
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use socketioxide::extract::Data;
 use socketioxide::handler::ConnectHandler;
 use socketioxide::socket::Sid;
 use tokio::net::TcpListener;
+use tokio_rustls::rustls::ServerConfig;
 
 use crate::processes::until;
 use crate::socketio_clients::Clients;
@@ -24,11 +24,13 @@ use crate::socketio_clients::Clients;
 const ROOMS: [&str; 3] = ["lobby", "red", "blue"];
 /// This many clients of each server have a WebSocket from the start.
 const WEBSOCKETS: usize = 6;
+/// With this namespace, the server with batches has TLS.
+const SECURE: &str = "/secure";
 
 struct Server {
     node: Node,
     io: SocketIo,
-    addr: SocketAddr,
+    url: String,
 }
 
 async fn start(id: &str, ns: &'static str, secret: &ClusterSecret, seed: Option<&Server>) -> Server {
@@ -42,15 +44,26 @@ async fn start(id: &str, ns: &'static str, secret: &ClusterSecret, seed: Option<
     };
     io.ns(ns, (async || ()).with(prepare)).await.unwrap();
     let (listener, app) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Router::new().layer(layer));
-    let addr = listener.local_addr().unwrap();
+    let has_tls = id == "batched" && ns == SECURE;
+    let url = format!("http{}://{}{ns}", if has_tls { "s" } else { "" }, listener.local_addr().unwrap());
     if id == "batched" {
-        tokio::spawn(
-            serve(&node, listener, app).with_graceful_shutdown(std::future::pending()).into_future(),
-        );
+        let serving = serve(&node, listener, app).with_graceful_shutdown(std::future::pending());
+        if has_tls {
+            tokio::spawn(serving.with_tls(tls()).into_future());
+        } else {
+            tokio::spawn(serving.into_future());
+        }
     } else {
         tokio::spawn(axum::serve(listener, app).into_future());
     }
-    Server { node, io, addr }
+    Server { node, io, url }
+}
+
+#[expect(deprecated, reason = "the tests have only the provider ring")]
+fn tls() -> ServerConfig {
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let (chain, key) = (vec![certified.cert.der().clone()], certified.signing_key.into());
+    ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap()
 }
 
 /// The deliveries in batches, and the single ones.
@@ -61,12 +74,17 @@ fn deliveries(node: &Node) -> [u64; 2] {
 }
 
 /// Connects a client with this number to each receiver.
-async fn connect(clients: &mut Clients, receivers: &[Server; 2], ns: &str, number: usize, transport: Value) {
+async fn connect(clients: &mut Clients, receivers: &[Server; 2], number: usize, transport: Value) {
     let from = clients.0.lines_from(0).len();
-    for Server { node, addr, .. } in receivers {
-        let (client, url) = (format!("{} {number}", node.id()), format!("http://{addr}{ns}"));
-        let call =
-            json!({ "client": client, "url": url, "transport": transport, "auth": { "number": number } });
+    let trust = json!({ "rejectUnauthorized": false });
+    for Server { node, url, .. } in receivers {
+        let call = json!({
+            "client": format!("{} {number}", node.id()),
+            "url": url,
+            "transport": transport,
+            "transportOptions": { "polling": trust, "websocket": trust },
+            "auth": { "number": number },
+        });
         clients.0.write(&call.to_string()).await;
     }
     let connected =
@@ -122,14 +140,14 @@ async fn compare(ns: &'static str, seeds: u64) -> Option<[u64; 2]> {
         start("single", ns, &secret, Some(&sender)).await,
     ];
     for number in 0..WEBSOCKETS {
-        connect(&mut clients, &receivers, ns, number, json!("websocket")).await;
+        connect(&mut clients, &receivers, number, json!("websocket")).await;
     }
     let mut count = WEBSOCKETS;
     for seed in 0..seeds {
         // Long-polling cannot carry a separator.
         if seed % 50 == 25 && !ns.contains('\x1e') {
             let transport = if seed == 125 { json!("polling") } else { json!(["polling", "websocket"]) };
-            connect(&mut clients, &receivers, ns, count, transport).await;
+            connect(&mut clients, &receivers, count, transport).await;
             count += 1;
         }
         play(seed, &sender.io, ns, count).await;
@@ -171,7 +189,7 @@ async fn compare(ns: &'static str, seeds: u64) -> Option<[u64; 2]> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_receive_the_same_with_and_without_batches() {
-    for (ns, seeds, has_batches) in [("/", 200, true), ("/chat", 40, true), ("/a\x1e42b", 20, false)] {
+    for (ns, seeds, has_batches) in [("/", 200, true), (SECURE, 40, true), ("/a\x1e42b", 20, false)] {
         let Some([batched, _]) = compare(ns, seeds).await else { return };
         assert_eq!(batched > 0, has_batches, "{ns:?}");
     }
