@@ -239,7 +239,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         plan
     }
 
-    /// Counts the recipients of a broadcast that is no part of a batch.
+    /// Counts the recipients of a broadcast that is not batched.
     pub(super) fn count_single(&self, clients: usize) {
         count(&self.ctr.engine.router.counters.client_deliveries[1], clients as u64);
     }

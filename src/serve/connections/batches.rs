@@ -17,7 +17,7 @@ pub(super) enum Split {
     Replaced(usize, Vec<u8>),
 }
 
-/// `bytes` begins with a frame. Frames of 64 KiB or more are no batches, and are not copied.
+/// `bytes` begins with a frame. A frame of 64 KiB or more cannot be a batch, and is not copied.
 pub(super) fn split(bytes: &[u8]) -> Split {
     if memchr(SEPARATOR, bytes).is_none() {
         return Split::Unchanged(bytes.len());
