@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds the Python package, and runs pytest with the given arguments, by default with all tests of this run. A file is a path, or a name
-# like `test_replay.py`. With `TEST_PYTHON`, it uses that interpreter and the package that is installed for it.
+# Builds the Python package, and runs pytest with the given arguments, by default with all tests of this run: those of the package, and the
+# contract suite. A file is a path, or a name like `test_replay.py` in either folder.
+# With `TEST_PYTHON`, it uses that interpreter and the package that is installed for it.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
-options=(-q -rfEs --tb=short -p no:cacheprovider -p report)
+options=(-q -rfEs --tb=short -p no:cacheprovider -p report "--rootdir=$TEST_TREE")
 # A test that hangs fails, and shows where it is. If native code or another thread blocks that, the fault handler ends the process.
 timeout=240
 [ "${ROOMCAST_SLOW:-}" != 1 ] || timeout=540
@@ -12,9 +13,22 @@ options+=("--timeout=$timeout" -o "faulthandler_timeout=$((timeout + 30))" -o fa
 # Most tests wait, so two files run at a time.
 [ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
 [ $# -gt 0 ] || [ "${ROOMCAST_SLOW:-}" = 1 ] || options+=(-m "not slow")
+folders=("$TEST_TREE/src/python/tests")
+# The tree of an older release has no contract suite.
+[ ! -d "$TEST_TREE/cluster-tests/contract" ] || folders+=("$TEST_TREE/cluster-tests/contract")
+files=()
 for argument; do
-    options+=("${argument#*src/python/tests/}")
+    if [[ $argument =~ ^(--ignore=)?([^-:][^:]*/|/)?(test_[a-z0-9_]+\.py)(::.*)?$ ]]; then
+        file=${folders[0]}/${BASH_REMATCH[3]}
+        [ -e "$file" ] || file=${folders[${#folders[@]} - 1]}/${BASH_REMATCH[3]}
+        if [ -n "${BASH_REMATCH[1]}" ]; then options+=("--ignore=$file"); else files+=("$file${BASH_REMATCH[4]}"); fi
+    elif [[ $argument == *cluster-tests/contract || $argument == *cluster-tests/contract/ ]]; then
+        files+=("$TEST_TREE/cluster-tests/contract")
+    else
+        options+=("$argument")
+    fi
 done
+[ ${#files[@]} -gt 0 ] || files=("${folders[@]}")
 
 # The official JavaScript client, and servers in the other languages for mixed clusters.
 "$SCRIPTS/prepare.sh" packages cluster-tests/js
@@ -35,7 +49,8 @@ done
 
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE
-cd "$TEST_TREE/src/python/tests"
+# `python -m` puts this folder on the path, so both suites find the harness.
+cd "${folders[0]}"
 TEST_COMMAND=$(repeating "${TEST_COMMAND:-cluster-tests/scripts/test-python.sh}")
 export TEST_COMMAND
-run_suite python "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}"
+run_suite python "${TEST_PYTHON:-$VENV/bin/python}" -m pytest "${options[@]}" "${files[@]}"

@@ -13,6 +13,7 @@ COMMITS=("${PYTHON_RELEASES[@]#*=}")
 SUPPORT=$ROOT/cluster-tests/released-suites
 # The tests, and the programs and vectors that they run. Nothing else comes from a release, so its packages cannot be loaded by mistake.
 FROM_RELEASE=(src/nodejs/tests src/python/tests README.md src/nodejs/README.md src/python/README.md docs examples/docker examples/python)
+FROM_RELEASE+=(cluster-tests/contract)
 FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json cluster-tests/vectors)
 
 # `make_tree COMMIT FOLDER` copies today's checkout with its built packages, and puts the release's tests in the place of today's.
@@ -32,8 +33,8 @@ make_tree() {
     sed -n "$patches,/^\$/p" src/python/README.md | sed -i -e "${patches}r /dev/stdin" -e "$patches,/^\$/d" "$2/src/python/README.md"
     # The release's commands have to download today's files.
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
-    find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -name sizes.json \) \
-        -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
+    find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \
+        -o -name sizes.json \) -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
     cp src/python/tests/report.py "$2/src/python/tests"
     for folder in target cluster-tests/{js,frameworks}/node_modules; do
         ln -s "$ROOT/$folder" "$2/$folder"
@@ -63,7 +64,8 @@ run_language() {
     # shellcheck disable=SC2046 # One word for each file.
     case $* in
     web) distribution=worksteal && set -- "${WEB_FILES[@]}" ;;
-    others) set -- $(printf '%s\n' "$TEST_TREE"/src/python/tests/test_*.py | grep -vFf <(printf '%s\n' "${WEB_FILES[@]}" test_mixed_releases.py)) ;;
+    others) set -- $(compgen -G "$TEST_TREE/src/python/tests/test_*.py" | cat - <(compgen -G "$TEST_TREE/cluster-tests/contract/test_*.py") | sort |
+        grep -vFf <(printf '%s\n' "${WEB_FILES[@]}" test_mixed_releases.py)) ;;
     esac
     for file; do
         if [ "$language" = node ]; then files+=("$(basename "$file" .test.mjs).test.mjs"); else files+=("$(basename "${file%%::*}")"); fi

@@ -1,5 +1,5 @@
 // `main.mjs LANGUAGE COMMAND...` plays a start, a deploy, a crash and a scale-down of a chat example on an imitated container host, with
-// official clients. `src/python/tests/test_containers.py` runs it in the namespaces that it needs.
+// official clients. `cluster-tests/contract/test_containers.py` runs it in the namespaces that it needs.
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -29,6 +29,7 @@ import socketio
 TESTS = Path(__file__).resolve().parent
 APPS = TESTS / "apps"
 REPOSITORY = TESTS.parents[2]
+CONTRACT = REPOSITORY / "cluster-tests/contract"
 DEADLINE_SECONDS = 60
 
 # The arguments of `python -m`. Any other web server is a script in `apps`, which reads PORT and WORKERS.
@@ -357,7 +358,7 @@ def js_clients(url, count=1, *, wait=True, each=None, **options):
         clients[report["client"]]._on_report(report)
         return True
 
-    driver = Process("node", TESTS / "clients.mjs", on_line=on_line)
+    driver = Process("node", CONTRACT / "clients.mjs", on_line=on_line)
     clients = [JsClient(driver, number) for number in range(count)]
     for client, own in zip(clients, each or [{}] * count, strict=True):
         client._command("connect", url=url, options=options | own)

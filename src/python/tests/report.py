@@ -2,6 +2,7 @@
 
 import collections
 import os
+import re
 import shlex
 
 
@@ -12,5 +13,5 @@ def pytest_terminal_summary(terminalreporter):
         seconds[report.nodeid.partition("::")[0]] += getattr(report, "duration", 0)
     for file, duration in reversed(seconds.most_common()):
         terminalreporter.write_line(f"{duration:5.0f} s  {file}")
-    for test in sorted({report.nodeid.removeprefix("tests/") for report in reports if report.failed}):
+    for test in sorted({re.sub(r"^[^:]*/", "", report.nodeid) for report in reports if report.failed}):
         terminalreporter.write_line(f"to repeat: {os.environ['TEST_COMMAND']} {shlex.quote(test)}")

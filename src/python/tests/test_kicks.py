@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 import websocket
-from conftest import IS_SLOW
 from features import Cluster
 from harness import DEADLINE_SECONDS, REPOSITORY, Process, at_end, cluster_name, until
+from isolation import IS_SLOW
 from web_servers import Link, complaints, launch, make_certificate, start
 
 MODES = ["asgi", "threading", "gevent"]

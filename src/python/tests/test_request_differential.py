@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import websocket
 from harness import APPS, DEADLINE_SECONDS, WebServer, free_port, serve, until
-from languages import SECRET
 from roomcast._forwarding.environ import uri_of
 from web_servers import GUNICORN, UVICORN, Link, PinnedClient, ask, find_workers, link_to, slow
 
@@ -31,6 +30,7 @@ PROXY = BROWSER | {
     "X-Forwarded-Host": "chat.example",
     "X-Forwarded-Prefix": "/chat",
 }
+SECRET = "5f" * 32
 KEY = base64.b64encode(b"sixteen letters.").decode()
 POLLING = "/socket.io/?EIO=4&transport=polling"
 FORWARDED = "roomcast.forwarded"

@@ -12,7 +12,7 @@ import re
 
 import pytest
 from features import WEB_SERVERS
-from harness import APPS, REPOSITORY, Process, free_port, js_clients, serve, until
+from harness import APPS, CONTRACT, REPOSITORY, Process, free_port, js_clients, serve, until
 
 VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/presence.json").read_text(encoding="utf-8"))
 ROOMS = sorted({room for vector in VECTORS for step in vector["steps"] for room in step["then"]})
@@ -37,9 +37,11 @@ class Server:
         env = {**env, "ROOMCAST_ID": id}
         if kind in WEB_SERVERS:
             web_server, *args = WEB_SERVERS[kind]
-            self.process = serve(web_server, "present:app", *args, env={**env, "MODE": kind}, wait=False)
+            self.process = serve(
+                web_server, "scenes:app", *args, env={**env, "MODE": kind, "PYTHONPATH": f"{CONTRACT}/servers:{APPS}"}, wait=False
+            )
         elif kind == "nodejs":
-            self.process = Process("node", APPS / "present.mjs", env=env)
+            self.process = Process("node", CONTRACT / "servers/scenes.mjs", env=env)
         else:
             self.process = Process(os.environ["SELECTS"], env=env)
 

@@ -6,7 +6,7 @@ import os
 import re
 
 import pytest
-from harness import APPS, REPOSITORY, Process, PythonClient, free_port, until
+from harness import CONTRACT, REPOSITORY, Process, PythonClient, free_port, until
 from puppets import Puppet, step, unique
 
 VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/command.json").read_text())
@@ -56,7 +56,7 @@ def cluster():
     servers = [
         Python("asgi", **env[0]),
         Python("threading", **env[1]),
-        Foreign("node", APPS / "selects.mjs", env=env[2]),
+        Foreign("node", CONTRACT / "servers/selects.mjs", env=env[2]),
         Foreign(os.environ["SELECTS"], env=env[3]),
     ]
     clients = [server.wait().connect() for server in servers]

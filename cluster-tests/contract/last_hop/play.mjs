@@ -6,12 +6,12 @@
 import { createRequire } from "node:module";
 import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
-import { keepUp } from "../../../client/client.mjs";
-import { Emitter } from "../../../nodejs/dist/index.js";
-import { Network } from "./network.mjs";
+import { keepUp } from "../../../src/client/client.mjs";
+import { Emitter } from "../../../src/nodejs/dist/index.js";
+import { Network } from "../balancer.mjs";
 import { BUFFER_MESSAGES, planOf } from "./plan.mjs";
 
-const { io } = createRequire(new URL("../../../../cluster-tests/js/", import.meta.url))("socket.io-client");
+const { io } = createRequire(new URL("../../js/", import.meta.url))("socket.io-client");
 
 /** Most scenes only wait. Floods keep the processors busy and would delay the bursts of the others, so they come last. */
 const SCENES_AT_A_TIME = 25;

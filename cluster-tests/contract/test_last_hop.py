@@ -8,7 +8,7 @@ import os
 import re
 
 import pytest
-from harness import TESTS, Process
+from harness import CONTRACT, Process
 from languages import SECRET, SERVERS, needs_rust, start_servers, start_workers
 from pinned_ports import metric
 from seeds import long_count
@@ -29,7 +29,7 @@ def play(scenes, forwarders=QUICK, **variables):
 def play_on(servers: dict[str, Process], scenes: list[dict], forwarders: list[str]) -> list[dict]:
     seeds = ",".join(re.search(r"listen=(\S+)", server.output)[1] for server in servers.values())
     script = {"addresses": {name: server.address for name, server in servers.items()}, "forwarders": forwarders, "scenes": scenes}
-    player = Process("node", TESTS / "last_hop/play.mjs", json.dumps(script), env={"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": seeds})
+    player = Process("node", CONTRACT / "last_hop/play.mjs", json.dumps(script), env={"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": seeds})
     # Each scene has its own deadline.
     player.popen.wait()
     assert player.wait() == 0
@@ -48,7 +48,8 @@ def play_seeds(owners, seeds):
 def fail_for(results: list[dict], test: str) -> None:
     failures = [
         f"{result['owner']}, seed {result['seed']}: {result['problem']}\n  {result}\n"
-        f"  ROOMCAST_SLOW=1 LAST_HOP_SEEDS={result['seed']} just test-python test_last_hop.py -k '{test} and {result['owner']}'"
+        f"  ROOMCAST_SLOW=1 LAST_HOP_SEEDS={result['seed']} cluster-tests/scripts/test-python.sh"
+        f" test_last_hop.py -k '{test} and {result['owner']}'"
         for result in results
     ]
     if failures:

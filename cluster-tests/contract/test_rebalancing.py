@@ -7,7 +7,7 @@ import urllib.request
 import pytest
 import roomcast
 import socketio
-from harness import DEADLINE_SECONDS, TESTS, Process, free_port, until
+from harness import CONTRACT, DEADLINE_SECONDS, Process, free_port, until
 from languages import SERVERS, metrics, needs_rust, start_servers
 
 CLIENTS_EACH = 66
@@ -34,7 +34,7 @@ class Pool:
         self.servers = []
         self.old = [self.start(name) for name in names]
         counts = [CLIENTS_EACH * len(names), EXEMPT_EACH * len(names)]
-        self.clients = Process("node", TESTS / "rebalancing_clients.mjs", *counts, *map(port_of, self.old))
+        self.clients = Process("node", CONTRACT / "rebalancing_clients.mjs", *counts, *map(port_of, self.old))
         # The clients connect one after another, so that their order is that of their ages.
         until(lambda: "connected" in self.clients.output, lambda: self.clients.output, START_SECONDS)
         self.new = [self.start(name) for name in names]

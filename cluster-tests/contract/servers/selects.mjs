@@ -3,7 +3,7 @@
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 
-const require = createRequire(new URL("../../../nodejs/", import.meta.url));
+const require = createRequire(new URL("../../../src/nodejs/", import.meta.url));
 const { Server } = require("socket.io");
 const { createAdapter } = require("./dist/index.js");
 

@@ -1,7 +1,7 @@
 // What a seed chooses.
 
 import { createHash } from "node:crypto";
-import { FAULTS } from "./network.mjs";
+import { FAULTS } from "../balancer.mjs";
 
 /** The limits of a Rust server: the bytes in the response to a poll, and the messages that wait for a client. */
 const POLL_BYTES = 100_000;

@@ -2,10 +2,10 @@
 
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
-import { keepUp, listPresence } from "../../client/client.mjs";
-import { Network } from "./last_hop/network.mjs";
+import { keepUp, listPresence } from "../../src/client/client.mjs";
+import { Network } from "./balancer.mjs";
 
-const require = createRequire(new URL("../../../cluster-tests/js/", import.meta.url));
+const require = createRequire(new URL("../js/", import.meta.url));
 const { io } = require("socket.io-client");
 const sockets = new Map();
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from harness import DEADLINE_SECONDS, at_end, js_clients, stall, until
 from languages import AUTH, PAIRS, SERVERS, metrics, needs_rust, start_servers
-from proxies import needs_nginx, nginx
+from nginx import needs_nginx, nginx
 from web_servers import SETUPS, TRACED, UNPINNED, complaints, launch, slow
 from web_servers import start as start_web_server
 

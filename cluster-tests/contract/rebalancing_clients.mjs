@@ -5,9 +5,9 @@ import { Agent } from "node:http";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { keepUp } from "../../nodejs/dist/client.js";
+import { keepUp } from "../../src/nodejs/dist/client.js";
 
-const { io } = createRequire(new URL("../../nodejs/", import.meta.url))("socket.io-client");
+const { io } = createRequire(new URL("../../src/nodejs/", import.meta.url))("socket.io-client");
 const [count, exempt, ...ports] = process.argv.slice(2).map(Number);
 
 class Balancer extends Agent {
