@@ -1,4 +1,4 @@
-// The network between one client and its servers: a TCP proxy that delays, throttles, and breaks an upgrade.
+// The load balancer between clients and their servers, without sticky sessions: a TCP proxy that can also delay, throttle, and break an upgrade.
 //
 // The Node.js client opens a connection for each request, so the first line of a connection decides on its route.
 
@@ -16,11 +16,12 @@ export const FAULTS = {
   "silent after the probe": (_, relay) => relay((chunk) => (isProbe(chunk) ? "drop" : "pass")),
 };
 
-export class Network {
+export class Balancer {
   /**
    * All but `owner` are optional:
    *
-   * - `owner` is the address for handshakes, and `forwarder` the one for later requests.
+   * - `owner` is the address for handshakes, and `forwarder` the one for later requests. The addresses of a list take turns.
+   * - `source` is the local address of the connections to the servers.
    * - `roundTripMs` and `bytesPerSecond` describe the link. The second limits only the direction to the client.
    * - `beforeUpgrade` is awaited before a WebSocket goes on, and `fault` breaks the next one.
    */
@@ -28,6 +29,7 @@ export class Network {
   hasBrokenUpgrade = false;
   /** For each upgrade, the seconds until its last packet or its end. Servers give up after 10 s. */
   upgradeSeconds = [];
+  #turns = { handshakes: 0, others: 0 };
   #sockets = new Set();
   #server = createServer({ noDelay: true, allowHalfOpen: true }, (near) => {
     this.#own(near).once("data", (first) => this.#route(near.pause(), first));
@@ -38,8 +40,8 @@ export class Network {
   }
 
   /** Returns the URL for the client. */
-  async listen() {
-    await once(this.#server.listen(0, "127.0.0.1"), "listening");
+  async listen(port = 0) {
+    await once(this.#server.listen(port, "127.0.0.1"), "listening");
     return `http://127.0.0.1:${this.#server.address().port}`;
   }
 
@@ -53,9 +55,13 @@ export class Network {
     const [line] = first.toString("latin1").split("\r\n");
     const hasSession = line.includes("sid=");
     const isUpgrade = hasSession && line.includes("transport=websocket");
-    const [host, port] = ((hasSession && conditions.forwarder) || conditions.owner).split(":");
+    const addresses = [(hasSession && conditions.forwarder) || conditions.owner].flat();
+    const turn = this.#turns[hasSession ? "others" : "handshakes"]++;
+    const [host, port] = addresses[turn % addresses.length].split(":");
     const relay = (judge) => {
-      const far = this.#own(connect({ host, port, noDelay: true, allowHalfOpen: true }));
+      const far = this.#own(
+        connect({ host, port, localAddress: conditions.source, noDelay: true, allowHalfOpen: true }),
+      );
       near.unshift(first);
       carry(near, far, { roundTripMs: conditions.roundTripMs });
       if (isUpgrade) this.#timeUpgrade(near, far);

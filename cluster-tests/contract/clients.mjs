@@ -1,13 +1,15 @@
-// Official clients for `harness.py`: reads commands from stdin and reports to stdout, one JSON object a line.
+// The driver of the official clients, for `JsDriver` in `src/python/tests/harness.py`: reads commands from stdin and reports to stdout,
+// one JSON object a line.
 
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { keepUp, listPresence } from "../../src/client/client.mjs";
-import { Network } from "./balancer.mjs";
+import { Balancer } from "./balancer.mjs";
 
 const require = createRequire(new URL("../js/", import.meta.url));
 const { io } = require("socket.io-client");
 const sockets = new Map();
+const balancers = new Map();
 
 function encodeBytes(key, value) {
   return Buffer.isBuffer(this[key]) || this[key] instanceof ArrayBuffer
@@ -24,18 +26,29 @@ function report(client, type, fields) {
 }
 
 const commands = {
-  async connect({ client, url, options: { msgpack, replay, presence, route, ...options } }) {
-    const network = route && new Network(route);
-    if (network) url = await network.listen();
+  async balance({ port, conditions }) {
+    if (!balancers.has(port)) await balancers.set(port, new Balancer()).get(port).listen(port);
+    balancers.get(port).conditions = conditions;
+  },
+  async connect({ client, url, options: { msgpack, replay, presence, route, dropAfter, ...options } }) {
+    const balancer = route && new Balancer(route);
+    if (balancer) url = await balancer.listen();
     const parser = msgpack && { parser: require("socket.io-msgpack-parser") };
     const socket = io(url, { forceNew: true, reconnection: false, timeout: 60_000, ...parser, ...options });
     sockets.set(client, replay ? keepUp(socket) : socket);
-    if (network) socket.on("disconnect", () => (network.conditions = { owner: route.fallback }));
+    if (balancer) socket.on("disconnect", () => (balancer.conditions = { owner: route.fallback }));
     if (presence)
       listPresence(socket, presence, (list, room) =>
         report(client, "event", { event: "list", args: [[room, Object.fromEntries(list)]] }),
       );
-    socket.io.on("open", () => socket.io.engine.once("upgrade", () => report(client, "upgrade")));
+    socket.io.on("open", () => {
+      socket.io.engine.once("upgrade", () => report(client, "upgrade"));
+      socket.io.engine.on("data", (packet) => {
+        if (!replay || typeof packet !== "string" || !packet.startsWith('2["~rc",{')) return;
+        report(client, "live", { rooms: JSON.parse(packet.slice(1))[1].live ?? [] });
+      });
+    });
+    if (dropAfter) socket.on("said", () => --dropAfter === 0 && socket.io.engine.close());
     socket.on("connect", () =>
       report(client, "connect", { sid: socket.id, transport: socket.io.engine.transport.name }),
     );
@@ -57,8 +70,9 @@ const commands = {
       (error) => report(client, "answer", { call, error: error.message }),
     );
   },
-  open({ client, url }) {
+  open({ client, url, auth }) {
     const socket = sockets.get(client);
+    if (auth) socket.auth = auth;
     socket.io.uri = url;
     socket.connect();
   },
@@ -71,6 +85,9 @@ const commands = {
   },
   resume({ client }) {
     sockets.get(client).io.engine.transport.ws?.resume();
+  },
+  drop({ client }) {
+    sockets.get(client).io.engine.close();
   },
   close({ client }) {
     sockets.get(client).close();

@@ -10,7 +10,7 @@ from itertools import islice
 
 import pytest
 from harness import at_end, free_port, js_clients, until
-from languages import AUTH, metrics, needs_rust, start_servers
+from languages import AUTH, metric, needs_rust, start_servers
 from roomcast.testing._relay import Relay, Rule
 
 pytestmark = needs_rust
@@ -86,7 +86,7 @@ class Pair:
         direct, forwarded = [{transport: list(islice(clients, GROUP_CLIENTS)) for transport in TRANSPORTS} for _ in ways]
         self.clients = {client: transport for way in (direct, forwarded) for transport in way for client in way[transport]}
         self.check_service("before")
-        assert gauge(self.forwarder, "forwarded_clients") == GROUP_CLIENTS
+        assert metric(self.forwarder, "forwarded_clients") == GROUP_CLIENTS
         return direct, forwarded
 
     def check_service(self, text):
@@ -141,7 +141,7 @@ class Pair:
         """After the subject's end, each client has reconnected once, and only the new sessions remain."""
 
         def remaining():
-            return gauge(self.partner, "clients") - 1, gauge(self.partner, "forwarded_clients")
+            return metric(self.partner, "clients") - 1, metric(self.partner, "forwarded_clients")
 
         def has_taken_over():
             return all(it.connects > 1 for it in self.clients) and remaining() == (len(self.clients), 0)
@@ -200,10 +200,6 @@ def dial(server, request=b""):
     return connection
 
 
-def gauge(server, name):
-    return int(metrics(server).partition(f"\nroomcast_{name} ")[2].split()[0])
-
-
 def has_joined(client):
     return client.connected and len(client.received("joined")) == client.connects
 
@@ -235,7 +231,7 @@ def test_a_short_outage_loses_nothing(language, outage, role):
     assert [it for it in pair.clients if it.disconnects] == []
     assert [it for it in pair.clients if it.received("other") != ["before", *texts, "after"]] == []
     pair.wait_until_heard(sent)
-    assert gauge(pair.owner, "clients") + gauge(pair.forwarder, "clients") == len(pair.clients) + 1
+    assert metric(pair.owner, "clients") + metric(pair.forwarder, "clients") == len(pair.clients) + 1
 
 
 @pytest.mark.slow
@@ -296,7 +292,7 @@ def test_an_upgrade_at_a_draining_server_leaves_nobody_on_long_polling(language)
     until(lambda: all(map(has_joined, pair.clients)), lambda: pair.clients)
 
     pair.subject.signal()
-    until(lambda: gauge(pair.subject, "draining"))
+    until(lambda: metric(pair.subject, "draining"))
     for closed, upgrade in upgrades.items():
         until(lambda closed=closed: sum(not it.connected for it in drained) >= closed)
         upgrade.release.set()
@@ -305,4 +301,4 @@ def test_an_upgrade_at_a_draining_server_leaves_nobody_on_long_polling(language)
     pair.wait_for_end()
     until(lambda: all(it.is_at_owner for it in upgrades.values()), lambda: pair.clients, EVIDENCE_SECONDS)
     pair.check_service("after")
-    until(lambda: gauge(pair.owner, "clients") == len(pair.clients) + 1, "the end of the old sessions", EVIDENCE_SECONDS)
+    until(lambda: metric(pair.owner, "clients") == len(pair.clients) + 1, "the end of the old sessions", EVIDENCE_SECONDS)

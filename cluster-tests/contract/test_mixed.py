@@ -2,11 +2,10 @@
 
 import itertools
 import json
-import os
-import re
 
 import pytest
-from harness import CONTRACT, REPOSITORY, Process, PythonClient, free_port, until
+from harness import REPOSITORY, PythonClient, until
+from languages import SECRET, needs_rust, start_servers
 from puppets import Puppet, step, unique
 
 VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/command.json").read_text())
@@ -14,18 +13,16 @@ SELECTIONS = [(case["rooms"], case["except"], case["selected"]) for case in VECT
 SERVERS = ["asyncio", "threads", "Node.js", "Rust"]
 PAIRS = [pair for pair in itertools.product(SERVERS, repeat=2) if len({"Node.js", "Rust"}.intersection(pair)) == 1 and pair[0] != pair[1]]
 
-pytestmark = pytest.mark.skipif("SELECTS" not in os.environ, reason="the Rust example `selects` in SELECTS")
+pytestmark = needs_rust
 
 
 class Foreign:
     """A Node.js or Rust server."""
 
-    def __init__(self, *args, env):
-        self.server = Process(*args, env=env)
+    def __init__(self, server):
+        self.url = f"http://{server.address}"
 
     def wait(self):
-        self.server.wait_for("ready http=")
-        self.url = "http://" + re.search(r"ready http=(\S+)", self.server.output)[1]
         self.control = self.connect("control")
         return self
 
@@ -50,15 +47,9 @@ class Python(Puppet):
 
 @pytest.fixture(scope="module")
 def cluster():
-    first = free_port(len(SERVERS))
-    shared = {"ROOMCAST_SECRET": "5f" * 32, "ROOMCAST_SEEDS": f"127.0.0.1:{first}-{first + len(SERVERS) - 1}"}
-    env = [{**shared, "ROOMCAST_LISTEN": f"127.0.0.1:{first + number}"} for number in range(len(SERVERS))]
-    servers = [
-        Python("asgi", **env[0]),
-        Python("threading", **env[1]),
-        Foreign("node", CONTRACT / "servers/selects.mjs", env=env[2]),
-        Foreign(os.environ["SELECTS"], env=env[3]),
-    ]
+    foreign = start_servers(*SERVERS[2:], program="scenes")
+    env = {"ROOMCAST_SECRET": SECRET, "ROOMCAST_SEEDS": ",".join(server.listen for server in foreign), "ROOMCAST_LISTEN": "127.0.0.1:0"}
+    servers = [Python("asgi", **env), Python("threading", **env), *map(Foreign, foreign)]
     clients = [server.wait().connect() for server in servers]
     for source in servers:
         event = unique("linked")

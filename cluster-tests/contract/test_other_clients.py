@@ -12,7 +12,7 @@ import signal
 import pytest
 import websocket
 from harness import DEADLINE_SECONDS, PythonClient, at_end, until
-from languages import AUTH, PAIRS, metrics, needs_rust, start_servers
+from languages import AUTH, PAIRS, metric, needs_rust, start_servers
 from web_servers import SETUPS, UNPINNED, complaints, launch, slow
 
 NO_PACKET = "the server is closing"
@@ -97,12 +97,9 @@ def test_a_poll_that_is_lost_in_a_forwarding_server_ends_the_session(owner, forw
         while not client.has(f"text {number}"):
             assert client.poll(via.address), "a response that was passed on does not end the session"
 
-    def forwarded():
-        return re.search(r"^roomcast_detours_total\S* (\d+)", metrics(forwarder), re.MULTILINE)[1]
-
-    before = forwarded()
+    before = metric(forwarder, "detours_total")
     client.request(forwarder.address)
-    until(lambda: forwarded() != before)
+    until(lambda: metric(forwarder, "detours_total") != before)
     forwarder.signal(signal.SIGSTOP)
     author.send(owner.address, '42["say","chat","held"]')
     until(lambda: witness.poll(owner.address) and witness.has("held"))

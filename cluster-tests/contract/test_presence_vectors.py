@@ -7,84 +7,47 @@ the rooms of `connect` again. `then` has for some rooms the clients by key and t
 
 import dataclasses
 import json
-import os
-import re
 
 import pytest
-from features import WEB_SERVERS
-from harness import APPS, CONTRACT, REPOSITORY, Process, free_port, js_clients, serve, until
+from harness import REPOSITORY, until
+from languages import PYTHON_MODES, needs_rust
+from stage import Cluster, Server
 
+pytestmark = needs_rust
 VECTORS = json.loads((REPOSITORY / "cluster-tests/vectors/presence.json").read_text(encoding="utf-8"))
 ROOMS = sorted({room for vector in VECTORS for step in vector["steps"] for room in step["then"]})
-NEEDS_RUST = pytest.mark.skipif("SELECTS" not in os.environ, reason="the Rust example `selects` in SELECTS")
 MIXED = [
-    pytest.param(("asgi", "nodejs"), id="python+nodejs"),
-    pytest.param(("threading", "nodejs", "rust"), id="python+nodejs+rust", marks=[pytest.mark.slow, NEEDS_RUST]),
+    pytest.param(("asyncio", "Node.js"), id="python+nodejs"),
+    pytest.param(("threads", "Node.js", "Rust"), id="python+nodejs+rust", marks=pytest.mark.slow),
 ]
 ALONE = [
-    pytest.param(("asgi", "threading", "gevent"), id="python", marks=pytest.mark.slow),
-    pytest.param(("nodejs", "nodejs"), id="nodejs", marks=pytest.mark.slow),
-    pytest.param(("rust", "rust"), id="rust", marks=[pytest.mark.slow, NEEDS_RUST]),
+    pytest.param(tuple(PYTHON_MODES), id="python", marks=pytest.mark.slow),
+    pytest.param(("Node.js", "Node.js"), id="nodejs", marks=pytest.mark.slow),
+    pytest.param(("Rust", "Rust"), id="rust", marks=pytest.mark.slow),
 ]
-# The clients of one cluster, which share a process.
-MAX_CLIENTS = 100
-
-
-class Server:
-    def __init__(self, kind, id, env):
-        self.kind = kind
-        self.id = id
-        env = {**env, "ROOMCAST_ID": id}
-        if kind in WEB_SERVERS:
-            web_server, *args = WEB_SERVERS[kind]
-            self.process = serve(
-                web_server, "scenes:app", *args, env={**env, "MODE": kind, "PYTHONPATH": f"{CONTRACT}/servers:{APPS}"}, wait=False
-            )
-        elif kind == "nodejs":
-            self.process = Process("node", CONTRACT / "servers/scenes.mjs", env=env)
-        else:
-            self.process = Process(os.environ["SELECTS"], env=env)
-
-    def wait_for_url(self):
-        if self.kind in WEB_SERVERS:
-            return self.process.wait_until_listening().url
-        self.process.wait_for("ready http=")
-        return "http://" + re.search(r"ready http=(\S+)", self.process.output)[1]
-
-    def watched(self, what, room):
-        return [None, *(report["value"] for report in self.control.received(f"watched {what}") if report["room"] == room)][-1]
-
-
-class Cluster:
-    """Each server has a `control` client, to which it reports its watches."""
-
-    def __init__(self, kinds):
-        first = free_port(len(kinds))
-        env = {"ROOMCAST_SECRET": os.urandom(32).hex(), "ROOMCAST_SEEDS": f"127.0.0.1:{first}-{first + len(kinds) - 1}"}
-        self.servers = [Server(kind, f"s{n}", {**env, "ROOMCAST_LISTEN": f"127.0.0.1:{first + n}"}) for n, kind in enumerate(kinds)]
-        for server in self.servers:
-            server.url = server.wait_for_url()
-        self._unused = js_clients(self.servers[0].url, MAX_CLIENTS, wait=False, autoConnect=False)
-        for server in self.servers:
-            server.control = self.connect(server, {"user": server.id}, ["controls"])
-            for room in ["controls", *ROOMS]:
-                server.control.emit("watch", room)
-        for server in self.servers:
-            becomes(lambda server=server: server.watched("count", "controls"), len(kinds), f"the servers that {server.id} hears")
-            for room in ROOMS:
-                becomes(lambda server=server, room=room: [server.watched(what, room) for what in ["list", "count"]], [{}, 0], room)
-
-    def connect(self, server, data, rooms):
-        client = self._unused.pop()
-        options = {"transports": ["websocket"], "presence": "people", "auth": {"data": data, "join": rooms}}
-        client._command("connect", url=server.url, options=options)
-        until(lambda: client.connected, lambda: client)
-        return client
 
 
 @pytest.fixture(scope="module")
 def cluster(request):
-    return Cluster(request.param)
+    """Each server reports its watches to its `control` client."""
+    cluster = Cluster(*request.param)
+    for server in cluster.servers:
+        server.control.call("join", "controls")
+        for room in ["controls", *ROOMS]:
+            server.control.emit("watch", room)
+    for server in cluster.servers:
+        becomes(lambda server=server: watched(server, "count", "controls"), len(request.param), f"the servers that {server.id} hears")
+        for room in ROOMS:
+            becomes(lambda server=server, room=room: [watched(server, what, room) for what in ["list", "count"]], [{}, 0], room)
+    return cluster
+
+
+def watched(server, what, room):
+    return [None, *(report["value"] for report in server.control.received(f"watched {what}") if report["room"] == room)][-1]
+
+
+def connect(cluster, server, data, rooms):
+    return cluster.client(server, presence="people", auth={"data": data, "join": rooms})
 
 
 def becomes(actual, expected, what):
@@ -128,7 +91,7 @@ class Play:
         player = self.players.get(step["client"])
         match step["do"]:
             case "connect":
-                client = self.cluster.connect(server, step["data"], step["rooms"])
+                client = connect(self.cluster, server, step["data"], step["rooms"])
                 self.players[step["client"]] = Player(client, server, step["data"], step["data"])
             case "reconnect":
                 player.forget_lists()
@@ -158,15 +121,17 @@ class Play:
             for key, players in entries.items()
         }
 
-        def watched(server):
-            listed = {key: by_sid(clients) for key, clients in server.watched("list", room).items()}
-            return [listed, server.watched("count", room)]
+        def listed_by(server):
+            listed = {key: by_sid(clients) for key, clients in watched(server, "list", room).items()}
+            return [listed, watched(server, "count", room)]
 
         for server in self.servers:
-            becomes(lambda server=server: watched(server), [described, expected["count"]], f"{what}: {room} on {server.kind}")
+            becomes(lambda server=server: listed_by(server), [described, expected["count"]], f"{what}: {room} on {server.language}")
         for players in entries.values():
             for player in players:
-                becomes(lambda player=player: player.shown(room), expected["shown"], f"{what}: {room} for a client of {player.server.kind}")
+                becomes(
+                    lambda player=player: player.shown(room), expected["shown"], f"{what}: {room} for a client of {player.server.language}"
+                )
 
     def end(self):
         for player in self.players.values():
@@ -177,7 +142,7 @@ class Play:
 
 @pytest.mark.parametrize("cluster", MIXED + ALONE, indirect=True)
 def test_presence_vectors(cluster, is_slow):
-    languages = {"python" if server.kind in WEB_SERVERS else server.kind for server in cluster.servers}
+    languages = {"python" if server.language in PYTHON_MODES else server.language for server in cluster.servers}
     # In a mixed cluster, each language takes each part.
     for rotation in range(len(languages) if is_slow else 1):
         for vector in VECTORS:
@@ -209,10 +174,10 @@ def test_server_events_go_both_ways_between_python_and_node_js(cluster):
 @pytest.mark.parametrize("cluster", MIXED, indirect=True)
 def test_python_and_node_js_list_each_others_clients(cluster):
     python, nodejs, *_ = cluster.servers
-    clients = {server: cluster.connect(server, {"user": "ann"}, ["listed", server.id]) for server in [python, nodejs]}
+    clients = {server: connect(cluster, server, {"user": "ann"}, ["listed", server.id]) for server in [python, nodejs]}
     expected = []
     for server, client in clients.items():
-        data = {"user": "Zoë", "at": [server.kind, {"floor": 2}]}
+        data = {"user": "Zoë", "at": [server.language, {"floor": 2}]}
         client.call("data", data)
         expected.append({"sid": client.sid, "server": server.id, "data": data, "rooms": sorted([client.sid, "listed", server.id])})
     assert python.control.call("patiently", "count", "listed") == 2

@@ -5,20 +5,14 @@ import re
 import urllib.request
 
 import pytest
-import roomcast
-import socketio
-from harness import CONTRACT, DEADLINE_SECONDS, Process, free_port, until
-from languages import SERVERS, metrics, needs_rust, start_servers
+from harness import DEADLINE_SECONDS, JsDriver, free_port, until
+from languages import SERVERS, metric, needs_rust, start_servers
 
 CLIENTS_EACH = 66
 EXEMPT_EACH = 2
 # The pool settles for 45 s, and a run then closes less than one client a second.
 START_SECONDS = 150
 LEVEL_SECONDS = 300
-
-
-def metric(server, name):
-    return int(re.search(rf"^roomcast_{name} (\d+)$", metrics(server), re.MULTILINE)[1])
 
 
 def notes(server):
@@ -33,12 +27,17 @@ class Pool:
         self.first_port = free_port(2 * len(names))
         self.servers = []
         self.old = [self.start(name) for name in names]
-        counts = [CLIENTS_EACH * len(names), EXEMPT_EACH * len(names)]
-        self.clients = Process("node", CONTRACT / "rebalancing_clients.mjs", *counts, *map(port_of, self.old))
-        # The clients connect one after another, so that their order is that of their ages.
-        until(lambda: "connected" in self.clients.output, lambda: self.clients.output, START_SECONDS)
+        self.driver, self.port = JsDriver(), free_port()
+        url = self.driver.balance(self.port, self.old)
+        self.exempt = EXEMPT_EACH * len(names)
+        self.clients = []
+        # The clients connect one after another, so that their order is that of their ages. The oldest would be the first to move.
+        for number in range(CLIENTS_EACH * len(names)):
+            options = {"auth": {"rooms": ["room0"], "isExempt": number < self.exempt}} | ({} if number % 7 else {"transports": ["polling"]})
+            self.clients += self.driver.connect(url, replay=True, reconnection=True, **options)
+            until(lambda: self.clients[-1].received("joined"), lambda: self.clients[-1])
         self.new = [self.start(name) for name in names]
-        self.clients.write_line(" ".join(map(port_of, self.new)))
+        self.driver.balance(self.port, self.servers)
 
     def start(self, name):
         number = len(self.servers)
@@ -51,16 +50,26 @@ class Pool:
         return [metric(server, "clients") for server in self.servers]
 
     def moves(self):
-        """Checks what the clients have got."""
-        self.clients.write_line("report")
-        self.clients.wait_for("}\n")
-        report = json.loads(self.clients.output.split("report ")[1])
-        assert (report["faults"], report["behind"]) == ([], 0)
-        return report["moves"]
+        """Checks what the clients have got, and returns how often each was disconnected."""
+        newest = {}
+        for client in self.clients:
+            for stream, numbers in streams(client).items():
+                newest[stream] = max(numbers[-1], newest.get(stream, 0))
+        for client in self.clients:
+            until(lambda client=client: all(last in streams(client).get(stream, []) for stream, last in newest.items()), lambda: newest)
+            assert all(numbers == list(range(numbers[0], numbers[-1] + 1)) for numbers in streams(client).values()), streams(client)
+            assert [args for name, args in client.events.copy() if name == "rejoined" and not args[2]] == []
+        moves = [len(client.disconnects) for client in self.clients]
+        assert not any(moves[: self.exempt])
+        return moves
 
 
-def port_of(server):
-    return server.address.split(":")[1]
+def streams(client):
+    """The numbers that a client has received, by room and sender."""
+    numbers = {}
+    for room, sender, number, _ in (args for name, args in client.events.copy() if name == "said"):
+        numbers.setdefault((room, sender), []).append(number)
+    return numbers
 
 
 @needs_rust
@@ -86,13 +95,3 @@ def test_a_pool_of_all_languages_levels_out():
     print(f"loads {loads}, {sum(moves) / len(moves):.2f} moves for each client")
     assert max(loads) <= 1.3 * CLIENTS_EACH / 2 and max(moves) <= 2 and sum(moves) <= len(moves), (loads, moves)
     assert not any("do not reach" in server.output or server.tracebacks for server in pool.servers)
-
-
-def test_the_argument_takes_a_name_or_false():
-    with pytest.raises(TypeError, match="invalid argument rebalance: expected a string"):
-        roomcast.Manager(rebalance=True)
-    manager = roomcast.Manager(rebalance="my pool", find_workers=False, handle_shutdown=False)
-    socketio.Server(client_manager=manager, async_mode="threading")
-    with pytest.raises(roomcast.StartError, match='invalid pool name "my pool"'):
-        manager.start()
-    roomcast.Manager(rebalance=False).exempt_from_rebalancing("gone")

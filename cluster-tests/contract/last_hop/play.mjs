@@ -1,4 +1,4 @@
-// Plays scenes for `test_last_hop.py`: an emitter publishes to a room, whose only member is an official client behind a `Network`.
+// Plays scenes for `test_last_hop.py`: an emitter publishes to a room, whose only member is an official client behind a `Balancer`.
 //
 // The argument is JSON: the address of each server, and the scenes. A scene names its `owner`, and has a `seed` or a `plan`. Its `forwarder`
 // overrides the plan's. Each result is a line of JSON, with a `problem` if the scene has failed.
@@ -8,7 +8,7 @@ import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 import { keepUp } from "../../../src/client/client.mjs";
 import { Emitter } from "../../../src/nodejs/dist/index.js";
-import { Network } from "../balancer.mjs";
+import { Balancer } from "../balancer.mjs";
 import { BUFFER_MESSAGES, planOf } from "./plan.mjs";
 
 const { io } = createRequire(new URL("../../js/", import.meta.url))("socket.io-client");
@@ -26,7 +26,7 @@ const MISSED_PER_TURN = 20;
 const { addresses, forwarders, scenes } = JSON.parse(process.argv[2]);
 const author = new Emitter({ keepMissed: true });
 
-/** All clients and networks stall with this process, which the servers' timeouts may notice. */
+/** All clients and balancers stall with this process, which the servers' timeouts may notice. */
 const stalls = monitorEventLoopDelay({ resolution: 100 });
 stalls.enable();
 
@@ -113,7 +113,7 @@ async function publish(room, plan, first, end, durationMs = 0, slices = BURST_SL
   await author.flush();
 }
 
-async function act(room, plan, network, reader) {
+async function act(room, plan, balancer, reader) {
   const { count, missed, roundTripMs, bytesPerSecond, fault } = plan;
   const transport = plan.transports?.at(-1) ?? "websocket";
   if (missed > 0) {
@@ -129,8 +129,8 @@ async function act(room, plan, network, reader) {
     while (!isOver && (reader.numbers.at(-1) ?? -1) + 1 < plan.upgradeAfter) await sleep(5);
     await sleep(plan.setupMs);
   };
-  network.conditions = {
-    ...network.conditions,
+  balancer.conditions = {
+    ...balancer.conditions,
     forwarder: addresses[plan.forwarder],
     roundTripMs,
     bytesPerSecond,
@@ -146,7 +146,7 @@ async function act(room, plan, network, reader) {
     await publish(room, plan, missed, count, plan.burstMs);
     await reader.until("the last message", () => reader.numbers.at(-1) >= count - 1);
     await reader.until("the upgrade", () =>
-      fault ? network.hasBrokenUpgrade : reader.transport === transport,
+      fault ? balancer.hasBrokenUpgrade : reader.transport === transport,
     );
     // One more message shows that the session still works, and follows any duplicates.
     if (fault) await sleep(3 * roundTripMs);
@@ -172,10 +172,10 @@ function problemOf(plan, { numbers, corrupted, incomplete, disconnects, isTold }
 }
 
 async function play({ owner, seed, plan, room }) {
-  const network = new Network({ owner: addresses[owner] });
-  const reader = new Reader(await network.listen(), room, plan);
+  const balancer = new Balancer({ owner: addresses[owner] });
+  const reader = new Reader(await balancer.listen(), room, plan);
   const began = performance.now();
-  const problem = await act(room, plan, network, reader).then(
+  const problem = await act(room, plan, balancer, reader).then(
     () => problemOf(plan, reader),
     (error) => error.message,
   );
@@ -183,7 +183,7 @@ async function play({ owner, seed, plan, room }) {
   const seconds = Math.round((performance.now() - began) / 100) / 10;
   const times = {
     seconds,
-    upgradeSeconds: network.upgradeSeconds,
+    upgradeSeconds: balancer.upgradeSeconds,
     stallSeconds: Math.round(stalls.max / 1e8) / 10,
   };
   console.log(
@@ -201,7 +201,7 @@ async function play({ owner, seed, plan, room }) {
   );
   reader.socket.disconnect();
   // The server should hear that the client has left.
-  sleep(plan.roundTripMs + 500).then(() => network.close());
+  sleep(plan.roundTripMs + 500).then(() => balancer.close());
 }
 
 async function playAll(scenes, atATime) {

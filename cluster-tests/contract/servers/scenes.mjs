@@ -1,33 +1,56 @@
-// The Node.js counterpart of `present.py`.
+// The Node.js server of the scenes. `Server.step` in `stage.py` describes the operations.
 
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 
 const require = createRequire(new URL("../../../src/nodejs/", import.meta.url));
 const { Server } = require("socket.io");
-const { createAdapter, informPresence, watchPresence, watchPresenceCount } = require("./dist/index.js");
+const roomcast = require("./dist/index.js");
+const { countSockets, flush, informPresence, rejoin, watchPresence, watchPresenceCount } = roomcast;
 
+const PATIENCE_MS = 60_000;
 const http = createServer();
-const io = new Server(http, { adapter: createAdapter({ requestsTimeout: 60_000 }), pingTimeout: 120_000 });
+const io = new Server(http, {
+  adapter: roomcast.createAdapter({ requestsTimeout: PATIENCE_MS, keepMissed: process.env.KEEP === "1" }),
+  pingTimeout: 120_000,
+  maxHttpBufferSize: 10_000_000,
+  ...(process.env.PARSER === "msgpack" && { parser: require("socket.io-msgpack-parser") }),
+});
 const key = (client) => client.data.user;
 const notes = [];
+/** What the calls of `rejoin` during each socket's connection have returned. */
+const results = new WeakMap();
 
 informPresence(io, "people", {
   rooms: (room) => room.startsWith("hall"),
   key,
-  value: ({ clients }) => clients.length,
+  value: ({ key, clients }) => (key === "hidden" ? undefined : clients.length),
 });
 io.on("note", (data) => notes.push(data));
 io.on("divide", ([dividend, divisor], acknowledge) => acknowledge(dividend / divisor));
 
+io.use(async (socket, next) => {
+  const { auth } = socket.handshake;
+  socket.data = auth.data ?? {};
+  socket.join([...(auth.rooms ?? []), ...(auth.join ?? [])]);
+  if (auth.place === "middleware") results.set(socket, await rejoinAll(socket, auth));
+  if (auth.delayMs) setTimeout(next, auth.delayMs);
+  else next();
+});
+for (const namespace of [io, io.of(/^\/team-\d$/)]) {
+  namespace.on("connection", async (socket) => {
+    if (!results.has(socket)) results.set(socket, await rejoinAll(socket, socket.handshake.auth));
+  });
+}
+
 io.on("connection", (socket) => {
-  const { data = {}, join = [] } = socket.handshake.auth;
-  socket.data = data;
-  socket.join(join);
   const handlers = {
     data: (data) => void (socket.data = data),
     join: (room) => socket.join(room),
     leave: (room) => socket.leave(room),
+    echo: (data) => data,
+    step: play,
+    adapter: select,
     notes: () => notes,
     serverSideEmit: (event, data) => io.serverSideEmit(event, data),
     serverSideEmitWithAck: (event, data) => io.serverSideEmitWithAck(event, data),
@@ -38,7 +61,73 @@ io.on("connection", (socket) => {
     socket.on(event, async (...args) => args.pop()(await handle(...args)));
   }
   socket.on("watch", (room) => watch(socket, room));
+  socket.on("say", (room, value) => socket.to(room).emit("said", value));
+  socket.onAny((event) => event.endsWith("?") && socket.emit("heard", event));
 });
+
+async function rejoinAll(socket, { calls = [], since }) {
+  const verdicts = [];
+  for (const rooms of calls) {
+    let reason;
+    const options = { since: since ? new Date(since) : undefined, onIncomplete: (why) => (reason = why) };
+    verdicts.push((await rejoin(socket, rooms, options)) ? "complete" : reason);
+  }
+  return verdicts;
+}
+
+function play(step) {
+  const { op, way, sid, rooms, except, event, messages, times } = step;
+  const namespace = io.of(step.namespace);
+  const socket = namespace.sockets.get(sid);
+  const selection = namespace.to(rooms).except(except);
+  const operations = {
+    async emit() {
+      if (way === "ask")
+        return (await selection.timeout(PATIENCE_MS).emitWithAck(event, ...messages[0])).length;
+      const source = { socket, local: selection.local, volatile: selection.volatile }[way] ?? selection;
+      for (let turn = 0; turn < times; turn++) messages.forEach((args) => source.emit(event, ...args));
+    },
+    async join() {
+      if (way === "socket") socket.join(rooms);
+      else if (way === "fetched") (await namespace.in(sid).fetchSockets())[0].join(rooms);
+      else namespace.in(sid).socketsJoin(rooms);
+    },
+    leave: () => rooms.forEach((room) => socket.leave(room)),
+    kick() {
+      namespace.in(sid).socketsLeave(rooms);
+      namespace.in(sid).disconnectSockets(true);
+    },
+    rejoin() {
+      if (way !== "unawaited") return rejoinAll(socket, step);
+      void rejoin(socket, rooms);
+      return [[...socket.rooms].filter((room) => room !== sid), namespace.adapter.rooms.get(rooms[0])?.size];
+    },
+    results: () => results.get(socket),
+    rooms: () => socket && [...socket.rooms],
+    async count() {
+      const known = await namespace.adapter.allRooms();
+      const fetched = await selection.fetchSockets();
+      return [await countSockets(selection), fetched.length, rooms.filter((room) => known.has(room)).length];
+    },
+    flush: () => flush(io, { timeout: PATIENCE_MS }),
+  };
+  return operations[op]();
+}
+
+/** The orders of `test_mixed.py`. */
+function select({ op, rooms, except, name, args = [] }) {
+  const selection = io.to(rooms).except(except).timeout(PATIENCE_MS);
+  const operations = {
+    emit: () => selection.emit(name, ...args),
+    join: () => selection.socketsJoin(name),
+    leave: () => selection.socketsLeave(name),
+    disconnect: () => selection.disconnectSockets(),
+    fetch: async () => (await selection.fetchSockets()).map(({ id }) => id),
+    rooms: async () => (await selection.fetchSockets()).flatMap(({ rooms }) => [...rooms]),
+    ask: () => selection.emitWithAck(name, ...args),
+  };
+  return operations[op]();
+}
 
 async function watch(socket, room) {
   const [people, count] = await Promise.all([watchPresence(io, room, { key }), watchPresenceCount(io, room)]);
@@ -55,4 +144,8 @@ async function watch(socket, room) {
   reportCount(count.count);
 }
 
-http.listen(0, "127.0.0.1", () => console.log(`ready http=127.0.0.1:${http.address().port}`));
+process.once("SIGTERM", () => io.close());
+http.listen(0, "127.0.0.1", () => {
+  const admin = io.of("/").adapter.node.serveStatus("127.0.0.1:0");
+  console.log(`ready http=127.0.0.1:${http.address().port} admin=${admin}`);
+});

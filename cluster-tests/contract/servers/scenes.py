@@ -1,8 +1,86 @@
-"""The server of `features.py`, with the presence events of `test_presence_vectors.py`."""
+"""The Python server of the scenes, built on `src/python/tests/apps/features.py`. `Server.step` in `stage.py` describes the operations."""
 
 from features import app, done, manager, on, plain, sio
 
 __all__ = ["app"]
+
+sio.eio.max_http_buffer_size = 10_000_000
+# What the calls of `rejoin` in each client's connect handler have returned.
+results = {}
+
+
+async def connect(sid, environ, auth=None):
+    auth = auth or {}
+    assert "roomcast" not in auth
+    if "data" in auth:
+        manager.set_data(sid, auth["data"])
+    for room in auth.get("join", []):
+        await done(sio.enter_room(sid, room))
+    if "delayMs" in auth:
+        await done(sio.sleep(auth["delayMs"] / 1000))
+    results[sid] = await rejoin_all(sid, auth)
+
+
+on("connect")(connect)
+on("connect", "/team-1")(connect)
+
+
+async def rejoin_all(sid, fields):
+    since = fields["since"] / 1000 if fields.get("since") else None
+    return [(await done(manager.rejoin(sid, rooms, since=since))).reason or "complete" for rooms in fields.get("calls", [])]
+
+
+async def emit(step):
+    way, answers = step["way"], []
+    options = {"to": step["sid"] if way == "socket" else step["rooms"] or None, "skip_sid": step["except"], "ignore_queue": way == "local"}
+    if way == "ask":
+        options["callback"] = lambda *answer: answers.append(answer)
+    for args in step["messages"] * step["times"]:
+        await done(sio.emit(step["event"], tuple(args), namespace=step["namespace"], **options))
+    while way == "ask" and len(answers) < await done(manager.count(step["rooms"])):
+        await done(sio.sleep(0.01))
+    return len(answers)
+
+
+@on("step")
+async def play(_, step):
+    sid, rooms, namespace = step["sid"], step["rooms"], step["namespace"]
+    match step["op"]:
+        case "emit":
+            return await emit(step)
+        case "join":
+            for room in rooms:
+                await done(sio.enter_room(sid, room))
+        case "leave" | "kick":
+            for room in rooms:
+                await done(sio.leave_room(sid, room))
+            if step["op"] == "kick":
+                await done(sio.disconnect(sid))
+        case "rejoin":
+            return await rejoin_all(sid, step)
+        case "results":
+            return results.get(sid)
+        case "rooms":
+            return sio.rooms(sid, namespace) or None
+        case "count":
+            return [await done(manager.count(rooms)), len(await done(manager.clients(rooms)))]
+        case "flush":
+            await done(manager.flush(60))
+
+
+@on("say")
+async def say(sid, room, value):
+    await done(sio.emit("said", value, to=room, skip_sid=sid))
+
+
+@on("echo")
+async def echo(_, data):
+    return data
+
+
+@on("*")
+async def fallback(event, sid, *_):
+    await done(sio.emit("heard", event, to=sid))
 
 
 @on("data")

@@ -271,6 +271,8 @@ class JsClient(Client):
         self._calls = itertools.count()
         self._answers = {}
         self._is_paused = False
+        # The rooms that a control message of replay has marked as live. Only recorded with the default parser, in the main namespace.
+        self.live = set()
 
     def emit(self, event, *args):
         self._command("emit", event=event, args=args)
@@ -311,15 +313,19 @@ class JsClient(Client):
         self.close()
         until(lambda: not self.connected, lambda: self)
 
-    def reconnect(self, url):
+    def drop(self):
+        """Ends the connection without leaving the namespace."""
+        self._command("drop")
+        until(lambda: not self.connected, lambda: self)
+
+    def reconnect(self, url, auth=None):
         """Connects the same socket again, to any server."""
         connects = self.connects
-        self._command("open", url=url)
+        self._command("open", url=url, auth=auth)
         until(lambda: self.connects > connects, lambda: self)
 
     def _command(self, command, **fields):
-        text = json.dumps({"command": command, "client": self._number, **fields}, default=lambda it: {"$": base64.b64encode(it).decode()})
-        self._driver.write_line(text)
+        self._driver.send(command, client=self._number, **fields)
 
     def _on_report(self, report):
         if report["type"] == "event":
@@ -331,6 +337,8 @@ class JsClient(Client):
             self.transport = report["transport"]
             self.connects += 1
             self.connected = True
+        elif report["type"] == "live":
+            self.live.update(report["rooms"])
         elif report["type"] == "paused":
             self._is_paused = True
         elif report["type"] == "upgrade":
@@ -342,30 +350,49 @@ class JsClient(Client):
             self.errors.append(report["reason"])
 
 
-def js_clients(url, count=1, *, wait=True, each=None, **options):
-    """Connects `socket.io-client`s in one Node.js process. The URL may end with a namespace.
+class JsDriver:
+    """A Node.js process with `socket.io-client`s and their load balancers."""
 
-    `options` are those of `io()`, where `reconnection` is off by default, and `msgpack=True` selects that parser. `replay=True`
-    adds `keepUp`, and `presence="event"` adds `listPresence`, whose calls appear as the event `list` with `[room, entries]`.
-    `route` adds a load balancer with `owner` for handshakes, `forwarder` for other requests, and `fallback` after a disconnect.
-    `each` has further options for each client.
-    """
+    def __init__(self):
+        self._clients = []
+        self._process = Process("node", CONTRACT / "clients.mjs", on_line=self._on_line)
 
-    def on_line(line):
+    def connect(self, url, count=1, *, wait=True, each=None, **options):
+        """The URL may end with a namespace.
+
+        `options` are those of `io()`, where `reconnection` is off by default, and `msgpack=True` selects that parser. `replay=True`
+        adds `keepUp`, and `presence="event"` adds `listPresence`, whose calls appear as the event `list` with `[room, entries]`.
+        `route` adds a load balancer with `owner` for handshakes, `forwarder` for other requests, and `fallback` after a disconnect.
+        `dropAfter` ends the connection once, after so many events `said`. `each` has further options for each client.
+        """
+        clients = [JsClient(self, len(self._clients) + number) for number in range(count)]
+        self._clients += clients
+        for client, own in zip(clients, each or [{}] * count, strict=True):
+            client._command("connect", url=url, options=options | own)
+        if wait:
+            until(lambda: all(it.connects or (it.errors and not options.get("reconnection")) for it in clients), lambda: clients)
+            assert [client for client in clients if not client.connects] == []
+        return clients
+
+    def balance(self, port, servers, **conditions):
+        """Starts or changes the load balancer on a port, which sends each request to the next server. Returns its URL."""
+        self.send("balance", port=port, conditions={"owner": [server.address for server in servers], **conditions})
+        return f"http://127.0.0.1:{port}"
+
+    def send(self, command, **fields):
+        self._process.write_line(json.dumps({"command": command, **fields}, default=lambda it: {"$": base64.b64encode(it).decode()}))
+
+    def _on_line(self, line):
         if not line.startswith('{"client":'):
             return False
         report = json.loads(line, object_hook=lambda it: base64.b64decode(it["$"]) if list(it) == ["$"] else it)
-        clients[report["client"]]._on_report(report)
+        self._clients[report["client"]]._on_report(report)
         return True
 
-    driver = Process("node", CONTRACT / "clients.mjs", on_line=on_line)
-    clients = [JsClient(driver, number) for number in range(count)]
-    for client, own in zip(clients, each or [{}] * count, strict=True):
-        client._command("connect", url=url, options=options | own)
-    if wait:
-        until(lambda: all(client.connects or (client.errors and not options.get("reconnection")) for client in clients), lambda: clients)
-        assert [client for client in clients if not client.connects] == []
-    return list(clients)
+
+def js_clients(url, count=1, **options):
+    """Connects clients in a new `JsDriver`."""
+    return JsDriver().connect(url, count, **options)
 
 
 class PythonClient(Client):

@@ -4,6 +4,7 @@ import signal
 
 import pytest
 import roomcast
+import socketio
 from features import Cluster
 from harness import js_clients, until
 
@@ -226,3 +227,13 @@ def test_large_integers_and_deep_data_arrive_unchanged(cluster):
     assert one.do("watch", "exact", "user") == [{str(value["user"]): [client.sid]}, 1]
     assert f"data={value!r}" in one.do("show", "watches['list'].entries")
     one.do("unwatch")
+
+
+def test_the_argument_rebalance_takes_a_name_or_false():
+    with pytest.raises(TypeError, match="invalid argument rebalance: expected a string"):
+        roomcast.Manager(rebalance=True)
+    manager = roomcast.Manager(rebalance="my pool", find_workers=False, handle_shutdown=False)
+    socketio.Server(client_manager=manager, async_mode="threading")
+    with pytest.raises(roomcast.StartError, match='invalid pool name "my pool"'):
+        manager.start()
+    roomcast.Manager(rebalance=False).exempt_from_rebalancing("gone")
