@@ -24,7 +24,6 @@ mod presence;
 mod processes;
 mod redis_emitters;
 mod released;
-mod replay;
 mod replay_faults;
 mod reports;
 mod request_forwarding_faults;

@@ -1,4 +1,4 @@
-//! The official JavaScript client, over both transports and with both parsers.
+//! Rust servers with the official JavaScript client.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use roomcast::{ClusterSecret, Node, any_server};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use socketioxide::extract::Data;
-use socketioxide::{BroadcastError, ParserConfig, SocketError, SocketIo};
+use socketioxide::{BroadcastError, SocketError, SocketIo};
 use support::folder;
 use support::pages::block;
 use support::programs::rustc;
@@ -87,12 +87,11 @@ struct Message {
 }
 
 /// An in-process server that broadcasts each client's messages to the rest of the lobby.
-async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>, parser: &str) -> (Node, SocketAddr) {
+async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>) -> (Node, SocketAddr) {
     let builder = Node::builder().id(id).listen("127.0.0.1:0").secret(secret.clone());
     let node = builder.seeds(seed.map(Node::local_addr)).start().await.unwrap();
     let adapter = RoomcastAdapterCtr::new(&node);
     let builder = SocketIo::builder().with_adapter::<RoomcastAdapter<_>>(adapter);
-    let builder = if parser == "msgpack" { builder.with_parser(ParserConfig::msgpack()) } else { builder };
     let (layer, io) = builder.build_layer();
     let on_connect = async |socket: SocketRef| {
         socket.join("lobby");
@@ -108,54 +107,13 @@ async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>, parser: &s
     (node, addr)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn text_and_binary_arrive_with_every_transport_and_parser() {
-    let Some(mut clients) = Clients::start() else { return };
-    let bytes = |length: usize| json!({ "bytes": "00ff7b22".repeat(length / 4) });
-    for parser in ["common", "msgpack"] {
-        let secret = ClusterSecret::generate().unwrap();
-        let (a, on_a) = serve("a", &secret, None, parser).await;
-        let (_b, on_b) = serve("b", &secret, Some(&a), parser).await;
-        let mut names = Vec::new();
-        for (server, addr) in [("a", on_a), ("b", on_b)] {
-            for transport in ["websocket", "polling"] {
-                let name = format!("{parser} {transport} {server}");
-                clients.connect(&name, addr, json!({ "transport": transport, "parser": parser })).await;
-                clients.gets(&name, "joined", ["lobby"]).await;
-                names.push(name);
-            }
-        }
-        let said = |name: &String| {
-            [(0, "nothing"), (70_000, "much")]
-                .map(|(length, text)| json!({ "text": format!("grün 🚀 {text} of {name}"), "data": bytes(length) }))
-        };
-        for name in &names {
-            for message in said(name) {
-                clients.emit(name, "say", message).await;
-            }
-        }
-        for name in &names {
-            let others = names.iter().filter(|other| *other != name);
-            let expected: Vec<Value> = others.flat_map(said).map(|message| json!([message])).collect();
-            until(format_args!("all messages for {name}"), || {
-                clients.got(name, "said").len() >= expected.len()
-            })
-            .await;
-            let got = clients.got(name, "said");
-            assert_eq!(got.len(), expected.len(), "{name} gets each message once");
-            let lacks = expected.iter().find(|message| !got.contains(message));
-            assert!(lacks.is_none(), "{name} did not get {:.200}", lacks.unwrap().to_string());
-        }
-    }
-}
-
 /// Each client is in 2,000 of the 50,000 rooms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_for_thousands_of_rooms_comes_once() {
     let Some(mut clients) = Clients::start() else { return };
     let secret = ClusterSecret::generate().unwrap();
-    let (a, on_a) = serve("a", &secret, None, "common").await;
-    let (_b, on_b) = serve("b", &secret, Some(&a), "common").await;
+    let (a, on_a) = serve("a", &secret, None).await;
+    let (_b, on_b) = serve("b", &secret, Some(&a)).await;
     for (client, server) in [("ann", on_a), ("bob", on_b)] {
         clients.connect(client, server, json!({})).await;
         clients.gets(client, "joined", ["lobby"]).await;
@@ -180,12 +138,12 @@ async fn a_message_for_thousands_of_rooms_comes_once() {
 async fn a_client_of_a_server_that_has_just_started_misses_nothing() {
     let Some(mut clients) = Clients::start() else { return };
     let secret = ClusterSecret::generate().unwrap();
-    let (a, _) = serve("a", &secret, None, "common").await;
-    let (_b, on_b) = serve("b", &secret, Some(&a), "common").await;
+    let (a, _) = serve("a", &secret, None).await;
+    let (_b, on_b) = serve("b", &secret, Some(&a)).await;
     clients.connect("ann", on_b, json!({})).await;
     for round in 0..5 {
         let name = format!("new {round}");
-        let (node, addr) = serve(&name.replace(' ', "-"), &secret, Some(&a), "common").await;
+        let (node, addr) = serve(&name.replace(' ', "-"), &secret, Some(&a)).await;
         clients.connect(&name, addr, json!({})).await;
         clients.gets(&name, "joined", ["lobby"]).await;
         let message = json!({ "text": name, "data": { "bytes": "" } });

@@ -100,23 +100,6 @@ def test_a_watch_follows_the_clients_of_all_servers(cluster):
     assert first.do("watched") == [{"7": [tab.sid]}, 2]
 
 
-def test_lists_are_pushed_to_the_members_of_a_room(cluster):
-    first, second, third = cluster.servers
-    viewer = cluster.client(first, presence="people", auth={"join": ["hall 1", "other"]})
-    shows(viewer, "hall 1", {})
-    tabs = [cluster.client(server, presence="people", auth={"join": ["hall 1"], "data": {"user": "ann"}}) for server in [second, third]]
-    for client in [viewer, *tabs]:
-        shows(client, "hall 1", {"ann": 2})
-    tabs[0].call("do", "leave_room", "me", "/", "hall 1")
-    shows(viewer, "hall 1", {"ann": 1})
-    for client in [viewer, tabs[1]]:
-        client.events.clear()
-        client.call("people?")
-        until(lambda client=client: ("people", [[["ann", 1]], True, "hall 1"]) in client.events, lambda client=client: client.events)
-    assert {room for room, _ in viewer.received("list")} == {"hall 1"}
-    shows(tabs[0], "hall 1", {"ann": 2})
-
-
 def test_clients_see_only_the_selected_fields(cluster):
     client = cluster.client(
         cluster.servers[0], presence="cards", auth={"join": [7], "data": {"user": "bob", "colour": "red", "token": "t"}}

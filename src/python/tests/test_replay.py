@@ -1,4 +1,4 @@
-"""Replay, as official clients with `keepUp` see it."""
+"""Replay in Python's API and web servers. `cluster-tests/contract` has the scenes that all languages play."""
 
 import contextlib
 import http.client
@@ -36,24 +36,6 @@ def joined(cluster, server, room, **options):
     assert client.call("do", "rejoin", "me", room) == {"reason": None}
     until(lambda: verdicts(client, room) == [None])
     return client
-
-
-@pytest.mark.parametrize("transports", [["polling", "websocket"], ["polling"]])
-def test_a_client_misses_nothing_while_it_moves_between_servers(cluster, transports):
-    room = f"moving {transports}"
-    client = joined(cluster, cluster.servers[0], room, transports=transports)
-    expected = []
-    for turn, server in enumerate([*cluster.servers[1:], cluster.servers[0]]):
-        client.leave()
-        missed = [f"{turn} text", bytes([turn, 0, 255]), {"nested": [bytes([turn])]}]
-        cluster.servers[0].do("say", room, missed)
-        client.reconnect(server.url)
-        assert client.call("do", "rejoin", "me", room) == {"reason": None}
-        cluster.servers[0].do("say", room, [f"{turn} live"])
-        expected += [*missed, f"{turn} live"]
-        until(lambda expected=expected: len(client.received("said")) >= len(expected), lambda: client.events)
-    assert client.received("said") == expected
-    assert verdicts(client, room) == [None] * 4
 
 
 def test_a_client_gets_past_nan_and_is_told():
@@ -103,6 +85,7 @@ def test_rejoin_only_joins_a_client_of_another_worker_and_says_so(cluster):
     own, other = cluster.servers[:2]
     client = cluster.client(own, replay=True)
     assert other.do("rejoin", client.sid, "from afar") == {"reason": "pending"}
+    assert other.do("rejoin", cluster.client(own).sid, "without keepUp") == {"reason": "pending"}
     other.do("say", "from afar", ["joined"])
     until(lambda: client.received("said") == ["joined"])
     other.wait_for("`rejoin` replays nothing to a client that is connected to another worker")
@@ -123,65 +106,9 @@ def test_a_connect_handler_can_rejoin_and_emit(cluster):
     client.leave()
 
 
-@pytest.mark.parametrize("handler", ["connect", "event"])
-def test_rejoin_in_a_loop_replays_each_room_once_and_none_that_it_omits(cluster, handler):
-    server, sender, _ = cluster.servers
-    rooms = [f"{handler} channel {number}" for number in range(31)]
-    *allowed, revoked = rooms
-    client = cluster.client(server, replay=True, transports=["websocket"], auth={"loop": rooms} if handler == "connect" else {})
-
-    def finish_loop(joined_rooms, connections):
-        if handler == "event":
-            client.call("do", "rejoin_each", "me", rooms)
-        until(lambda: all(len(verdicts(client, room)) == connections for room in joined_rooms), lambda: client.events)
-        assert set(client.call("do", "get", "me")) == {None}
-
-    finish_loop(rooms, 1)
-    client.leave()
-    until(lambda: server.do("count", revoked) == 0)
-    server.do("revoke", revoked)
-    sender.do("say_names", rooms)
-    client.reconnect(server.url)
-    finish_loop(allowed, 2)
-    assert [[asked.do("count", revoked), asked.do("clients", revoked)] for asked in (server, sender)] == [[0, []]] * 2
-    assert revoked not in client.call("do", "get_rooms", "me", "/")
-    sender.do("say", revoked, ["live"])
-    sender.do("say", allowed[0], ["end"])
-    until(lambda: "end" in client.received("said"))
-    assert sorted(client.received("said")) == sorted([*allowed, "end"])
-    assert [verdicts(client, room) for room in rooms] == [[None, None]] * 30 + [[None]]
-    client.leave()
-
-
-def test_replay_leaves_out_the_skipped_client_and_the_time_before_since(cluster):
-    first, second, _ = cluster.servers
-    client = joined(cluster, first, "rights")
-    client.leave()
-    first.do("say", "rights", ["before"])
-    # The contract allows 50 ms.
-    time.sleep(0.2)
-    since = time.time()
-    time.sleep(0.2)
-    first.do("say", "rights", ["own"], client.sid)
-    first.do("say", "rights", ["after"])
-    client.reconnect(second.url)
-    assert "expected a datetime or a Unix time in seconds" in client.call("do", "rejoin_since", "me", "rights", since * 1000)
-    assert client.call("do", "rejoin_since", "me", "rights", since) == {"reason": None}
-    assert client.received("said") == ["after"]
-
-
-def test_a_client_that_was_removed_gets_no_replay(cluster):
-    first, second, _ = cluster.servers
-    client = joined(cluster, first, "staff")
-    client.emit("do", "kick", "me", "staff")
-    until(lambda: not client.connected)
-    first.do("say", "staff", ["secret"])
-    time.sleep(0.2)
-    client.reconnect(second.url)
-    assert client.call("do", "rejoin", "me", "staff") == {"reason": None}
-    first.do("say", "staff", ["new"])
-    until(lambda: client.received("said"))
-    assert client.received("said") == ["new"]
+def test_since_is_in_seconds(cluster):
+    client = cluster.client(cluster.servers[0], replay=True)
+    assert "expected a datetime or a Unix time in seconds" in client.call("do", "rejoin_since", "me", "rights", time.time() * 1000)
 
 
 def test_a_leave_in_the_disconnect_handler_keeps_the_ticket(cluster):
@@ -193,31 +120,6 @@ def test_a_leave_in_the_disconnect_handler_keeps_the_ticket(cluster):
         assert client.call("do", "rejoin", "me", "tidy") == {"reason": None}
         assert client.received("said") == ["left"] * turn
     assert verdicts(client, "tidy") == [None] * 4
-
-
-def test_a_join_from_another_server_gives_a_ticket(cluster):
-    first, second, third = cluster.servers
-    client = cluster.client(second, replay=True)
-    first.do("enter_room", client.sid, "/", "invited")
-    first.do("say", "invited", ["live"])
-    until(lambda: client.received("said"))
-    client.leave()
-    first.do("say", "invited", ["missed"])
-    client.reconnect(third.url)
-    assert client.call("do", "rejoin", "me", "invited") == {"reason": None}
-    assert client.received("said") == ["live", "missed"]
-
-
-def test_clients_without_keep_up_get_plain_events(cluster):
-    first, second, _ = cluster.servers
-    plain = cluster.client(second)
-    pages = [joined(cluster, second, "mixed") for _ in range(2)]
-    assert plain.call("do", "rejoin", "me", "mixed") == {"reason": None}
-    first.do("say", "mixed", ["hello"])
-    until(lambda: all(client.received("said") for client in [plain, *pages]))
-    assert plain.events == [("said", ["hello"])]
-    assert [page.received("said") for page in pages] == [["hello"], ["hello"]]
-    assert first.do("rejoin", plain.sid, "elsewhere") == {"reason": "pending"}
 
 
 def test_a_connect_handler_without_auth_accepts_keep_up(cluster):

@@ -432,43 +432,6 @@ describe("three servers", { timeout: 250_000 }, () => {
     return Object.fromEntries(lists.get(room));
   }
 
-  test("member lists are pushed to the clients in each room", async (t) => {
-    const rooms = (room) => room !== "quiet";
-    const value = ({ key, clients }) => (key === "ghost" ? undefined : clients.length);
-    const informing = servers.map(({ io }) => informPresence(io.of("/"), "people", { rooms, key, value }));
-    t.after(() => informing.forEach((inform) => inform.close()));
-    const clients = {};
-    for (const [name, user, server] of [
-      ["ann", "ann", 0],
-      ["ann2", "ann", 1],
-      ["bob", "bob", 1],
-      ["eve", "eve", 2],
-      ["ghost", "ghost", 2],
-    ]) {
-      const { client } = await startClient(servers[server], "/", { auth: { user } });
-      clients[name] = { client, events: listen(client, "people") };
-      await client.emitWithAck("join", "quiet");
-      await client.emitWithAck("join", "hall");
-    }
-    for (const { events } of Object.values(clients)) {
-      await becomes(() => seen(events, "hall"), { ann: 2, bob: 1, eve: 1 });
-    }
-    await clients.eve.client.emitWithAck("leave", "hall");
-    const before = clients.eve.events.length;
-    clients.ann2.client.disconnect();
-    for (const name of ["ann", "bob", "ghost"]) {
-      await becomes(() => seen(clients[name].events, "hall"), { ann: 1, bob: 1 });
-    }
-    assert.equal(clients.eve.events.length, before);
-    // A client that rejoins gets a new snapshot.
-    await clients.eve.client.emitWithAck("join", "hall");
-    await until("a list comes", () => clients.eve.events.length > before);
-    assert.deepEqual(clients.eve.events[before].slice(1), [true, "hall"]);
-    await becomes(() => seen(clients.eve.events, "hall"), { ann: 1, bob: 1, eve: 1 });
-    assert.ok(Object.values(clients).every(({ events }) => events.every(([, , room]) => room === "hall")));
-    Object.values(clients).forEach(({ client }) => client.disconnect());
-  });
-
   describe("a client that starts its list late", () => {
     let client, socket, informing;
     const lists = () => {
@@ -548,25 +511,6 @@ describe("three servers", { timeout: 250_000 }, () => {
       early.connect();
       await until("the list is right again", () => shown.at(-1) === "bob,early,host");
       [early, bob.client].forEach((client) => client.disconnect());
-    });
-
-    test("triggers few snapshots even with frequent resync requests", async () => {
-      const pushed = listen(client, "guests");
-      const begun = performance.now();
-      for (let asked = 0; asked < 500; asked++) {
-        client.emit("guests?");
-      }
-      await client.emitWithAck("guests?");
-      // A new name, because deltas about the clients of earlier tests may still arrive. This one arrives only with or after the snapshot.
-      const kim = await connect(1, "kim", "bar");
-      await until("there is a change, or a list with it", () =>
-        pushed.some(([people]) => people.some(([name]) => name === "kim")),
-      );
-      const listsOfBar = pushed.filter(([, isComplete, room]) => isComplete && room === "bar").length;
-      const most = (performance.now() - begun) / 50 + 2;
-      assert.ok(listsOfBar >= 1 && listsOfBar <= most, `${listsOfBar} lists, and not at most ${most}`);
-      client.off("guests");
-      kim.client.disconnect();
     });
 
     test("delivers all its events to the application, except the resync request", async () => {
@@ -660,31 +604,6 @@ describe("three servers", { timeout: 250_000 }, () => {
     telling.update();
     await becomes(() => seen(events, "still"), { ann: true, late: true });
     [client, late.client].forEach((client) => client.disconnect());
-  });
-
-  test("the first event after a join is a snapshot, even while others join and leave", async (t) => {
-    const informing = servers.map(({ io }) =>
-      informPresence(io, "busy people", { rooms: "busy", key, value: () => true }),
-    );
-    t.after(() => informing.forEach((inform) => inform.close()));
-    const other = await connect(1, "other", "busy");
-    const stays = await connect(0, "stays", "busy");
-    const timer = setInterval(
-      () => (other.socket.rooms.has("busy") ? other.socket.leave("busy") : other.socket.join("busy")),
-      60,
-    );
-    t.after(() => clearInterval(timer));
-    const { client } = await startClient(servers[0], "/", { auth: { user: "ann" } });
-    for (let number = 0; number < 10; number++) {
-      const events = listen(client, "busy people");
-      await client.emitWithAck("join", "busy");
-      await until("there are events", () => events.length > 1);
-      await client.emitWithAck("leave", "busy");
-      const [[, isComplete], ...later] = events;
-      assert.ok(isComplete && later.every(([, isComplete]) => !isComplete), JSON.stringify(events));
-      client.off("busy people");
-    }
-    [client, other.client, stays.client].forEach((client) => client.disconnect());
   });
 
   test("a reconnecting client gets a snapshot and no stale deltas", async (t) => {

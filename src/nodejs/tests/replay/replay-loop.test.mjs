@@ -1,9 +1,8 @@
 // The calls of `rejoin` in a loop share a round, and each still has its own verdict.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { describe, test } from "node:test";
-import { Emitter, countSockets, flush, rejoin } from "../../dist/index.js";
+import { Emitter, rejoin } from "../../dist/index.js";
 import { SECRET, until } from "../cluster.mjs";
 import { Page, startReplayCluster, withPatientRejoin } from "../support/page.mjs";
 
@@ -36,30 +35,11 @@ async function startAway(t, place) {
     await until("the loop has ended", () => data.reasons);
     return data.reasons;
   };
-  return { server, sender, page, comeBack };
+  return { sender, page, comeBack };
 }
 
 describe("rejoin in a loop", { timeout: 200_000 }, () => {
   for (const place of ["handler", "middleware"]) {
-    test(`replays each room once in a ${place}, and none that it omits`, async (t) => {
-      const { server, sender, page, comeBack } = await startAway(t, place);
-      ["revoked", ...ROOMS].forEach((room) => sender.io.to(room).emit("said", room));
-      await flush(sender.io, { timeout: 60_000 });
-      assert.deepEqual(await comeBack(), {});
-      for (const { io } of [server, sender]) {
-        assert.equal((await io.of("/").adapter.allRooms()).has("revoked"), false);
-        assert.deepEqual(
-          [await countSockets(io.in("revoked")), await io.in("revoked").fetchSockets()],
-          [0, []],
-        );
-      }
-      sender.io.to("revoked").emit("said", "live");
-      sender.io.emit("end");
-      await once(page.client, "end");
-      assert.deepEqual(page.texts.sort(), [...ROOMS].sort());
-      assert.deepEqual(page.verdicts, new Map([null, ...ROOMS].map((room) => [room, true])));
-    });
-
     test(`reports the loss in a later room to a ${place}`, async (t) => {
       const { sender, page, comeBack } = await startAway(t, place);
       const lossy = ROOMS.slice(20);

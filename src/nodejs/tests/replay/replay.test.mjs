@@ -1,4 +1,4 @@
-// Replay: `keepMissed`, `rejoin` and `keepUp`.
+// Replay: `keepMissed`, `rejoin` and `keepUp`. `cluster-tests/contract` has the scenes that all languages play.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -28,13 +28,7 @@ for (const [name, options] of Object.entries(parsers)) {
       for (const { io } of servers) {
         io.on("connection", async (socket) => {
           socket.on("leave", (room, ack) => (socket.leave(room), ack()));
-          socket.on("say", (room, text) => socket.to(room).emit("said", text));
-          const { rooms, isEarly } = socket.handshake.auth;
-          socket.emit("joined", isEarly || (await rejoin(socket, rooms)));
-        });
-        io.use(async (socket, next) => {
-          const { rooms, isEarly } = socket.handshake.auth;
-          next(isEarly && !(await rejoin(socket, rooms)) ? new Error("it resolves with true") : undefined);
+          socket.emit("joined", await rejoin(socket, socket.handshake.auth.rooms));
         });
       }
     });
@@ -42,9 +36,9 @@ for (const [name, options] of Object.entries(parsers)) {
     after(() => Promise.all(servers?.map(({ io }) => io.close()) ?? []));
 
     /** Connects a client that joins these rooms, and records its events. */
-    async function start(t, { url }, rooms, auth = {}) {
+    async function start(t, { url }, rooms) {
       const client = keepUp(startConnecting(url, { ...options, autoConnect: false }));
-      client.auth = { rooms, ...auth };
+      client.auth = { rooms };
       t.after(() => client.disconnect());
       const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
       const joined = once(client, "joined");
@@ -133,21 +127,6 @@ for (const [name, options] of Object.entries(parsers)) {
       await until("it has the message", () => got.length === 1);
     });
 
-    test("replay skips a client's own messages and includes those of others", async (t) => {
-      const [a, b, c] = servers;
-      const [ann, bob] = [await start(t, a, ["talk"]), await start(t, b, ["talk"])];
-      ann.client.emit("say", "talk", "from Ann");
-      await until("Bob has it", () => bob.got.length === 1);
-      await leave(ann.client);
-      bob.client.emit("say", "talk", "from Bob");
-      await leave(bob.client);
-      for (const { client } of [ann, bob]) {
-        assert.equal(await reconnect(client, c), true);
-      }
-      await until("both know all", () => ann.rejoined.length === 4 && bob.rejoined.length === 4);
-      assert.deepEqual([ann.got, bob.got], [[["from Bob"]], [["from Ann"]]]);
-    });
-
     test("messages from before a client first joined a room are never replayed, whatever its handshake claims", async (t) => {
       const [a, b] = servers;
       const ann = await start(t, a, ["secret"]);
@@ -194,28 +173,6 @@ for (const [name, options] of Object.entries(parsers)) {
       a.io.to("secret").emit("said", "more");
       assert.equal(await reconnect(ann.client, b), true);
       assert.deepEqual(ann.got, [["secret"], ["more"]]);
-    });
-
-    test("a middleware can join rooms, and a client without `keepUp` sees no additional argument", async (t) => {
-      const [a, b] = servers;
-      const { client, got } = await start(t, a, ["early"], { isEarly: true });
-      const old = startConnecting(a.url, { ...options, auth: { rooms: ["early"] } });
-      t.after(() => old.disconnect());
-      const seen = listen(old, "said");
-      await once(old, "joined");
-      a.io.to("early").emit("said", 1);
-      await until("it has the message", () => got.length === 1 && seen.length === 1);
-      assert.deepEqual(seen, [[1]]);
-      a.io.local.to("early").emit("said", "local");
-      await until("it has this", () => seen.length === 2);
-      a.io.volatile.to("early").emit("said", "volatile");
-      await until("it has these", () => seen.length === 3 && got.length === 3);
-      assert.deepEqual(seen.slice(1), [["local"], ["volatile"]]);
-      await leave(client);
-      a.io.to("early").emit("said", 2);
-      await reconnect(client, b);
-      await until("it has what it missed", () => got.length === 4);
-      assert.deepEqual(got, [[1], ["local"], ["volatile"], [2]]);
     });
 
     test("user data is never mistaken for an offset", async (t) => {
@@ -518,5 +475,7 @@ test(
     await until("it has the message", () => seen.length === 1);
     assert.deepEqual(seen, [["said", 1]]);
     await assert.rejects(rejoin(undefined, "a"), /expected a socket of Socket.IO/);
+    const [socket] = server.io.of("/").sockets.values();
+    await assert.rejects(rejoin(socket, "a", { since: new Date("never") }), /invalid since/);
   },
 );

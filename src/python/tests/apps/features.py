@@ -25,7 +25,6 @@ manager.inform_presence("cards", ["cards", 7], key="user", fields=["colour"])
 seen = {"cluster": [], "notes": [], "parts": [], "changes": [], "counts": [], "verdicts": [], "answers": [], "tabs": [], "connecting": []}
 watches = {}
 failing = set()
-revoked = set()
 farewells = {}
 time.sleep(float(os.environ.get("LOAD_SECONDS", 0)))
 
@@ -60,8 +59,6 @@ async def connect(sid, environ, auth=None):
     if "rejoin" in auth:
         seen["verdicts"].append((await done(manager.rejoin(sid, auth["rejoin"]))).reason)
         await done(sio.emit("welcome", sid, to=auth["rejoin"]))
-    if "loop" in auth:
-        await rejoin_each(sid, auth["loop"])
     if auth.get("fail") == "connect":
         raise RuntimeError("the database is down")
     if auth.get("fail") == "disconnect":
@@ -148,20 +145,6 @@ async def flood(room, count, size):
         await done(sio.emit("large", (number, "x" * size), to=room))
 
 
-async def rejoin_each(sid, rooms):
-    seen[sid] = [(await done(manager.rejoin(sid, room))).reason for room in rooms if room not in revoked]
-
-
-def revoke(room):
-    revoked.add(room)
-
-
-async def say_names(rooms):
-    for room in rooms:
-        await say(room, [room])
-    await done(manager.flush(60))
-
-
 async def rejoin_since(sid, room, since):
     return await done(manager.rejoin(sid, room, since=since))
 
@@ -191,11 +174,6 @@ async def show(expression):
 
 manager.on_server_event("part")(lambda _, data: seen["parts"].append(data[0]))
 manager.on_server_event("evaluate")(lambda _, expression: eval(expression))
-
-
-async def kick(sid, room):
-    await done(sio.leave_room(sid, room))
-    await done(sio.disconnect(sid))
 
 
 async def count_briefly(room):

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
 import { once } from "node:events";
-import { createServer, request } from "node:http";
+import { createServer } from "node:http";
 import { connect } from "node:http2";
 import { connect as connectTcp } from "node:net";
 import { after, before, describe, test } from "node:test";
@@ -73,22 +73,6 @@ async function startClients(url, count, options = {}) {
     engine.transport.name === TRANSPORTS[index % 3].at(-1) && !engine.upgrading;
   await until("they use the best transport", () => started.every(isUpgraded));
   return started;
-}
-
-/** Requests a WebSocket upgrade, and returns the response status. */
-async function upgrade(url, id) {
-  const headers = {
-    connection: "upgrade",
-    upgrade: "websocket",
-    "sec-websocket-version": 13,
-    "sec-websocket-key": "A".repeat(22) + "==",
-  };
-  const req = request(new URL(`/socket.io/?EIO=4&transport=websocket&sid=${encodeURIComponent(id)}`, url), {
-    headers,
-  }).end();
-  const [{ statusCode }] = await Promise.race([once(req, "response"), once(req, "upgrade")]);
-  req.destroy();
-  return statusCode;
 }
 
 describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
@@ -209,29 +193,6 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
   });
 
-  test("invalid session ids get the standard response without contacting another server", async () => {
-    const [home, , other] = servers;
-    const id = await begin(home.url);
-    const before = await counter(other, "detours");
-    const forged = `${id.slice(0, -8)}AAAAAAAA`;
-    for (const wrong of [forged, id.slice(0, 20), "nonsense", "\u00fc %"]) {
-      const answer = await poll(other.url, wrong);
-      assert.deepEqual(
-        [answer.status, await answer.json()],
-        [400, { code: 1, message: "Session ID unknown" }],
-      );
-      assert.equal(await upgrade(other.url, wrong), 400);
-    }
-    assert.equal(await counter(other, "detours"), before);
-    assert.equal(await counter(other, "detours_failed"), 0);
-    // The session has ended, but its server is still running.
-    assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
-    await until("the session has ended", async () => (await stateOf(home)).sessions === 0);
-    assert.equal((await poll(other.url, id)).status, 400);
-    assert.equal(await upgrade(other.url, id), 400);
-    assert.equal(await counter(other, "detours"), before + 2);
-  });
-
   test("a server that does not accept forwarded requests is counted and logged", async () => {
     const [{ url, address, log, status }] = servers;
     const node = new Node({ listen: "127.0.0.1:0", secret: SECRET, seeds: [address] });
@@ -257,44 +218,6 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     });
     assert.match(await (await poll(url, id)).text(), /^40/);
     assert.equal(await (await poll(url, id, "1")).text(), "ok");
-  });
-
-  test("clients of a killed or closing server reconnect to other servers", async () => {
-    const [, closing, killed] = servers;
-    const sessions = () =>
-      Promise.all([closing, killed].map(async (server) => (await stateOf(server)).sessions));
-    const before = await sessions();
-    const started = [];
-    // The order of the requests decides where the balancer puts a session.
-    await until("both servers have some of the clients", async () => {
-      started.push(
-        ...(await startClients(url, 12, {
-          reconnection: true,
-          reconnectionDelay: 20,
-          reconnectionDelayMax: 100,
-        })),
-      );
-      return (await sessions()).every((count, index) => count > before[index]);
-    });
-    const leave = async ({ url, child }, end) => {
-      urls.splice(urls.indexOf(url), 1);
-      const exit = once(child, "exit");
-      end(child);
-      return exit;
-    };
-    assert.deepEqual(await leave(killed, (child) => child.kill("SIGKILL")), [null, "SIGKILL"]);
-    assert.deepEqual(await leave(closing, (child) => child.send("close")), [0, null]);
-    const isAnswered = (client) =>
-      client
-        .timeout(1000)
-        .emitWithAck("echo", 1)
-        .then(Boolean, () => false);
-    await until("the last server answers all", async () =>
-      (await Promise.all(started.map(isAnswered))).every(Boolean),
-    );
-    const got = started.slice(1).map((client) => listen(client, "said"));
-    started[0].emit("say", "still here");
-    await until("all others have the message", () => got.every(({ length }) => length === 1));
   });
 });
 

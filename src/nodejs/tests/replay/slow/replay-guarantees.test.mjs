@@ -147,39 +147,6 @@ describe("a client with the verdict `complete` has every message", LIMIT, () => 
     assert.deepEqual(second.texts, first.texts);
   });
 
-  test("after all old servers drain at once", async (t) => {
-    const old = await start(t, 2);
-    const page = await Page.open(t, old[0], ["talk"]);
-    const fresh = await add(t, old);
-    await add(t, [...old, fresh]);
-    await page.drop(old[0]);
-    const rooms = Array.from({ length: 10 }, (_, index) => [`other ${index}`, "talk"]);
-    old.forEach(({ io }, from) => rooms.forEach((to, index) => io.to(to).emit("said", from * 10 + index)));
-    await Promise.all(old.map(({ io }) => io.close()));
-    assert.deepEqual(await page.connect(fresh, ["talk"]), [true]);
-    assert.deepEqual(
-      page.texts.toSorted((a, b) => a - b),
-      [...Array(20).keys()],
-    );
-  });
-
-  test("in rooms that it has joined without `rejoin`", async (t) => {
-    const [a, b] = await start(t, 2);
-    const page = await Page.open(t, a, ["user"]);
-    socketOf(a, page).join("plain");
-    a.io.in("user").socketsJoin("near");
-    b.io.in("user").socketsJoin("far");
-    (await b.io.in("user").fetchSockets())[0].join("fetched");
-    const rooms = ["plain", "near", "far", "fetched"];
-    await until("it is in the rooms", () => rooms.every((room) => socketOf(a, page).rooms.has(room)));
-    await settle(b, page);
-    await page.drop(a);
-    rooms.forEach((room) => b.io.to(room).emit("said", room));
-    page.client.auth = { rooms };
-    assert.deepEqual(await page.connect(b, rooms), [true, true, true, true]);
-    assert.deepEqual(page.texts.toSorted(), rooms.toSorted());
-  });
-
   test("although its connection ends in the turn of its first join", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, []);
@@ -449,22 +416,6 @@ import { OneMessagePerTick } from "../ws-engines.mjs";
     assert.equal(socketOf(server, page).data.verdict, "evicted");
   });
 
-  test("in a room that it only opens on a later connection", async (t) => {
-    const [server] = await start(t, 1);
-    const page = await Page.open(t, server, ["room", "other"]);
-    await page.drop(server);
-    server.io.to("room").emit("said", "in the gap");
-    page.client.auth = { rooms: ["other"] };
-    await page.connect(server, ["other"]);
-    server.io.to("other").emit("said", "newer");
-    await page.receives(1);
-    await page.drop(server);
-    await page.connect(server, ["other"]);
-    assert.equal(await rejoin(socketOf(server, page), "room"), true);
-    assert.deepEqual(await page.verdictsOf(["room"]), [true]);
-    assert.deepEqual(page.texts, ["newer", "in the gap"]);
-  });
-
   test("in a namespace that it opens on an existing connection", async (t) => {
     const [server] = await start(t, 1, { wsEngine: OneMessagePerTick });
     const chat = server.io.of("/chat").on("connection", rejoinRooms);
@@ -633,16 +584,6 @@ describe("a client that has lost nothing gets the verdict `complete`", LIMIT, ()
     t.mock.method(Date, "now", () => now() + 3_600_000);
     assert.deepEqual(await page.connect(server, ["room"]), [true]);
   });
-
-  test("in a quiet room while a busy one is evicted", async (t) => {
-    const [server] = await start(t, 1, { roomcast: { recoveryBytes: 100_000 } });
-    const page = await Page.open(t, server, ["quiet", "busy"]);
-    await page.drop(server);
-    server.io.to("quiet").emit("said", "quiet");
-    for (let count = 0; count < 500; count++) server.io.to("busy").emit("noise", "x".repeat(1000));
-    assert.deepEqual(await page.connect(server, ["quiet", "busy"]), [true, "evicted"]);
-    assert.deepEqual(page.texts, ["quiet"]);
-  });
 });
 
 describe("a client reads only what its memberships allow", LIMIT, () => {
@@ -652,14 +593,6 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
       page.client.auth = { rooms: ["user"] };
       await page.connect(server, ["user"]);
       server.io.in("user").socketsLeave("board");
-    },
-    "a leave right before `disconnect`": async (server, page) => {
-      const gone = once(page.client, "disconnect");
-      server.io.in("user").socketsLeave("board");
-      server.io.in("user").disconnectSockets(true);
-      await gone;
-      page.client.auth = { rooms: ["user"] };
-      await page.connect(server, ["user"]);
     },
     "`leaveAll`": async (server, page) => {
       socketOf(server, page).leaveAll();
@@ -677,26 +610,6 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
       assert.deepEqual(await page.receives(1), ["welcome back"]);
     });
   }
-
-  test("`since` limits what an old ticket grants", async (t) => {
-    const [server] = await start(t, 1);
-    const page = await Page.open(t, server, ["board"]);
-    await page.drop(server);
-    server.io.to("board").emit("said", "while removed");
-    // Longer than the tolerance for clock differences between servers.
-    await sleep(100);
-    const since = new Date();
-    server.io.to("board").emit("said", "after the new admission");
-    page.client.auth = {};
-    await page.connect(server);
-    await assert.rejects(
-      rejoin(socketOf(server, page), "board", { since: new Date("never") }),
-      /invalid since/,
-    );
-    assert.equal(await rejoin(socketOf(server, page), "board", { since }), true);
-    await page.verdictsOf(["board"]);
-    assert.deepEqual(page.texts, ["after the new admission"]);
-  });
 
   test("a message that excluded it is not replayed after it leaves the excluded room", async (t) => {
     const [server] = await start(t, 1);
@@ -763,17 +676,6 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     page.client.auth = { rooms, roomcast: { tickets: [["game", tickets.get("game")]] } };
     await page.connect(server, rooms);
     assert.deepEqual(page.texts, ["guess"]);
-  });
-
-  test("a malformed handshake field gets the verdict `invalid`", async (t) => {
-    const [server] = await start(t, 1);
-    for (const roomcast of [1, "x", { tickets: 5 }, { v: 2, groups: "x" }]) {
-      const client = startConnecting(server.url, { auth: { rooms: ["room"], roomcast } });
-      t.after(() => client.disconnect());
-      const [socket] = await once(server.io, "connection");
-      await until("`rejoin` has resolved", () => socket.data.verdict);
-      assert.equal(socket.data.verdict, "invalid", JSON.stringify(roomcast));
-    }
   });
 });
 
@@ -951,19 +853,6 @@ describe("replay is transparent to the application", LIMIT, () => {
     server.io.to("room").emit("said", "in the next gap");
     client.connect();
     await until("it has the message", () => got.length === 2);
-  });
-
-  test("an interrupted long replay delivers no duplicates", async (t) => {
-    const [server] = await start(t, 1);
-    const page = await Page.open(t, server, ["ticker"]);
-    await page.drop(server);
-    const count = 20_000;
-    for (let number = 0; number < count; number++) server.io.to("ticker").emit("said", number);
-    page.client.on("said", (number) => number === 17_000 && page.client.io.engine.close());
-    await once(page.client.connect(), "disconnect");
-    assert.deepEqual(await page.connect(server, ["ticker"]), [true]);
-    assert.equal(page.got.length, count);
-    assert.ok(page.texts.every((number, index) => number === index));
   });
 
   test("a client reconnects even if its tickets exceed the packet limit", async (t) => {
