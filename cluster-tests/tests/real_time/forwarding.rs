@@ -13,6 +13,7 @@ use axum::http::header::{
 };
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
+use roomcast::connections::Connections;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
 use roomcast::status::Report;
 use roomcast::{ClusterSecret, Node, any_server};
@@ -29,6 +30,7 @@ async fn serve(id: &str, secret: &ClusterSecret, seed: Option<&Node>) -> (Node, 
     io.ns("/", async || {}).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
+    let listener = Connections::of(&node).listener(listener);
     let app = Router::new().layer(layer).layer(from_fn(decorate)).layer(any_server(&node));
     tokio::spawn(async move { axum::serve(listener, app).await });
     (node, addr)
