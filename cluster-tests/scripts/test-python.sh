@@ -37,7 +37,7 @@ done
 export CHAT=$BUILT/examples/chat SELECTS=$BUILT/examples/selects RETURNS=$BUILT/examples/returns
 [ -n "${TEST_PYTHON:-}" ] || "$SCRIPTS/prepare.sh" python
 releases=${PYTHON_RELEASES[*]}
-[[ $* != *.py* || $* == *test_mixed_releases* ]] || releases=
+[[ ($* != *.py* && $* != *cluster-tests/contract*) || $* == *test_mixed_releases* ]] || releases=
 # Without the history of the repository, the tests with a release skip themselves. `TEST_RELEASES` limits the releases that are built.
 for release in ${TEST_RELEASES-$releases}; do
     commit=${release#*=}
