@@ -12,7 +12,7 @@ use super::rpc::{OutgoingRequest, Reply, Rpc, Targets, everyone, servers};
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::peers::liveness::Evidence;
-use crate::peers::liveness::witnesses::{Finding, Server, State, judge};
+use crate::peers::liveness::witnesses::{Finding, Server, WitnessState, judge};
 use crate::peers::peer::Peer;
 use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body};
@@ -53,10 +53,10 @@ pub(super) fn confirm(rpc: &Arc<Rpc>, suspect: &Arc<Peer>) -> bool {
 
 fn describe(peer: &Peer) -> Server {
     let state = match (peer.may_have_clients(), peer.is_responsive()) {
-        (false, _) => State::Ended,
-        (true, false) => State::Silent,
-        (true, true) if peer.knows(Extension::Witness) => State::Witness,
-        (true, true) => State::TooOld,
+        (false, _) => WitnessState::Ended,
+        (true, false) => WitnessState::Silent,
+        (true, true) if peer.knows(Extension::Witness) => WitnessState::Witness,
+        (true, true) => WitnessState::TooOld,
     };
     let closed_ms = peer.liveness().inquiry().map(|inquiry| inquiry.since_ms);
     Server { place: peer.place(), state, heard_ms: peer.heard_ms(), closed_ms }

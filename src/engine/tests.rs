@@ -167,9 +167,9 @@ struct Clients {
 }
 
 impl Clients {
-    fn open(engine: &Arc<Engine>, has_replay: bool) -> Arc<Self> {
+    fn open(engine: &Arc<Engine>, keeps_requests_open: bool) -> Arc<Self> {
         let handle = AdapterHandle::new(engine, &NamespaceId::new("/chat").unwrap()).unwrap();
-        let clients = Arc::new(Self { handle, kept: has_replay.then(Mutex::default) });
+        let clients = Arc::new(Self { handle, kept: keeps_requests_open.then(Mutex::default) });
         clients.handle.begin(Arc::downgrade(&clients) as Weak<dyn Adapter>);
         clients.handle.has_clients(true);
         clients
@@ -225,9 +225,9 @@ fn number(body: &Bytes) -> Result<u64, FrameError> {
     decode_body(body)
 }
 
-fn two(has_replay: bool) -> (Wire, Arc<Clients>, Arc<Clients>) {
+fn two(keeps_requests_open: bool) -> (Wire, Arc<Clients>, Arc<Clients>) {
     let (a, b) = (server("a", 4, 8), server("b", 4, 8));
-    let clients = (Clients::open(&a, false), Clients::open(&b, has_replay));
+    let clients = (Clients::open(&a, false), Clients::open(&b, keeps_requests_open));
     (Wire::new(&a, &b), clients.0, clients.1)
 }
 

@@ -64,8 +64,13 @@ impl RequestLimits {
 
 impl Limit {
     fn new(kind: &'static str, permits: usize) -> Self {
-        let (refused_at, refusals, warning) = Default::default();
-        Self { kind, permits: Semaphore::new(permits), refused_at, refusals, warning }
+        Self {
+            kind,
+            permits: Semaphore::new(permits),
+            refused_at: Default::default(),
+            refusals: Default::default(),
+            warning: Default::default(),
+        }
     }
 
     pub(crate) async fn enter(&self) -> Result<SemaphorePermit<'_>, Busy> {

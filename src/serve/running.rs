@@ -20,10 +20,10 @@ use crate::engine::backlog::WeakMap;
 
 /// The running handlers of requests that are not for Engine.IO.
 #[derive(Debug, Default)]
-pub(super) struct RunningHandlers(Mutex<State>);
+pub(super) struct RunningHandlers(Mutex<HandlerTable>);
 
 #[derive(Debug, Default)]
-struct State {
+struct HandlerTable {
     /// The tasks with a handler. A task has a waker if its connection stays open only for that handler.
     tasks: HashMap<task::Id, Option<Waker>>,
     /// [`Output::is_unflushed`] for the tasks of tracked connections.
@@ -106,7 +106,7 @@ impl RunningHandlers {
     }
 }
 
-impl State {
+impl HandlerTable {
     fn finish(&mut self, id: task::Id) {
         if let Some(waker) = self.tasks.remove(&id).flatten() {
             waker.wake();

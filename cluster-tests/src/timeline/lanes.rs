@@ -10,7 +10,7 @@ use super::frame::{DETAILED, MARGIN, badge};
 use super::model::{Kind, Lane, Mark, Model, Span, Track};
 use super::notes::server_list;
 use super::scale::{Cell, LEFT, MERGE, PLOT, Scale};
-use super::state::State;
+use super::state::SpanState;
 use super::svg::{Rect, Svg, seconds, tooltip, wrap};
 use crate::checker::Violation;
 
@@ -114,7 +114,7 @@ fn network(svg: &mut Svg, model: &Model, scale: Scale, y: usize) {
     svg.text("name", MARGIN, y + 18, "network");
     for Cell { x, width, spans } in scale.cells([(0, &model.network)]) {
         let (_, span) = spans[0];
-        let class = if span.state == State::Cut { "fault" } else { "slow" };
+        let class = if span.state == SpanState::Cut { "fault" } else { "slow" };
         let lines = [period(span)].into_iter().chain(span.detail.split("; ").map(str::to_owned));
         svg.rect(
             class,
@@ -189,7 +189,7 @@ fn tracks<'m>(all: &'m BTreeMap<usize, Track>, row: &Row) -> impl Iterator<Item 
 
 /// Divides the height of a cell among the states by their share of the peers, the worst at the bottom. One peer of many stays visible.
 fn stack(svg: &mut Svg, cell: &Cell<'_>, row: &Row) {
-    let mut counts = BTreeMap::<State, usize>::new();
+    let mut counts = BTreeMap::<SpanState, usize>::new();
     for (_, span) in &cell.spans {
         *counts.entry(span.state).or_default() += 1;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Play;
 use super::notes::{self, Action, NetworkRule};
-use super::state::State;
+use super::state::SpanState;
 use crate::history::{Entry, What};
 
 pub(super) struct Model {
@@ -45,7 +45,7 @@ pub(super) struct Span {
     pub(super) from: Duration,
     /// `None` if the span lasts until the end of the play.
     pub(super) to: Option<Duration>,
-    pub(super) state: State,
+    pub(super) state: SpanState,
     pub(super) detail: String,
 }
 
@@ -101,9 +101,9 @@ impl Model {
         for peer in (0..self.lanes.len()).filter(|peer| *peer != server) {
             match what {
                 What::Started if self.lanes[peer].process.open().is_some() => {
-                    self.lanes[server].set_link(at, peer, State::Up, "");
+                    self.lanes[server].set_link(at, peer, SpanState::Up, "");
                 }
-                What::Left => self.lanes[peer].set_link(at, server, State::Dead, "left the cluster"),
+                What::Left => self.lanes[peer].set_link(at, server, SpanState::Dead, "left the cluster"),
                 _ => {}
             }
         }
@@ -129,8 +129,8 @@ impl Model {
                 self.paths.clear();
                 self.network.close(at);
             }
-            Action::Freeze(server) => self.set_process(at, server, State::Frozen),
-            Action::Thaw(server) => self.set_process(at, server, State::Running),
+            Action::Freeze(server) => self.set_process(at, server, SpanState::Frozen),
+            Action::Thaw(server) => self.set_process(at, server, SpanState::Running),
             Action::Other(server) => {
                 let lane = server.and_then(|server| self.lanes.get_mut(server));
                 let marks = lane.map_or(&mut self.notes, |lane| &mut lane.marks);
@@ -139,7 +139,7 @@ impl Model {
         }
     }
 
-    fn set_process(&mut self, at: Duration, server: usize, state: State) {
+    fn set_process(&mut self, at: Duration, server: usize, state: SpanState) {
         if let Some(lane) = self.lanes.get_mut(server) {
             lane.process.set(at, Some(state), "");
         }
@@ -160,10 +160,10 @@ impl Lane {
     fn add(&mut self, at: Duration, what: &What) {
         match what {
             What::Started => {
-                self.process.set(at, Some(State::Running), "");
+                self.process.set(at, Some(SpanState::Running), "");
                 self.mark(at, Kind::Started, "started");
             }
-            What::Leaving => self.process.set(at, Some(State::Leaving), ""),
+            What::Leaving => self.process.set(at, Some(SpanState::Leaving), ""),
             What::Left => self.end(at, Kind::Left, "left the cluster"),
             What::Killed => self.end(at, Kind::Killed, "killed"),
             What::Joined(room) => self.mark(at, Kind::Room, format!("joined {room}")),
@@ -185,10 +185,10 @@ impl Lane {
                     self.mark(at, Kind::Member(*peer), format!("s{peer} joined"));
                 }
                 if matches!(what, What::Linked(_)) {
-                    self.set_link(at, *peer, State::Up, "");
+                    self.set_link(at, *peer, SpanState::Up, "");
                 }
             }
-            What::Dead(peer) => self.set_link(at, *peer, State::Dead, ""),
+            What::Dead(peer) => self.set_link(at, *peer, SpanState::Dead, ""),
             What::Event(event) => {
                 if let Some((peer, state, reason)) = notes::link_event(event) {
                     self.set_link(at, peer, state, reason);
@@ -211,17 +211,17 @@ impl Lane {
         self.mark(at, kind, text);
     }
 
-    fn set_link(&mut self, at: Duration, peer: usize, state: State, reason: &str) {
+    fn set_link(&mut self, at: Duration, peer: usize, state: SpanState, reason: &str) {
         if self.process.open().is_none() {
             return;
         }
         let link = self.links.entry(peer).or_default();
         match (link.open(), state) {
             // A member also becomes suspect or unreachable because its link has ended, which says more.
-            (Some(Span { state: State::Down, .. }), State::Suspect | State::Down) => {}
-            (Some(Span { state: State::Dead, .. }), State::Dead) => {}
+            (Some(Span { state: SpanState::Down, .. }), SpanState::Suspect | SpanState::Down) => {}
+            (Some(Span { state: SpanState::Dead, .. }), SpanState::Dead) => {}
             // A link often ends in the instant in which its peer is declared dead, and only the first event has the reason.
-            (Some(Span { state: State::Down, detail, .. }), State::Dead) => {
+            (Some(Span { state: SpanState::Down, detail, .. }), SpanState::Dead) => {
                 let reason = detail.clone();
                 link.set(at, Some(state), &reason);
             }
@@ -236,7 +236,7 @@ impl Track {
     }
 
     /// Ends the open span and begins a new one, unless nothing changes.
-    fn set(&mut self, at: Duration, state: Option<State>, detail: &str) {
+    fn set(&mut self, at: Duration, state: Option<SpanState>, detail: &str) {
         if self.open().is_some_and(|span| Some(span.state) == state && span.detail == detail) {
             return;
         }

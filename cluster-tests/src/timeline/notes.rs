@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::state::State;
+use super::state::SpanState;
 use crate::history::named_servers;
 
 /// The meaning of a [`What::Did`](crate::history::What::Did).
@@ -20,7 +20,7 @@ pub(super) struct NetworkRule {
     /// The directed paths, each as sender and receiver.
     pub(super) paths: Vec<(usize, usize)>,
     /// `None` if the rule restores the paths.
-    pub(super) state: Option<State>,
+    pub(super) state: Option<SpanState>,
     /// A short description.
     pub(super) label: String,
 }
@@ -42,17 +42,17 @@ pub(super) fn action(note: &str) -> Action {
 }
 
 /// The peer, the new state of its link, and the reason, if a [`What::Event`](crate::history::What::Event) is about a link.
-pub(super) fn link_event(event: &str) -> Option<(usize, State, &str)> {
+pub(super) fn link_event(event: &str) -> Option<(usize, SpanState, &str)> {
     if let Some(fields) = event.strip_prefix("LinkDown { peer: s") {
         let (peer, reason) = fields.strip_suffix("\" }")?.split_once(", reason: \"")?;
-        return Some((peer.parse().ok()?, State::Down, reason));
+        return Some((peer.parse().ok()?, SpanState::Down, reason));
     }
     let (peer, member_state) = event.strip_prefix('s')?.split_once(" is ")?;
     let (state, reason) = match member_state {
-        "live" => (State::Up, ""),
-        "suspect" => (State::Suspect, ""),
-        "unreachable" => (State::Down, "unreachable"),
-        "dead" => (State::Dead, ""),
+        "live" => (SpanState::Up, ""),
+        "suspect" => (SpanState::Suspect, ""),
+        "unreachable" => (SpanState::Down, "unreachable"),
+        "dead" => (SpanState::Dead, ""),
         _ => return None,
     };
     Some((peer.parse().ok()?, state, reason))
@@ -83,12 +83,12 @@ fn network_rule(note: &str) -> Option<NetworkRule> {
         (vec![(from.parse().ok()?, to.parse().ok()?)], format!("cut s{from}→s{to}"))
     };
     if effect == "all packets are lost" || effect.starts_with("Rule { cut: true") {
-        return Some(NetworkRule { paths, state: Some(State::Cut), label: cut_label });
+        return Some(NetworkRule { paths, state: Some(SpanState::Cut), label: cut_label });
     }
     let fields = effect.strip_prefix("Rule { cut: false, ")?.strip_suffix(" }")?.split(", ");
     let changed: Vec<&str> =
         fields.filter(|field| !field.ends_with(" 0.0") && !field.ends_with(" 0ns..0ns")).collect();
-    let state = (!changed.is_empty()).then_some(State::Degraded);
+    let state = (!changed.is_empty()).then_some(SpanState::Degraded);
     Some(NetworkRule { paths, state, label: changed.join(", ").replace(':', "") })
 }
 

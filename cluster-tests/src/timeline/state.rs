@@ -2,7 +2,7 @@
 
 /// The state of a process, a link or a network path. Within each group, a later variant is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum State {
+pub(super) enum SpanState {
     Running,
     Leaving,
     Frozen,
@@ -16,7 +16,7 @@ pub(super) enum State {
     Cut,
 }
 
-impl State {
+impl SpanState {
     /// The word in tooltips, which is also the CSS class.
     pub(super) fn name(self) -> &'static str {
         match self {

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use super::state::State;
+use super::state::SpanState;
 use super::*;
 use crate::checker::violations;
 use crate::cluster::{Cluster, Postmortem, Setup};
@@ -220,7 +220,7 @@ fn a_play_that_panics_leaves_its_faults_for_the_timeline() {
     let labels: Vec<&str> = model.network.0.iter().map(|span| span.detail.as_str()).collect();
     assert_eq!(labels, ["split s0 | s1 s2", "cut s1→s2", "loss 0.5", "delay 100ms..100ms"]);
     let states = |track: &model::Track| track.0.iter().map(|span| span.state).collect::<Vec<_>>();
-    assert_eq!(states(&model.lanes[1].process), [State::Running, State::Frozen, State::Running]);
-    assert_eq!(states(&model.lanes[2].paths[&1]), [State::Cut, State::Degraded]);
+    assert_eq!(states(&model.lanes[1].process), [SpanState::Running, SpanState::Frozen, SpanState::Running]);
+    assert_eq!(states(&model.lanes[2].paths[&1]), [SpanState::Cut, SpanState::Degraded]);
     assert!(!model.lanes[1].paths.contains_key(&2), "a rule has one direction");
 }

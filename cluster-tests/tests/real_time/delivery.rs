@@ -431,8 +431,12 @@ impl Relay {
         for _ in NAMES {
             sockets.push(UdpSocket::bind((own_ip(), 0)).await.unwrap());
         }
-        let (servers, cut, delay_ms) = Default::default();
-        let relay = Arc::new(Self { sockets, servers, cut, delay_ms });
+        let relay = Arc::new(Self {
+            sockets,
+            servers: Default::default(),
+            cut: Default::default(),
+            delay_ms: Default::default(),
+        });
         for to in [A, B, C] {
             tokio::spawn(Arc::clone(&relay).forward(to));
         }

@@ -49,7 +49,7 @@ pub struct Namespace {
     queue: Arc<Queue>,
     /// The origin in the offsets of replayable broadcasts from the binding.
     origin: OnceLock<InstanceId>,
-    state: Mutex<State>,
+    state: Mutex<NamespaceState>,
     cache: Mutex<PresenceCache>,
     sessions: Arc<Mutex<replay::Sessions>>,
     leaves: Arc<Mutex<PendingLeaves>>,
@@ -59,7 +59,7 @@ pub struct Namespace {
 }
 
 #[derive(Default)]
-struct State {
+struct NamespaceState {
     /// Whether the namespace has left the cluster.
     is_closed: bool,
     clients: usize,
@@ -180,8 +180,9 @@ impl Namespace {
     /// Removes the namespace from the cluster, so that it receives no more messages. The binding can still send messages, because disconnect
     /// handlers may emit.
     pub fn close(&self) {
-        let closed = State { is_closed: true, ..State::default() };
-        let State { is_closed, rooms, joins, open, .. } = std::mem::replace(&mut *self.state.lock(), closed);
+        let closed = NamespaceState { is_closed: true, ..NamespaceState::default() };
+        let NamespaceState { is_closed, rooms, joins, open, .. } =
+            std::mem::replace(&mut *self.state.lock(), closed);
         if is_closed {
             return;
         }
@@ -329,7 +330,7 @@ impl Namespace {
         Ok(())
     }
 
-    fn end_joins(&self, state: &mut State, number: u32) {
+    fn end_joins(&self, state: &mut NamespaceState, number: u32) {
         state.events.remove(&number);
         if let Some(since_us) = state.joins.remove(&number) {
             self.handle.engine.router.rooms.end_joins(since_us);

@@ -125,9 +125,17 @@ pub(crate) struct WeakMap<K, V> {
 
 impl Backlogs {
     pub(super) fn new(router: &Arc<Router>) -> Arc<Self> {
-        let (bytes, behind, all, upgrades, has_websockets, warning) = Default::default();
         let (router, limit) = (Arc::downgrade(router), AtomicUsize::new(usize::MAX));
-        Arc::new(Self { router, limit, bytes, behind, all, upgrades, has_websockets, warning })
+        Arc::new(Self {
+            router,
+            limit,
+            bytes: Default::default(),
+            behind: Default::default(),
+            all: Default::default(),
+            upgrades: Default::default(),
+            has_websockets: Default::default(),
+            warning: Default::default(),
+        })
     }
 
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).

@@ -41,7 +41,7 @@ pub(crate) enum Start {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Server {
     pub(super) incarnation: u64,
-    pub(super) state: State,
+    pub(super) state: Responsiveness,
     pub(super) log: Log,
     pub(super) distance: Replica,
     /// Whether it has not acknowledged some of the messages that were queued for it.
@@ -53,7 +53,7 @@ pub(super) struct Server {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum Responsiveness {
     #[default]
     Responsive,
     /// It is silent or has no link, and may have clients.
@@ -130,10 +130,11 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
     }
     let remedy = has_unconfirmed.then(|| snapshot.remedy()).flatten();
     if *has_unconfirmed {
-        let replicas = snapshot
-            .select(|it| it.is_replica && it.state == State::Responsive && it.distance >= snapshot.required);
+        let replicas = snapshot.select(|it| {
+            it.is_replica && it.state == Responsiveness::Responsive && it.distance >= snapshot.required
+        });
         awaited.extend(match &remedy {
-            None => snapshot.select(|server| server.state == State::Suspect),
+            None => snapshot.select(|server| server.state == Responsiveness::Suspect),
             Some(_) if !replicas.is_empty() => Vec::new(),
             Some(Remedy::Substitute(server)) => vec![*server],
             Some(Remedy::Notice(all)) => all.clone(),
@@ -147,7 +148,7 @@ pub(super) fn decide(snapshot: &Snapshot) -> Decision {
         let is_cut_off = awaited.is_empty() && snapshot.replication_mode == ReplicationMode::CrossDomain;
         return Decision::Failed(if is_cut_off { Failure::Fenced } else { Failure::TimedOut(awaited) });
     }
-    awaited.retain(|server| servers[*server].state == State::Responsive);
+    awaited.retain(|server| servers[*server].state == Responsiveness::Responsive);
     Decision::Wait { ask: awaited, remedy }
 }
 
@@ -156,11 +157,11 @@ impl Snapshot {
     /// One that was never linked may have no log, and does not know this server.
     fn has_to_acknowledge(&self, server: &Server) -> bool {
         match server.state {
-            State::Responsive => true,
-            State::Suspect => {
+            Responsiveness::Responsive => true,
+            Responsiveness::Suspect => {
                 !(self.has_replay && server.log != Log::None && self.servers.iter().any(Server::takes_copies))
             }
-            State::Ended => false,
+            Responsiveness::Ended => false,
         }
     }
 
@@ -174,14 +175,16 @@ impl Snapshot {
         {
             return Some(Remedy::Substitute(server));
         }
-        let has_suspect = self.servers.iter().any(|server| server.state == State::Suspect);
+        let has_suspect = self.servers.iter().any(|server| server.state == Responsiveness::Suspect);
         let is_outside = |it: &Server| {
-            it.state == State::Responsive && it.log != Log::None && it.distance == Replica::OtherDomain
+            it.state == Responsiveness::Responsive
+                && it.log != Log::None
+                && it.distance == Replica::OtherDomain
         };
         let is_allowed =
             self.replication_mode < ReplicationMode::CrossDomain || self.servers.iter().any(is_outside);
         (!has_suspect && is_allowed)
-            .then(|| Remedy::Notice(self.select(|server| server.state == State::Responsive)))
+            .then(|| Remedy::Notice(self.select(|server| server.state == Responsiveness::Responsive)))
     }
 
     fn select(&self, is_wanted: impl Fn(&Server) -> bool) -> Vec<usize> {
@@ -191,7 +194,7 @@ impl Snapshot {
 
 impl Server {
     fn takes_copies(&self) -> bool {
-        self.state == State::Responsive && self.log == Log::Kept
+        self.state == Responsiveness::Responsive && self.log == Log::Kept
     }
 }
 
@@ -202,7 +205,7 @@ mod tests {
     /// A responsive server on another host that has everything.
     const UP: Server = Server {
         incarnation: 1,
-        state: State::Responsive,
+        state: Responsiveness::Responsive,
         log: Log::Kept,
         distance: Replica::OtherDomain,
         is_behind: false,
@@ -210,8 +213,8 @@ mod tests {
         can_substitute: true,
     };
     const BEHIND: Server = Server { is_behind: true, ..UP };
-    const SUSPECT: Server = Server { state: State::Suspect, ..BEHIND };
-    const ENDED: Server = Server { state: State::Ended, ..BEHIND };
+    const SUSPECT: Server = Server { state: Responsiveness::Suspect, ..BEHIND };
+    const ENDED: Server = Server { state: Responsiveness::Ended, ..BEHIND };
     const SIBLING: Server = Server { distance: Replica::SameHost, ..UP };
     const OLD: Server = Server { can_substitute: false, ..UP };
 

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub(crate) use self::decision::Start;
-use self::decision::{Decision, Failure, Log, Server, Snapshot, State};
+use self::decision::{Decision, Failure, Log, Responsiveness, Server, Snapshot};
 #[cfg(feature = "events")]
 use super::replay::{Remedy, Replay};
 use super::router::Router;
@@ -214,9 +214,9 @@ impl Flushes {
 
     fn describe(&self, peer: &Peer) -> Server {
         let state = match (peer.may_have_clients(), peer.is_responsive()) {
-            (false, _) => State::Ended,
-            (true, false) => State::Suspect,
-            (true, true) => State::Responsive,
+            (false, _) => Responsiveness::Ended,
+            (true, false) => Responsiveness::Suspect,
+            (true, true) => Responsiveness::Responsive,
         };
         let log = match (peer.replay.has_log(), peer.replay.keeps_log()) {
             (false, _) => Log::None,

@@ -131,14 +131,13 @@ impl Forwarder {
         identity: Box<dyn Fn() -> ServerIdentity + Send + Sync>,
         ids: SessionIds,
     ) -> Arc<Self> {
-        let (acceptors, has_left, has_warned, has_warned_of_legacy) = Default::default();
         Arc::new(Self {
             ids,
             router,
             endpoint,
             identity,
-            acceptors,
-            has_left,
+            acceptors: Default::default(),
+            has_left: Default::default(),
             #[cfg(feature = "status")]
             upgrades: Upgrades::default(),
             polls: Arc::default(),
@@ -147,8 +146,8 @@ impl Forwarder {
             pool: Arc::default(),
             #[cfg(feature = "status")]
             has_request_state: false.into(),
-            has_warned,
-            has_warned_of_legacy,
+            has_warned: Default::default(),
+            has_warned_of_legacy: Default::default(),
             has_warned_of_failure: false.into(),
             #[cfg(test)]
             shuns_trunks: false.into(),

@@ -24,13 +24,13 @@ use crate::base::tasks;
 /// The WebSocket upgrades that this server forwards.
 #[derive(Default)]
 pub(crate) struct Upgrades {
-    state: Mutex<State>,
+    state: Mutex<UpgradeTable>,
     /// Each request that ends a session holds a receiver.
     endings: watch::Sender<()>,
 }
 
 #[derive(Default)]
-struct State {
+struct UpgradeTable {
     /// When the last upgrade began.
     last: Option<Instant>,
     is_draining: bool,

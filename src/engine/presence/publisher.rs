@@ -47,12 +47,12 @@ struct Subscription {
     ns: NamespaceId,
     room: Arc<str>,
     only_size: bool,
-    state: Mutex<State>,
+    state: Mutex<UnsentChanges>,
     stream: Weak<Stream>,
 }
 
 #[derive(Default)]
-struct State {
+struct UnsentChanges {
     changes: Changes<Arc<str>>,
     /// The number of incomplete [`SnapshotSink`]s. Nothing is sent until all are complete.
     open_sinks: usize,
@@ -105,7 +105,7 @@ impl SnapshotSink {
 }
 
 impl Subscription {
-    fn change(self: &Arc<Self>, change: impl FnOnce(&mut State)) {
+    fn change(self: &Arc<Self>, change: impl FnOnce(&mut UnsentChanges)) {
         let mut state = self.state.lock();
         change(&mut state);
         if !state.is_changed

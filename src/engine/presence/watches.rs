@@ -89,12 +89,12 @@ pub(super) struct WatchedRoom {
     pub(super) ns: Arc<str>,
     pub(super) room: Arc<str>,
     pub(super) only_size: bool,
-    state: Mutex<State>,
+    state: Mutex<WatchState>,
     /// Wakes the watches that wait for the initial snapshots.
     snapshot_arrived: Notify,
 }
 
-struct State {
+struct WatchState {
     roster: Roster,
     users: Vec<Arc<User>>,
 }
@@ -109,7 +109,7 @@ struct User {
 impl WatchedRoom {
     fn change<T>(&self, change: impl FnOnce(&mut Roster, &mut dyn FnMut(ClientKey, Delta)) -> T) -> T {
         let mut state = self.state.lock();
-        let State { roster, users } = &mut *state;
+        let WatchState { roster, users } = &mut *state;
         let changed = change(roster, &mut |client, delta| {
             for user in users.iter() {
                 user.changes.lock().add(client.clone(), delta.clone());
@@ -248,7 +248,7 @@ impl Presence {
                 return None;
             }
             None => {
-                let state = Mutex::new(State { roster: Roster::new(MAX_CLIENTS), users: Vec::new() });
+                let state = Mutex::new(WatchState { roster: Roster::new(MAX_CLIENTS), users: Vec::new() });
                 let (number, (ns, room, _)) = (table.next_number(), name.clone());
                 let watched =
                     WatchedRoom { number, ns, room, only_size, state, snapshot_arrived: Notify::new() };

@@ -1,4 +1,4 @@
-//! What the [`State`](super::State) is told about the server, and what it asks for (pure).
+//! What the [`ReplayState`](super::ReplayState) is told about the server, and what it asks for (pure).
 
 use std::time::Duration;
 

@@ -48,7 +48,7 @@ impl Replay {
         }
     }
 
-    /// The binding's queue has dropped a message: see [`State::on_overflow`](super::State::on_overflow). A logged message comes with its gate.
+    /// The binding's queue has dropped a message: see [`ReplayState::on_overflow`](super::ReplayState::on_overflow). A logged message comes with its gate.
     pub(crate) fn on_overflow(
         &self,
         ns: &NamespaceId,

@@ -1,4 +1,4 @@
-//! Passes the events of links, membership and the shutdown to the [`State`](super::State).
+//! Passes the events of links, membership and the shutdown to the [`ReplayState`](super::ReplayState).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -71,7 +71,7 @@ impl Replay {
     /// A server has not confirmed in time that it knows of new rooms.
     pub(in crate::engine) fn on_unordered(&self, from: &Peer) {
         if self.is_enabled() && from.slot != PeerSlot::EMITTER {
-            self.lock().hold_unproven(instance_of(from));
+            self.lock().hold_unconfirmed(instance_of(from));
         }
     }
 

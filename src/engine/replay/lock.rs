@@ -1,4 +1,4 @@
-//! The boundary of the pure [`State`]: the lock gives it the time, and executes its outputs.
+//! The boundary of the pure [`ReplayState`]: the lock gives it the time, and executes its outputs.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use super::boundary::{Output, PeerView, Time};
 use super::clock::Stamp;
 use super::ledger::{Observation, PossibleLoss};
 use super::offset::origin_name;
-use super::{Replay, State, instance_of, is_linked};
+use super::{Replay, ReplayState, instance_of, is_linked};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::InstanceId;
 use crate::engine::MissingReason;
@@ -21,24 +21,24 @@ use crate::quic::wire::extensions::Extension;
 /// Dropping it executes the outputs, and then releases the lock.
 pub(super) struct Locked<'a> {
     replay: &'a Replay,
-    state: MutexGuard<'a, State>,
+    state: MutexGuard<'a, ReplayState>,
 }
 
 /// Only this file can take the lock, so no change misses the time or leaves an output behind.
-pub(super) struct StateLock(parking_lot::Mutex<State>);
+pub(super) struct StateLock(parking_lot::Mutex<ReplayState>);
 
 impl StateLock {
-    pub(super) fn new(state: State) -> Self {
+    pub(super) fn new(state: ReplayState) -> Self {
         Self(state.into())
     }
 
     /// The same as [`read`](Self::read) for a destructor, which may run while its own thread has the lock.
-    pub(super) fn try_read<T>(&self, read: impl FnOnce(&State) -> T) -> Option<T> {
+    pub(super) fn try_read<T>(&self, read: impl FnOnce(&ReplayState) -> T) -> Option<T> {
         self.0.try_lock_for(std::time::Duration::from_millis(100)).map(|state| read(&state))
     }
 
     /// For a value that does not depend on the time.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&ReplayState) -> T) -> T {
         read(&self.0.lock())
     }
 }
@@ -51,7 +51,7 @@ impl Replay {
     }
 
     /// Locks the state, and reads the current stamp.
-    pub(super) fn with_state<T>(&self, change: impl FnOnce(&mut State, Stamp) -> T) -> T {
+    pub(super) fn with_state<T>(&self, change: impl FnOnce(&mut ReplayState, Stamp) -> T) -> T {
         let mut state = self.lock();
         let now = state.now();
         change(&mut state, now)
@@ -180,15 +180,15 @@ impl Drop for Locked<'_> {
 }
 
 impl Deref for Locked<'_> {
-    type Target = State;
+    type Target = ReplayState;
 
-    fn deref(&self) -> &State {
+    fn deref(&self) -> &ReplayState {
         &self.state
     }
 }
 
 impl DerefMut for Locked<'_> {
-    fn deref_mut(&mut self) -> &mut State {
+    fn deref_mut(&mut self) -> &mut ReplayState {
         &mut self.state
     }
 }

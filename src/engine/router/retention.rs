@@ -3,7 +3,7 @@
 //! Invariant: a message is *settled* when a listed server has acknowledged it, and every other listed server has acknowledged it or has
 //! been reported as missing it. A server's member list precedes its acknowledgements and is applied first, so by then the emitter knows
 //! every server that could need the message. A message that is dropped unsettled becomes a gap for each server that the emitter meets.
-//! A silent server that lacks only kept messages counts as not listed while these are [logged elsewhere](State::find_logged_elsewhere).
+//! A silent server that lacks only kept messages counts as not listed while these are [logged elsewhere](RetainedMessages::find_logged_elsewhere).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,13 +28,13 @@ pub(crate) type MemberLists = Vec<(Arc<Peer>, Vec<ListedMember>)>;
 /// [`apply_lists`](Self::apply_lists), and [`expire`](Self::expire) regularly.
 #[derive(Default)]
 pub(crate) struct Retention {
-    state: Mutex<State>,
+    state: Mutex<RetainedMessages>,
     /// Wakes [`flushed`](Self::flushed).
     changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct RetainedMessages {
     /// The newest messages, each with its emit time.
     frames: VecDeque<(Frame, u64)>,
     bytes: usize,
@@ -209,7 +209,7 @@ impl Retention {
         }
     }
 
-    fn change(&self, router: &Router, change: impl FnOnce(&mut State)) {
+    fn change(&self, router: &Router, change: impl FnOnce(&mut RetainedMessages)) {
         let mut state = self.state.lock();
         state.recipients.retain(|recipient| recipient.peer.state() != LinkState::Gone);
         change(&mut state);
@@ -221,7 +221,7 @@ impl Retention {
     }
 }
 
-impl State {
+impl RetainedMessages {
     /// Marks the servers of one silent domain, if servers with logs respond in two others. Their clients get kept messages from there.
     fn find_logged_elsewhere(&self) {
         let listed = || self.recipients.iter().map(|it| &*it.peer).filter(|peer| peer.is_listed());

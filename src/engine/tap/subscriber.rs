@@ -36,8 +36,15 @@ pub(crate) enum Tapped {
 /// Taps a room on all servers, until the future is dropped.
 pub(crate) async fn subscribe(rpc: &Arc<Rpc>, ns: &str, room: &str, output: mpsc::Sender<(NodeId, Tapped)>) {
     let (rpc, ns, room) = (Arc::clone(rpc), ns.to_owned(), room.to_owned());
-    let (sources, dedup) = Default::default();
-    subscribe_to_all(&Arc::new(Subscriber { rpc, ns, room, output, sources, dedup })).await;
+    subscribe_to_all(&Arc::new(Subscriber {
+        rpc,
+        ns,
+        room,
+        output,
+        sources: Default::default(),
+        dedup: Default::default(),
+    }))
+    .await;
 }
 
 struct Subscriber {

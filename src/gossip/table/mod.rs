@@ -140,17 +140,16 @@ impl GossipEntry {
     /// An entry from another server's member list. `None` if its id is invalid.
     pub(crate) fn from_record(MemberRecord { id, incarnation, addr }: MemberRecord) -> Option<Self> {
         let (id, incarnation) = (NodeId::new(id).ok()?, Incarnation(incarnation));
-        let (has_moved, heartbeat, leaving, facts) = Default::default();
         Some(Self {
             id,
             incarnation,
             addr,
-            has_moved,
+            has_moved: Default::default(),
             alive: true,
-            heartbeat,
-            leaving,
+            heartbeat: Default::default(),
+            leaving: Default::default(),
             has_left: false,
-            facts,
+            facts: Default::default(),
         })
     }
 
@@ -210,10 +209,20 @@ impl MemberTable {
         gossip_interval_ms: u64,
         random_seed: u64,
     ) -> Self {
-        let (servers, dialer, conflict, slowest_ms, out) = Default::default();
         let stall_ms = STALL_MS.max(gossip_interval_ms.saturating_mul(4));
         let rng = StdRng::seed_from_u64(random_seed);
-        Self { own, config, stall_ms, servers, dialer, listing: None, conflict, slowest_ms, rng, out }
+        Self {
+            own,
+            config,
+            stall_ms,
+            servers: Default::default(),
+            dialer: Default::default(),
+            listing: None,
+            conflict: Default::default(),
+            slowest_ms: Default::default(),
+            rng,
+            out: Default::default(),
+        }
     }
 
     /// Processes an input, and returns the outputs to execute, in order. Membership events are sorted by id. A dead server stays listed,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::assessment::Findings;
 use super::domains::{Domains, Placement, are_too_few, group_by_domain};
-use super::evidence::{Evidence, Response, STARTING_MS, Server, State};
+use super::evidence::{Evidence, Response, STARTING_MS, Server, ServerState};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
 use super::{causes, incidents, problems};
@@ -182,12 +182,12 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
     let problems = problems::find(&responses.requester, &servers, &departures, now_ms);
     let report = |(id, server): (&str, _)| server_report(id, server, responses, now_ms);
     let servers: Vec<ServerReport> = servers.into_iter().map(report).collect();
-    let running = servers.iter().filter(|server| server.state != State::Ended.name());
+    let running = servers.iter().filter(|server| server.state != ServerState::Ended.name());
     let placements = running.map(|it| Placement {
         id: &it.id,
         address: &it.address,
         domain: it.failure_domain.as_deref(),
-        is_reachable: it.state != State::Unreachable.name(),
+        is_reachable: it.state != ServerState::Unreachable.name(),
     });
     let has_replay = responses.by_server.values().any(|it| it.summary.has_replay());
     let Domains { groups, for_replay, notes } = group_by_domain(&placements.collect::<Vec<_>>(), has_replay);
@@ -267,7 +267,7 @@ fn server_report(
         .map(|it| (it.clients, it.rooms))
         .or(linked.map(|it| (it.clients, it.rooms)))
         .or(responses.gossiped.get(id).map(|it| (it.clients, it.rooms)))
-        .filter(|_| state != State::Ended)
+        .filter(|_| state != ServerState::Ended)
         .unwrap_or_default();
     let last_domain = || {
         responses

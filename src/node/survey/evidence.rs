@@ -18,7 +18,7 @@ pub(super) struct Response {
 
 /// The values of [`ServerReport::state`](super::report::ServerReport::state).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ServerState {
     Ready,
     NotReady,
     Starting,
@@ -29,7 +29,7 @@ pub(super) enum State {
     Ended,
 }
 
-impl State {
+impl ServerState {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Ready => "ready",
@@ -65,26 +65,28 @@ pub(super) struct Evidence<'a> {
 
 impl Evidence<'_> {
     /// `is_alone` is set for a requester that no running server has responded to.
-    pub(super) fn state(&self, is_alone: bool) -> State {
+    pub(super) fn state(&self, is_alone: bool) -> ServerState {
         let any = |absence| self.unlinked.iter().any(|it| it.absence == absence);
         let end = self.departure.filter(|it| it.restart_age_ms.is_none()).map(|it| it.end);
         match (self.response.map(|response| &response.summary), self.linked) {
             (Some(summary), _) => match summary.phase {
-                Phase::Leaving | Phase::Draining => State::Leaving,
+                Phase::Leaving | Phase::Draining => ServerState::Leaving,
                 _ if self.departure.is_some_and(|it| Some(it.incarnation) == summary.incarnation) => {
-                    State::Ended
+                    ServerState::Ended
                 }
-                _ if summary.not_ready.is_none() => State::Ready,
-                _ if summary.awaits_application && self.age_ms() < APPLICATION_START_MS => State::Starting,
+                _ if summary.not_ready.is_none() => ServerState::Ready,
+                _ if summary.awaits_application && self.age_ms() < APPLICATION_START_MS => {
+                    ServerState::Starting
+                }
                 // A requester that has not found the other servers cannot speak for them.
-                _ if !is_alone && self.age_ms() < STARTING_MS => State::Starting,
-                Phase::Starting | Phase::Running => State::NotReady,
+                _ if !is_alone && self.age_ms() < STARTING_MS => ServerState::Starting,
+                Phase::Starting | Phase::Running => ServerState::NotReady,
             },
             (None, _) if self.has_just_changed() => {
                 if end.is_some() {
-                    State::Ended
+                    ServerState::Ended
                 } else {
-                    State::Starting
+                    ServerState::Starting
                 }
             }
             // The others have only heard of it through gossip, or have missed its goodbye.
@@ -92,7 +94,7 @@ impl Evidence<'_> {
                 if end > Some(ExitKind::Vanished)
                     && self.unlinked.iter().all(|it| self.began_with_departure(it)) =>
             {
-                State::Ended
+                ServerState::Ended
             }
             // Not all servers have noticed its end yet.
             (None, Some(linked))
@@ -102,9 +104,9 @@ impl Evidence<'_> {
                         .departure
                         .is_some_and(|it| it.age_ms < STARTING_MS.min(linked.age_ms + SKEW_MS)) =>
             {
-                State::Ended
+                ServerState::Ended
             }
-            (None, Some(linked)) if linked.is_leaving => State::Leaving,
+            (None, Some(linked)) if linked.is_leaving => ServerState::Leaving,
             // Its first links can be to servers that cannot relay a query, because they are new too, or are leaving.
             (None, Some(linked))
                 if linked.can_answer
@@ -112,16 +114,16 @@ impl Evidence<'_> {
                     && !any(Absence::Down)
                     && !any(Absence::Silent) =>
             {
-                State::Starting
+                ServerState::Starting
             }
-            (None, Some(linked)) if linked.can_answer => State::NoAnswer,
-            (None, Some(_)) => State::TooOld,
-            (None, None) if any(Absence::Connecting) && !any(Absence::Down) => State::Starting,
+            (None, Some(linked)) if linked.can_answer => ServerState::NoAnswer,
+            (None, Some(_)) => ServerState::TooOld,
+            (None, None) if any(Absence::Connecting) && !any(Absence::Down) => ServerState::Starting,
             // A server can be killed while it drains.
-            (None, None) if any(Absence::Leaving) && end == Some(ExitKind::Vanished) => State::Ended,
-            (None, None) if any(Absence::Leaving) => State::Leaving,
-            (None, None) if any(Absence::Ended) => State::Ended,
-            (None, None) => State::Unreachable,
+            (None, None) if any(Absence::Leaving) && end == Some(ExitKind::Vanished) => ServerState::Ended,
+            (None, None) if any(Absence::Leaving) => ServerState::Leaving,
+            (None, None) if any(Absence::Ended) => ServerState::Ended,
+            (None, None) => ServerState::Unreachable,
         }
     }
 
@@ -143,7 +145,7 @@ impl Evidence<'_> {
 }
 
 pub(super) struct Server<'a> {
-    pub(super) state: State,
+    pub(super) state: ServerState,
     pub(super) evidence: Evidence<'a>,
     pub(super) links: Vec<BrokenLink>,
 }

@@ -52,8 +52,11 @@ pub(super) struct Exchange {
 
 impl Default for Exchange {
     fn default() -> Self {
-        let (number, responses) = Default::default();
-        Self { number, responses, sending: Arc::new(Semaphore::new(MAX_MESSAGES)) }
+        Self {
+            number: Default::default(),
+            responses: Default::default(),
+            sending: Arc::new(Semaphore::new(MAX_MESSAGES)),
+        }
     }
 }
 

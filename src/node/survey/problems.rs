@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::evidence::{STARTING_MS, Server, State};
+use super::evidence::{STARTING_MS, Server, ServerState};
 use super::report::Problem;
 use super::summary::{BLOCKED_TIME, Phase, Summary};
 use crate::gossip::departures::Departure;
@@ -67,12 +67,12 @@ pub(super) fn find(
     no_answer(servers, &mut found);
     wrong_seeds(&responders, &mut found);
     seeds(servers, &responders, departures, &mut found);
-    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::NotReady) {
+    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == ServerState::NotReady) {
         if let Some((why, age_ms)) = &summary.not_ready {
             found.add("not_ready", &[id], *age_ms, format!("{id} is not ready: {why}"));
         }
     }
-    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == State::Ready) {
+    for (id, summary) in responders.iter().filter(|(id, _)| servers[id].state == ServerState::Ready) {
         // Applications do synchronous work when they start.
         if u128::from(summary.blocked_ms) >= BLOCKED_TIME.as_millis()
             && summary.metrics.uptime_ms >= STARTING_MS
@@ -120,11 +120,11 @@ fn crashed(departures: &[Departure], found: &mut Found) {
 }
 
 fn unreachable(servers: &Servers<'_>, found: &mut Found) {
-    let cut_off = in_state(servers, |state| state == State::Unreachable);
+    let cut_off = in_state(servers, |state| state == ServerState::Unreachable);
     // A server became unreachable when the last link to it was lost.
     let age_ms = |id: &&str| servers[id].evidence.unlinked.iter().map(|it| it.age_ms).min();
     if let Some(age_ms) = cut_off.iter().filter_map(age_ms).max() {
-        let reachable = in_state(servers, |state| state.is_serving() || state == State::Starting);
+        let reachable = in_state(servers, |state| state.is_serving() || state == ServerState::Starting);
         let from = if reachable.is_empty() { String::new() } else { format!(" from {}", list(&reachable)) };
         let message = format!(
             "{} cannot be reached{from}: the network is split, or a process is stalled, or a machine has failed",
@@ -163,7 +163,7 @@ fn links_down(servers: &Servers<'_>, found: &mut Found) {
 }
 
 fn no_answer(servers: &Servers<'_>, found: &mut Found) {
-    let silent = in_state(servers, |state| state == State::NoAnswer);
+    let silent = in_state(servers, |state| state == ServerState::NoAnswer);
     if let Some(age_ms) =
         silent.iter().filter_map(|id| servers[id].evidence.linked).map(|it| it.silence_ms).max()
     {
@@ -212,7 +212,7 @@ fn seeds(
     let (mut ids, mut addresses, mut oldest) = (BTreeSet::new(), BTreeSet::new(), None);
     // A server that leaves no longer dials its seeds.
     for (id, summary) in
-        responders.iter().filter(|(id, _)| servers[id].state != State::Leaving || responders.len() == 1)
+        responders.iter().filter(|(id, _)| servers[id].state != ServerState::Leaving || responders.len() == 1)
     {
         let is_named = |address| summary.unlinked.iter().any(|it| it.address == address && it.id.is_some());
         for seed in summary.unlinked.iter().filter(|it| !is_explained(it) && !is_named(it.address)) {
@@ -287,7 +287,7 @@ fn backlogs(responders: &[(&str, &Summary)], found: &mut Found) {
     }
 }
 
-fn in_state<'a>(servers: &Servers<'a>, is_wanted: impl Fn(State) -> bool) -> Vec<&'a str> {
+fn in_state<'a>(servers: &Servers<'a>, is_wanted: impl Fn(ServerState) -> bool) -> Vec<&'a str> {
     servers.iter().filter(|(_, server)| is_wanted(server.state)).map(|(id, _)| *id).collect()
 }
 

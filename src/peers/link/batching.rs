@@ -74,10 +74,10 @@ fn until_tick(now: SystemTime, tick: Duration) -> Duration {
 pub(crate) struct CpuLoad {
     tick: Duration,
     platform: Arc<dyn Platform>,
-    state: Mutex<State>,
+    state: Mutex<WritePace>,
 }
 
-struct State {
+struct WritePace {
     /// The average interval between two messages to the same server.
     gap: Duration,
     written_at: Instant,
@@ -102,7 +102,7 @@ enum Mode {
 
 impl CpuLoad {
     pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
-        let state = State { gap: LONGEST_PAUSE, written_at: Instant::now(), mode: Mode::Off };
+        let state = WritePace { gap: LONGEST_PAUSE, written_at: Instant::now(), mode: Mode::Off };
         Self { tick: TICK, platform, state: Mutex::new(state) }
     }
 
@@ -113,7 +113,7 @@ impl CpuLoad {
     }
 }
 
-impl State {
+impl WritePace {
     /// Records that a link writes this many messages after a pause, and returns whether they should wait for a tick.
     fn is_busy(
         &mut self,
@@ -173,13 +173,13 @@ mod tests {
             Self {
                 tick: Duration::from_secs(100 * 365 * 86_400),
                 platform: Arc::new(Os),
-                state: Mutex::new(State { gap, written_at: until, mode: Mode::Batching { until, gap } }),
+                state: Mutex::new(WritePace { gap, written_at: until, mode: Mode::Batching { until, gap } }),
             }
         }
     }
 
     struct Server {
-        state: State,
+        state: WritePace,
         times: Option<CpuTimes>,
         links: u16,
         /// In each write.

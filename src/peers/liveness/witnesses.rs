@@ -9,14 +9,14 @@ use crate::base::domain::Place;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Server {
     pub(crate) place: Place,
-    pub(crate) state: State,
+    pub(crate) state: WitnessState,
     /// When it was last heard, and when its port was found closed.
     pub(crate) heard_ms: u64,
     pub(crate) closed_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum WitnessState {
     /// It responds, and can be asked.
     Witness,
     /// It responds, but is too old to be asked.
@@ -39,8 +39,10 @@ pub(crate) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnesse
     if suspect.place.ip == own.ip || suspect.place.ip.is_loopback() {
         return Finding::Crashed;
     }
-    let has_domains =
-        others.iter().chain([suspect]).any(|it| it.state != State::Ended && !it.place.shares_domain(own));
+    let has_domains = others
+        .iter()
+        .chain([suspect])
+        .any(|it| it.state != WitnessState::Ended && !it.place.shares_domain(own));
     let is_apart = |server: &Server, from: Place| {
         if has_domains { !server.place.shares_domain(from) } else { server.place.ip != from.ip }
     };
@@ -51,22 +53,22 @@ pub(crate) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnesse
     }
     let elsewhere =
         |state| (0..others.len()).filter(move |it| is_apart(&others[*it], own) && others[*it].state == state);
-    let ask: Vec<_> = elsewhere(State::Witness).collect();
-    let has_two_hosts = others.iter().filter(is_third).all(|server| server.state == State::Ended);
-    let are_too_old = ask.is_empty() && elsewhere(State::TooOld).next().is_some();
+    let ask: Vec<_> = elsewhere(WitnessState::Witness).collect();
+    let has_two_hosts = others.iter().filter(is_third).all(|server| server.state == WitnessState::Ended);
+    let are_too_old = ask.is_empty() && elsewhere(WitnessState::TooOld).next().is_some();
     if is_witnessed || has_two_hosts || are_too_old { Finding::Crashed } else { Finding::Open { ask } }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Ended, Silent, TooOld, Witness};
+    use super::WitnessState::{Ended, Silent, TooOld, Witness};
     use super::*;
     use crate::base::domain::DomainId;
 
     const OWN: u8 = 1;
     const SUSPECT: u8 = 2;
 
-    fn on(host: u8, state: State) -> Server {
+    fn on(host: u8, state: WitnessState) -> Server {
         Server { place: Place::new([10, 0, 0, host].into(), None), state, heard_ms: 100, closed_ms: None }
     }
 

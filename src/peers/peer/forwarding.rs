@@ -12,14 +12,14 @@ use crate::quic::trunk::Trunk;
 use crate::quic::trunk::mux::Side;
 
 pub(crate) struct PeerForwarding {
-    state: Mutex<State>,
+    state: Mutex<ConnectionPair>,
     dial: Arc<tokio::sync::Mutex<()>>,
     /// One for each stream that this server may open.
     permits: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-struct State {
+struct ConnectionPair {
     /// Indexed by this server's [`Side`].
     connections: [Option<ForwardingConnection>; 2],
     /// Whether the peer has crashed or gone since its last link came up.

@@ -43,7 +43,7 @@ pub(crate) struct HangUp {
 /// A connection whose reads return EOF once it has ended: at once if its sender is dropped, or gracefully after a [`HangUp`]. The reads
 /// drive that end.
 pub(crate) struct Closable<I: ?Sized> {
-    state: State,
+    state: ClosePhase,
     /// `None` until a WebSocket is accepted.
     position: Option<Position>,
     /// Whether the last write or flush is pending.
@@ -57,7 +57,7 @@ pub(crate) struct Closable<I: ?Sized> {
     io: I,
 }
 
-enum State {
+enum ClosePhase {
     Open(oneshot::Receiver<HangUp>),
     Ending(Box<Ending>),
     /// Writes still pass.
@@ -105,7 +105,7 @@ impl HangUp {
 impl<I> Closable<I> {
     pub(crate) fn new(io: I, closing: oneshot::Receiver<HangUp>) -> Self {
         Self {
-            state: State::Open(closing),
+            state: ClosePhase::Open(closing),
             position: None,
             is_blocked: false,
             expects_more: false,
@@ -118,11 +118,11 @@ impl<I> Closable<I> {
 
 impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.state, State::Open(_))
+        matches!(self.state, ClosePhase::Open(_))
     }
 
     pub(super) fn discards_writes(&self) -> bool {
-        matches!(self.state, State::Ended)
+        matches!(self.state, ClosePhase::Ended)
     }
 
     pub(super) fn position(&self) -> Option<&Position> {
@@ -138,37 +138,37 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
     ) -> Poll<io::Result<()>> {
         self.poll_request(cx);
         let before = buf.filled().len();
-        if matches!(self.state, State::Ending(_)) {
+        if matches!(self.state, ClosePhase::Ending(_)) {
             // Before the timers, because data may have arrived in time while this process stalled.
             let read = Pin::new(&mut self.io).poll_read(cx, buf);
             self.advance(cx, &buf.filled()[before..]);
-            if read.is_ready() || matches!(self.state, State::Ending(_)) {
+            if read.is_ready() || matches!(self.state, ClosePhase::Ending(_)) {
                 return read;
             }
         }
-        if matches!(self.state, State::Open(_)) || stays_open(cx.waker()) {
+        if matches!(self.state, ClosePhase::Open(_)) || stays_open(cx.waker()) {
             return Pin::new(&mut self.io).poll_read(cx, buf);
         }
         Poll::Ready(Ok(()))
     }
 
     fn poll_request(&mut self, cx: &mut Context<'_>) {
-        let State::Open(closing) = &mut self.state else { return };
+        let ClosePhase::Open(closing) = &mut self.state else { return };
         let Poll::Ready(request) = Pin::new(closing).poll(cx) else { return };
-        self.state = request.map_or(State::Closed, |hang_up| {
+        self.state = request.map_or(ClosePhase::Closed, |hang_up| {
             let (stage, time) = match self.position {
                 Some(_) => (Stage::BacklogEnd { rule: BacklogEnd::default(), bytes: 0 }, PERIOD),
                 None => (Stage::Pause { has_data: false, is_extended: false }, REQUEST_TIME),
             };
             let (deadline, timer) = (Instant::now() + hang_up.timeout, sleep(time.min(hang_up.timeout)));
             self.flush.iter().for_each(|flush| flush.request(hang_up.timeout));
-            State::Ending(Box::new(Ending { hang_up, deadline, timer: Box::pin(timer), stage }))
+            ClosePhase::Ending(Box::new(Ending { hang_up, deadline, timer: Box::pin(timer), stage }))
         });
     }
 
     /// Takes the next steps of the end, after a read.
     fn advance(&mut self, cx: &mut Context<'_>, received: &[u8]) {
-        let State::Ending(ending) = &mut self.state else { return };
+        let ClosePhase::Ending(ending) = &mut self.state else { return };
         if let (Stage::Pause { .. }, Some(flush)) = (&ending.stage, &self.flush)
             && !flush.is_pending()
         {
@@ -188,18 +188,18 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
                 let _ = self.poll_ping(cx);
             }
         } else if self.position.is_some() {
-            self.state = State::Ended;
+            self.state = ClosePhase::Ended;
             // The server above may take long to drop the connection, and does so after an error too.
             let _ = Pin::new(&mut self.io).poll_shutdown(cx);
         } else {
-            self.state = State::Closed;
+            self.state = ClosePhase::Closed;
         }
     }
 
     /// Sends the ping if it is due. Returns whether the last message has been written.
     fn poll_ping(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let State::Ending(ending) = &mut self.state else {
-            return Poll::Ready(Ok(matches!(self.state, State::Ended)));
+        let ClosePhase::Ending(ending) = &mut self.state else {
+            return Poll::Ready(Ok(matches!(self.state, ClosePhase::Ended)));
         };
         let (Stage::Confirm { unsent_ping, .. }, Some(Position::Boundary)) =
             (&mut ending.stage, &self.position)
@@ -221,7 +221,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> Closable<I> {
         }
         let first = bufs.iter().find(|buf| !buf.is_empty()).map_or(&[][..], |buf| buf);
         let stage = match &mut self.state {
-            State::Ending(ending) => Some(&mut ending.stage),
+            ClosePhase::Ending(ending) => Some(&mut ending.stage),
             _ => None,
         };
         let io = Pin::new(&mut self.io);
@@ -339,7 +339,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin + ?Sized> AsyncWrite for Closable<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if matches!(self.state, State::Ended) {
+        if matches!(self.state, ClosePhase::Ended) {
             return Poll::Ready(Ok(()));
         }
         let flushed = Pin::new(&mut self.io).poll_flush(cx);

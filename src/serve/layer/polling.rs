@@ -54,11 +54,11 @@ const LONGEST_WAY: Duration = Duration::from_secs(1);
 /// A session that has begun with long-polling. Its handshake request owns it.
 pub(super) struct PollingSession {
     pub(super) backlog: Arc<Backlog>,
-    state: Mutex<State>,
+    state: Mutex<PollState>,
 }
 
 #[derive(Default)]
-struct State {
+struct PollState {
     /// How long a poll may be pending after its arrival before it counts as waiting. Zero unless a layer inside `any_server` is asynchronous.
     patience: Duration,
     max_payload: usize,
@@ -295,7 +295,7 @@ impl PollingSession {
     }
 }
 
-impl State {
+impl PollState {
     /// A poll has found the queue empty.
     fn note_empty(&mut self) {
         self.may_be_parked = false;

@@ -24,10 +24,10 @@ use tokio::sync::mpsc;
 pub(crate) const ROOM: &str = "chat";
 
 #[derive(Clone, Default)]
-pub(crate) struct Site(pub(crate) Arc<Mutex<State>>);
+pub(crate) struct Site(pub(crate) Arc<Mutex<SiteState>>);
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct SiteState {
     /// The servers that the load balancer lists.
     pub(crate) ports: BTreeMap<usize, mpsc::UnboundedSender<DuplexStream>>,
     /// The server and the client of each session, by socket id.
@@ -120,7 +120,7 @@ impl Route for Balancer {
             Purpose::Upgrade if !path.upgrades => return Err(io::ErrorKind::Unsupported.into()),
             Purpose::Polling | Purpose::Upgrade => path.via,
         };
-        let State { ports, policy, cookies, .. } = &mut *site.0.lock();
+        let SiteState { ports, policy, cookies, .. } = &mut *site.0.lock();
         let first = match (policy, cookies.get(client).filter(|server| ports.contains_key(server))) {
             (None, _) => first,
             (Some((Policy::Cookie, _)), Some(server)) => *server,

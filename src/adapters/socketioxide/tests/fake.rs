@@ -49,8 +49,14 @@ pub(super) enum Behavior {
 
 impl FakeSockets {
     pub(super) fn new(parser: FakeParser, behavior: Behavior) -> Self {
-        let (listed, sent) = Default::default();
-        Self { path: "/chat".into(), server: Uid::new(), parser, listed, sent, behavior }
+        Self {
+            path: "/chat".into(),
+            server: Uid::new(),
+            parser,
+            listed: Default::default(),
+            sent: Default::default(),
+            behavior,
+        }
     }
 
     pub(super) fn connect(&self) -> Sid {

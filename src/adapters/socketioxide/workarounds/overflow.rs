@@ -59,8 +59,17 @@ impl Recipient {
         if let Some(backlog) = &backlog {
             backlog.fill.set_capacity(buffer);
         }
-        let (overflow, has_overflow, is_closed, is_underestimated, left_at) = Default::default();
-        Self { sid, socket, backlog, buffer, overflow, has_overflow, is_closed, is_underestimated, left_at }
+        Self {
+            sid,
+            socket,
+            backlog,
+            buffer,
+            overflow: Default::default(),
+            has_overflow: Default::default(),
+            is_closed: Default::default(),
+            is_underestimated: Default::default(),
+            left_at: Default::default(),
+        }
     }
 
     pub(in crate::adapters::socketioxide) fn has_overflow(&self) -> bool {

@@ -35,8 +35,13 @@ pub(in crate::adapters::socketioxide) enum Decision {
 
 impl Unguarded {
     pub(in crate::adapters::socketioxide) fn new(socket: Weak<dyn Connection>, max_payload: usize) -> Self {
-        let (sent_bytes, is_watched) = Default::default();
-        Self { socket, safe_bytes: max_payload / 2, began: Instant::now(), sent_bytes, is_watched }
+        Self {
+            socket,
+            safe_bytes: max_payload / 2,
+            began: Instant::now(),
+            sent_bytes: Default::default(),
+            is_watched: Default::default(),
+        }
     }
 
     pub(in crate::adapters::socketioxide) fn decide(&self, bytes: usize) -> Decision {

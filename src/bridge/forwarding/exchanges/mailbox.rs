@@ -11,13 +11,13 @@ use super::frames;
 
 #[derive(Default)]
 pub(super) struct Mailbox {
-    state: Mutex<State>,
+    state: Mutex<QueuedFrames>,
     /// Notified when [`Self::bytes`] falls.
     pub(super) shrunk: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct QueuedFrames {
     frames: Vec<u8>,
     /// The batch that the binding is passing on.
     taken_bytes: usize,

@@ -54,12 +54,12 @@ struct Shared {
     queue: Arc<Queue>,
     router: Weak<Router>,
     room: Arc<Semaphore>,
-    state: Mutex<State>,
+    state: Mutex<PassingState>,
     warning: Once,
 }
 
 #[derive(Default)]
-struct State {
+struct PassingState {
     /// The names on which this server listens.
     names: HashSet<String>,
     /// The connections to owners, by name. They stay open, because an owner cannot accept one at its limit of open files.
@@ -120,7 +120,7 @@ impl Passing {
     }
 }
 
-impl State {
+impl PassingState {
     fn send(&mut self, name: String, connection: BorrowedFd<'_>, request: &[u8]) -> io::Result<()> {
         if let Some(owner) = self.owners.get(&name) {
             return send(owner, connection, request);

@@ -205,8 +205,12 @@ impl World {
 fn the_list_converges_and_its_deltas_are_consistent() {
     cases(256, |random| {
         let groups = Groups::new(Arc::new(key));
-        let (waiting, reported, newcomers) = Default::default();
-        let user = User { waiting, groups, reported, newcomers };
+        let user = User {
+            waiting: Default::default(),
+            groups,
+            reported: Default::default(),
+            newcomers: Default::default(),
+        };
         let (room, joined, expected) = (Roster::new(100), BTreeSet::new(), BTreeSet::new());
         let servers = std::array::from_fn(|key| Server { key: key as ServerKey, ..Server::default() });
         let mut world = World { servers, last_key: SERVERS as ServerKey, room, user, joined, expected };

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::State;
+use crate::engine::replay::ReplayState;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::{Continuity, Summary};
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::session::catch_up::form;
+use crate::engine::replay::session::catch_up::encode_for_client;
 use crate::engine::replay::session::proof::Relayed;
 use crate::engine::replay::verdict::{Incomplete, Loss};
 
@@ -26,7 +26,7 @@ pub(crate) enum Selection {
     Journals,
 }
 
-impl State {
+impl ReplayState {
     /// Takes messages with their ages in milliseconds when they were `received`, which is a stamp and a time of the log.
     pub(super) fn absorb(
         &mut self,
@@ -60,17 +60,17 @@ impl State {
         let holes =
             summaries.iter().filter(|it| self.emitters.learn(it)).map(|it| it.newest.origin).collect();
         self.repair(holes, has_peers);
-        let refuted = summaries.iter().filter(|it| self.emitters.is_refuted_by(it));
-        if let Some(oldest) = refuted.map(|summary| summary.first_arrival).min() {
+        let contradicting = summaries.iter().filter(|it| self.emitters.is_contradicted_by(it));
+        if let Some(oldest) = contradicting.map(|summary| summary.first_arrival).min() {
             self.revoke_coverage(from, oldest, now);
         }
     }
 
     /// A server has not confirmed in time that it knows of new rooms. Its messages to these wait, so that they overtake no earlier ones.
-    pub(crate) fn hold_unproven(&mut self, server: InstanceId) {
+    pub(crate) fn hold_unconfirmed(&mut self, server: InstanceId) {
         let origins = Arc::new(HashSet::from_iter(server.process_origins()));
         for id in self.sessions.in_rounds() {
-            self.with_session(id, |session, _| session.hold_unproven(server, &origins));
+            self.with_session(id, |session, _| session.hold_unconfirmed(server, &origins));
         }
     }
 
@@ -95,7 +95,7 @@ impl State {
     pub(crate) fn hold_for_server(&mut self, Offset { origin, number }: Offset) {
         if number == 1
             && !self.emitters.knows(origin)
-            && self.ledger.may_owe(origin.late_origin(), self.rounds.settled())
+            && self.ledger.may_have_undelivered(origin.late_origin(), self.rounds.position())
         {
             self.repair(HashSet::from_iter(origin.process_origins()), || true);
         }
@@ -118,7 +118,7 @@ impl State {
                 self.hold_members(&[room.0], Relayed { offset, is_loss: true, was_logged });
             } else if offset.is_none()
                 && matches!(reason, Incomplete::Evicted | Incomplete::Expired)
-                && stamp > self.rounds.settled()
+                && stamp > self.rounds.position()
                 && self.rounds.is_repairing(&self.ledger)
             {
                 // No cursor can cover a record without an origin, so no round is needed to judge it.
@@ -165,7 +165,8 @@ impl State {
         for id in self.sessions.members_where(&message.rooms, |session| session.lacks(message)) {
             self.with_session(id, |session, cx| {
                 if session.check_readable(message, cx)
-                    && form(message, session.version).is_some_and(|event| !session.send_live(event))
+                    && encode_for_client(message, session.version)
+                        .is_some_and(|event| !session.send_live(event))
                 {
                     session.hold(message.offset, cx);
                 }

@@ -29,7 +29,7 @@ pub(crate) struct Request {
     pub(crate) stamp: Stamp,
     pub(crate) horizon: Horizon,
     pub(crate) has_replay: bool,
-    /// See [`State::was_apart_from`](crate::engine::replay::State::was_apart_from).
+    /// See [`ReplayState::was_apart_from`](crate::engine::replay::ReplayState::was_apart_from).
     pub(crate) was_apart: bool,
     /// Makes a server of 0.3.0 fetch the sender's emitter messages once.
     pub(crate) knows_emitters: bool,
@@ -150,7 +150,7 @@ pub(crate) struct MessageRange {
 /// Decodes a request and a response, for `crate::fuzz`. Returns the number of messages.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode(bytes: &[u8]) -> usize {
-    use crate::engine::replay::session::catch_up::form;
+    use crate::engine::replay::session::catch_up::encode_for_client;
     use crate::quic::wire::decode_body;
 
     let _ = decode_body::<Request>(bytes);
@@ -163,7 +163,10 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
     }
     let mut log = crate::engine::replay::log::ReplayLog::new(1_000);
     for message in &messages {
-        let _ = (message.encoded().escaped(), form(message, crate::engine::replay::Version::Current));
+        let _ = (
+            message.encoded().escaped(),
+            encode_for_client(message, crate::engine::replay::Version::Current),
+        );
         log.add(message.clone(), 0);
         log.evict();
     }

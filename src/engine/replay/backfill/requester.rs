@@ -13,7 +13,7 @@ use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::session::needs::Query;
 use crate::engine::replay::verdict::Loss;
-use crate::engine::replay::{Contact, State};
+use crate::engine::replay::{Contact, ReplayState};
 use crate::quic::wire::extensions::Extension;
 
 /// The parts of a complete response.
@@ -69,7 +69,7 @@ impl Response {
     }
 }
 
-impl State {
+impl ReplayState {
     /// The request for a server. It leaves out the messages of the `alive` ones, and of the unreachable ones, which no other log has whole.
     pub(super) fn fetch(
         &self,
@@ -114,7 +114,7 @@ impl State {
     /// The offsets after which to fetch the journals of emitters. A new server fetches none: the backfills of its clients bring what their
     /// rooms need.
     pub(super) fn missing_journals(&self, summaries: &[Summary]) -> Vec<Offset> {
-        let is_new = self.rounds.settled() == Stamp::ZERO && self.sessions.is_empty();
+        let is_new = self.rounds.position() == Stamp::ZERO && self.sessions.is_empty();
         summaries.iter().filter(|_| !is_new).filter_map(|summary| self.emitters.behind(summary)).collect()
     }
 
@@ -133,9 +133,9 @@ impl State {
         self.contacts.entry(from).or_default().ledger_version = status.version;
         self.ledger.note_running(from, status.stamp);
         self.ledger.responded(from);
-        let settled = self.rounds.settled();
+        let position = self.rounds.position();
         let is_unseen = |ledger: &Ledger, id, end: Option<Stamp>| {
-            u64::from(settled > Stamp::ZERO && end > Some(settled) && !ledger.contains(id))
+            u64::from(position > Stamp::ZERO && end > Some(position) && !ledger.contains(id))
         };
         for report in liveness_reports.into_iter().filter(|report| report.id != self.own) {
             self.ledger.unseen_ends += is_unseen(&self.ledger, report.id, report.lost);

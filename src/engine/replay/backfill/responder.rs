@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::exchange::{MessageRange, Part, Status};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::State;
+use crate::engine::replay::ReplayState;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::log::{Entry, ReplayLog};
 use crate::engine::replay::offset::Offset;
@@ -21,7 +21,7 @@ pub(super) enum Outgoing {
     Entry(Arc<Entry>),
 }
 
-impl State {
+impl ReplayState {
     pub(super) fn response(
         &self,
         now: Stamp,
@@ -61,7 +61,7 @@ impl State {
 }
 
 /// The emitters that have changed after a version.
-pub(super) fn emitters(state: &State, after: u64) -> impl Iterator<Item = Outgoing> {
+pub(super) fn emitters(state: &ReplayState, after: u64) -> impl Iterator<Item = Outgoing> {
     let summaries = state.emitters.summaries(after).map(Part::Emitter);
     summaries.chain([Part::EmittersVersion(state.emitters.version)]).map(Outgoing::Part)
 }

@@ -103,7 +103,7 @@ pub(crate) struct Rounds {
     /// The repairs that complete rounds have made.
     repaired: Repairs,
     /// The watermark of the last complete round.
-    settled: Stamp,
+    position: Stamp,
 }
 
 /// The last round that began, and the state of the ledger that it sent to the other servers.
@@ -176,8 +176,8 @@ impl Rounds {
         }
     }
 
-    pub(crate) fn settled(&self) -> Stamp {
-        self.settled
+    pub(crate) fn position(&self) -> Stamp {
+        self.position
     }
 
     pub(crate) fn is_open(&self, round: RoundId) -> bool {
@@ -327,7 +327,7 @@ impl Rounds {
             }
             Barrier::Verdicts => {}
             Barrier::Position => {
-                self.settled = self.settled.max(round.watermark);
+                self.position = self.position.max(round.watermark);
                 covered = round.covers_emitters.then_some(round.watermark);
             }
         }
@@ -448,7 +448,7 @@ mod tests {
             server.handle(Input::Tick, 3)[..],
             [Output::Complete { is_checkpoint: true, covered: None, .. }]
         ));
-        assert_eq!(server.rounds.settled(), Stamp(700));
+        assert_eq!(server.rounds.position(), Stamp(700));
         assert!(server.handle(Input::Tick, CHECKPOINT_MS).is_empty());
         assert!(matches!(server.handle(Input::Tick, CHECKPOINT_MS + 1)[..], [Output::Begin { .. }]));
     }
@@ -469,7 +469,7 @@ mod tests {
         server.ledger.give_up(A, Stamp(1));
         let outputs = server.handle(Input::Tick, WINDOW_MS + 1);
         assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { refetch: Refetch::Newest, .. }]));
-        assert_eq!(server.rounds.settled(), Stamp::ZERO);
+        assert_eq!(server.rounds.position(), Stamp::ZERO);
     }
 
     #[test]
@@ -511,7 +511,7 @@ mod tests {
         server.ledger.record(Cause::Stall, &[], Stamp(1));
         server.respond(A, 700);
         assert!(matches!(server.handle(Input::Tick, 2)[..], [Output::Complete { .. }]));
-        assert_eq!(server.rounds.settled(), Stamp::ZERO);
+        assert_eq!(server.rounds.position(), Stamp::ZERO);
         server.has_unreported_gap = false;
         assert!(matches!(server.handle(Input::Tick, 1 + CHECKPOINT_PAUSE_MS)[..], [Output::Begin { .. }]));
         server.respond(A, 800);
@@ -519,7 +519,7 @@ mod tests {
             server.handle(Input::Tick, 300)[..],
             [Output::Complete { is_checkpoint: true, .. }]
         ));
-        assert_eq!(server.rounds.settled(), Stamp(800));
+        assert_eq!(server.rounds.position(), Stamp(800));
     }
 
     #[test]

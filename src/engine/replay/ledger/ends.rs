@@ -58,7 +58,7 @@ impl Ledger {
             gone,
             host,
             site,
-            is_owing,
+            was_skipped,
             ..
         } = *instance;
         if end == LogFate::Crashed && self.may_be_firewalled(id) {
@@ -87,7 +87,7 @@ impl Ledger {
             Some(false) => self.record(Cause::WithoutReplay, &[id], now),
             None => self.record(Cause::EarlyEnd, &[id], now),
         }
-        if is_owing && !has_announced_handover {
+        if was_skipped && !has_announced_handover {
             self.record(Cause::Omitted, &[id], now);
         }
         tracing::debug!(?id, ?end, ?has_replay, ?now, horizon = ?self.horizon(), "an instance has ended");

@@ -113,11 +113,11 @@ impl Ledger {
         let mut note = |id| {
             let instance = self.instances.get_mut(&id)?;
             instance.ran_until = instance.ran_until.max(stamp);
-            let is_owing = instance.is_owing || instance.status != Status::Alive;
-            if !is_owing {
+            let was_skipped = instance.was_skipped || instance.status != Status::Alive;
+            if !was_skipped {
                 instance.heard_until = instance.heard_until.max(stamp);
             }
-            Some(is_owing)
+            Some(was_skipped)
         };
         note(origin).or_else(|| note(origin.event_origin())).unwrap_or(false)
     }
@@ -125,7 +125,7 @@ impl Ledger {
     /// An instance has responded, so its link has brought all its earlier messages, or reported their gap.
     pub(crate) fn responded(&mut self, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.status == Status::Alive) {
-            (instance.is_owing, instance.is_returning) = (false, false);
+            (instance.was_skipped, instance.is_returning) = (false, false);
         }
     }
 
@@ -137,7 +137,7 @@ impl Ledger {
         self.abandon_room_list(id, now);
         if self.is_reached_by_others(id) {
             let instance = self.instance(id);
-            (instance.status, instance.is_owing) = (Status::Unreachable(now), true);
+            (instance.status, instance.was_skipped) = (Status::Unreachable(now), true);
             self.record(Cause::BrokenLink, &[id], now);
             tracing::debug!(?id, ?now, "only other servers have a link to an instance");
         } else if !self.presume_crash(id, now) {
@@ -166,7 +166,7 @@ impl Ledger {
     /// An instance that had counted as ended is running, so positions were given without its messages. Rounds wait for it again.
     pub(super) fn revive(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
-        (instance.status, instance.crashed_from, instance.is_owing) = (Status::Alive, None, true);
+        (instance.status, instance.crashed_from, instance.was_skipped) = (Status::Alive, None, true);
         instance.passed_after = Some(instance.heard_until).filter(|stamp| *stamp > Stamp::ZERO);
         instance.is_returning = true;
         instance.site = instance.site.map(|site| Site { is_written_off: false, ..site });
@@ -186,11 +186,11 @@ impl Ledger {
         let instance = self.instance(id);
         instance.status = Status::Lost(at);
         instance.backup = None;
-        let is_owing = instance.is_owing;
+        let was_skipped = instance.was_skipped;
         self.record(Cause::Silent, &[id], at);
         self.horizons.note_end(at);
         self.note_end(id, at, true);
-        if is_owing {
+        if was_skipped {
             self.record(Cause::Omitted, &[id], at);
         } else if self.has_lost_two_domains(at) {
             self.record(Cause::CutOff, &[id], at);

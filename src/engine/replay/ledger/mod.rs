@@ -117,7 +117,7 @@ struct Instance {
     /// The linked servers whose ledgers count it as recently crashed.
     crash_reporters: Vec<InstanceId>,
     /// Whether rounds have completed without it while it ran, and it has not responded since.
-    is_owing: bool,
+    was_skipped: bool,
     /// Its own [`Horizon::single_copy_until`].
     single_copy_until: Stamp,
     host: Option<Host>,
@@ -263,7 +263,7 @@ impl Ledger {
             site.single_domain_until = None;
         }
         instance.reported.take_if(|(end, _)| *end == LogFate::Crashed);
-        let was_passed = instance.is_owing
+        let was_passed = instance.was_skipped
             || matches!(instance.status, Status::Lost(_) | Status::Ended(LogFate::Crashed, _));
         if instance.first_link.is_none() {
             instance.first_link = Some(now);
@@ -502,7 +502,7 @@ impl Ledger {
     /// The origins whose messages after a stamp this server may have only from other logs, and then with holes.
     pub(crate) fn relayed_after(&self, stamp: Stamp) -> HashSet<InstanceId> {
         let is_relayed = |instance: &Instance| match instance.status {
-            Status::Alive | Status::Unreachable(_) => instance.is_owing,
+            Status::Alive | Status::Unreachable(_) => instance.was_skipped,
             Status::Ended(..) => !instance.has_announced_handover && instance.gone > stamp,
             Status::Lost(at) => at > stamp,
         };
@@ -510,11 +510,11 @@ impl Ledger {
         relayed.flat_map(|(id, _)| id.process_origins()).collect()
     }
 
-    /// Whether a server may have sent messages that neither its link nor a round up to `settled` has brought.
-    pub(crate) fn may_owe(&self, id: InstanceId, settled: Stamp) -> bool {
+    /// Whether a server may have sent messages that neither its link nor a round up to `position` has brought.
+    pub(crate) fn may_have_undelivered(&self, id: InstanceId, position: Stamp) -> bool {
         self.instances
             .get(&id)
-            .is_some_and(|it| it.may_run() || (!it.has_announced_handover && it.gone >= settled))
+            .is_some_and(|it| it.may_run() || (!it.has_announced_handover && it.gone >= position))
     }
 
     pub(crate) fn has_crashed(&self, id: InstanceId) -> bool {
@@ -543,7 +543,7 @@ impl Ledger {
     }
 
     /// Whether the horizon covers everything that has happened since an instance gave out a position.
-    pub(crate) fn vouches_for(&self, id: InstanceId) -> bool {
+    pub(crate) fn covers_positions_of(&self, id: InstanceId) -> bool {
         self.instances.contains_key(&id) && !self.is_lost(id)
     }
 

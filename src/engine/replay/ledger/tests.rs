@@ -26,7 +26,7 @@ fn end(ledger: &mut Ledger, id: InstanceId, end: LogFate, now: u64) -> u64 {
     ledger.report(id, (end, Stamp(now)), Stamp(now));
     assert!(ledger.is_alive(id), "its link is still up");
     ledger.set_linked(id, false, Stamp(now));
-    assert!(!ledger.is_alive(id) && ledger.vouches_for(id));
+    assert!(!ledger.is_alive(id) && ledger.covers_positions_of(id));
     ledger.horizon().lost_until.0
 }
 
@@ -209,7 +209,11 @@ fn an_unresponsive_server_moves_the_horizon_when_declared_lost_and_when_it_retur
     let mut ledger = ledger();
     ledger.set_linked(A, false, Stamp(5));
     ledger.give_up(A, Stamp(10));
-    assert!(ledger.horizon().lost_until.0 == 10 && !ledger.vouches_for(A) && ledger.records(0).count() == 2);
+    assert!(
+        ledger.horizon().lost_until.0 == 10
+            && !ledger.covers_positions_of(A)
+            && ledger.records(0).count() == 2
+    );
     ledger.set_linked(A, true, Stamp(20));
     assert!(ledger.horizon().lost_until.0 == 20 && ledger.is_alive(A));
 }
@@ -240,7 +244,7 @@ fn a_new_server_inherits_the_last_end() {
     let (mut old, mut new) = (ledger(), Ledger::default());
     end(&mut old, A, handover(9), 10);
     old.records(0).for_each(|record| new.merge(record, Stamp(15)));
-    assert!(new.vouches_for(A) && new.alive().count() == 2 && new.horizon().lost_until.0 == 0);
+    assert!(new.covers_positions_of(A) && new.alive().count() == 2 && new.horizon().lost_until.0 == 0);
     assert_eq!(old.records(old.version).count(), 0);
     new.report(B, (LogFate::Crashed, Stamp(20)), Stamp(20));
     assert_eq!(new.horizon().lost_until.0, 10);
@@ -266,7 +270,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
         );
     }
     assert!(ledger.instances.len() == MAX_INSTANCES && ledger.is_alive(A));
-    assert!(!ledger.vouches_for(id(2)) && ledger.vouches_for(id(3)));
+    assert!(!ledger.covers_positions_of(id(2)) && ledger.covers_positions_of(id(3)));
 }
 
 fn liveness_report(id: InstanceId, is_linked: bool, ran_until: u64) -> LivenessReport {

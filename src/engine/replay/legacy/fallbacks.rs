@@ -1,6 +1,6 @@
 //! Stands in for the protocol extensions that an older server or emitter lacks (pure).
 
-use crate::engine::replay::State;
+use crate::engine::replay::ReplayState;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
@@ -18,7 +18,7 @@ impl PeerView<'_> {
     }
 }
 
-impl State {
+impl ReplayState {
     /// Takes a linked server. Does nothing for 0.4.0 and later.
     pub(crate) fn adapt_to_version(&mut self, peer: &PeerView<'_>) {
         if !peer.knows(Extension::Replay) {

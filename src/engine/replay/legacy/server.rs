@@ -18,7 +18,7 @@ use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::offset::{Encoded, Offset};
 use crate::engine::replay::session::needs::{Fetched, Queries, Query};
 use crate::engine::replay::verdict::{Cursor, Floor, Incomplete, Loss};
-use crate::engine::replay::{Replay, State, instance_of};
+use crate::engine::replay::{Replay, ReplayState, instance_of};
 use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone};
 use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body, list, parts};
@@ -178,7 +178,7 @@ impl Replay {
     }
 }
 
-impl State {
+impl ReplayState {
     /// The first part of a response, its messages, and the epoch of their times.
     fn legacy_response(&mut self, room: RoomKey, cursor: &Cursor) -> (Part, Vec<Arc<Entry>>, i64) {
         let now = self.now();

@@ -131,14 +131,14 @@ impl Emitters {
     }
 
     /// Whether clients got a coverage that a summary proves wrong, because its server was in another cluster then. True once for each origin.
-    pub(crate) fn is_refuted_by(&mut self, summary: &Summary) -> bool {
+    pub(crate) fn is_contradicted_by(&mut self, summary: &Summary) -> bool {
         let Some(origin) = self.origins.get_mut(&summary.newest.origin) else { return false };
-        let is_refuted =
+        let is_contradicted =
             self.forgotten_until < summary.first_arrival && summary.first_arrival <= origin.unknown_until;
-        if is_refuted {
+        if is_contradicted {
             origin.unknown_until = Stamp::ZERO;
         }
-        is_refuted
+        is_contradicted
     }
 
     /// A backfill in which all servers sent their summaries is complete.
@@ -295,7 +295,7 @@ mod tests {
         let mut emitters = Emitters::default();
         assert_eq!(emitters.behind(&summary), Some(offset(0)));
         assert_eq!([(); 2].map(|()| emitters.learn(&summary)), [true, false]);
-        assert!(emitters.behind(&summary).is_none() && !emitters.is_refuted_by(&summary));
+        assert!(emitters.behind(&summary).is_none() && !emitters.is_contradicted_by(&summary));
         assert_eq!(Vec::from_iter(emitters.summaries(0)), [summary]);
         assert_eq!(emitters.summaries(emitters.version).count(), 0);
     }
@@ -306,7 +306,7 @@ mod tests {
         let mut emitters = Emitters::default();
         emitters.cover(Stamp(10 + COVERAGE_MARGIN_US));
         emitters.learn(&summary);
-        assert_eq!([(); 2].map(|()| emitters.is_refuted_by(&summary)), [true, false]);
+        assert_eq!([(); 2].map(|()| emitters.is_contradicted_by(&summary)), [true, false]);
     }
 
     #[test]

@@ -405,7 +405,6 @@ pub(crate) mod tests {
     const ORIGINS: [InstanceId; 3] = [InstanceId([1; 6]), InstanceId([2; 6]), InstanceId([3; 6])];
 
     pub(in crate::engine::replay) fn message(origin: InstanceId, number: u64, rooms: &[u64]) -> Message {
-        let (except, attachments) = Default::default();
         let (offset, kind, payload) =
             (Offset { origin, number }, PayloadKind::SocketIoText, Bytes::from_static(b"[1]"));
         Message {
@@ -413,10 +412,10 @@ pub(crate) mod tests {
             stamp: Stamp(number),
             arrival: Stamp(number),
             rooms: rooms.into(),
-            except,
+            except: Default::default(),
             sender: 0,
             kind,
-            attachments,
+            attachments: Default::default(),
             payload,
         }
     }

@@ -16,7 +16,7 @@ use crate::engine::Reply;
 use crate::engine::replay::backfill::exchange::{Kind, Part, send_batch};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::LogFate;
-use crate::engine::replay::{Replay, State, instance_of, is_linked};
+use crate::engine::replay::{Replay, ReplayState, instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
 use crate::quic::wire::extensions::Extension;
@@ -88,7 +88,7 @@ impl Replay {
 
     /// Whether this server has had no broadcast and no client, and no server that has left relies on its log.
     pub(crate) fn is_idle(&self) -> bool {
-        let is_idle = |state: &State| {
+        let is_idle = |state: &ReplayState| {
             let Handover { predecessors, has_third_copies, .. } = &state.handover;
             state.active_since_us.is_none()
                 && predecessors.is_empty()

@@ -82,8 +82,8 @@ impl Replicas {
     pub(crate) fn settle(&mut self, is_suitable: impl Fn(&Peer) -> bool, expired: Stamp) {
         self.queues.retain_mut(|ReplicaQueue { replica, open, spans }| {
             let acked = replica.as_ref().filter(|peer| is_suitable(peer)).map(|peer| peer.acked());
-            let is_settled = |span: &mut Span| Some(span.seq) <= acked || span.messages.newest < expired;
-            while spans.pop_front_if(is_settled).is_some() {}
+            let is_finished = |span: &mut Span| Some(span.seq) <= acked || span.messages.newest < expired;
+            while spans.pop_front_if(is_finished).is_some() {}
             open.is_some() || !spans.is_empty()
         });
     }

@@ -13,7 +13,7 @@ use crate::engine::Reply;
 use crate::engine::replay::backfill::absorb::Selection;
 use crate::engine::replay::backfill::exchange::{Kind, MessageRange, Part, send_batch};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::{Replay, State, instance_of};
+use crate::engine::replay::{Replay, ReplayState, instance_of};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
@@ -69,7 +69,7 @@ impl Replay {
     }
 
     /// Forgets the messages that are confirmed. Returns how distant a replica has to be for that.
-    pub(in crate::engine::replay) fn settle_replicas(&self, state: &mut State) -> Replica {
+    pub(in crate::engine::replay) fn settle_replicas(&self, state: &mut ReplayState) -> Replica {
         let required = self.router.required_replica();
         let expired = state.now().minus_us(state.retention_us());
         // A jump of the stamps makes messages seem older than they are.

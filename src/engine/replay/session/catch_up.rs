@@ -89,7 +89,7 @@ impl SessionState {
         let room = self.rooms.get_mut(&key)?;
         let mut events = Vec::new();
         for message in wanted {
-            let event = form(message, self.version);
+            let event = encode_for_client(message, self.version);
             if self.target.local_origin().is_some() {
                 events.extend(event);
             } else if event.is_some_and(|event| !self.target.send(event, false)) {
@@ -114,7 +114,7 @@ impl SessionState {
         let backlog = self.backlog(&keys, usize::MAX, |_, origin| Some(origin) == local, cx);
         let wanted =
             backlog.iter().map(|entry| &entry.message).filter(|message| self.wants(&keys, message, cx));
-        let events = wanted.filter_map(|message| form(message, self.version)).collect();
+        let events = wanted.filter_map(|message| encode_for_client(message, self.version)).collect();
         for key in keys {
             if let Some(catch_up) = self.rooms.get_mut(&key).and_then(|room| room.catch_up.as_mut()) {
                 catch_up.awaits_local = false;
@@ -137,8 +137,8 @@ impl SessionState {
             let Some(progress) = room.proof.progress.clone() else { continue };
             room.follow_log(*key, cx.log, local);
             let is_first_join = !room.is_resumed && room.range.position == Stamp::ZERO;
-            room.is_join_misdated |=
-                is_first_join && !progress.is_complete && cx.settled < cx.ledger.horizon().clock_jump;
+            room.has_join_at_clock_jump |=
+                is_first_join && !progress.is_complete && cx.position < cx.ledger.horizon().clock_jump;
             let Some(catch_up) = &mut room.catch_up else { continue };
             if catch_up.lack == Lack::Origins && !progress.is_complete {
                 // The server that has not responded may be the one with the earlier messages.
@@ -162,11 +162,11 @@ impl SessionState {
             let is_held = |last: Offset| last.stamp().is_none() || room.proof.holds(last.origin);
             let losses = losses.filter(|loss| !is_for_origins || loss.offset.is_some_and(is_held));
             let mut horizon = if is_for_origins { Horizon::default() } else { cx.ledger.horizon() };
-            if room.is_join_misdated {
+            if room.has_join_at_clock_jump {
                 // That is reported when the room goes live, because a server can omit messages until it has responded.
                 horizon.clock_jump = Stamp::ZERO;
             }
-            let cannot_vouch = |issuer| progress.is_fenced || !cx.vouches_for(issuer);
+            let cannot_vouch = |issuer| progress.is_fenced || !cx.covers_positions_of(issuer);
             let is_unknown = || progress.is_complete && catch_up.issuer.is_some_and(cannot_vouch);
             let new_reason = match catch_up.reported {
                 Some(reported) => {
@@ -194,7 +194,7 @@ impl SessionState {
             catch_up.is_judged |= progress.is_complete;
             catch_up.reason = catch_up.reason.or(new_reason);
             if new_reason.is_some() {
-                room.proof.told = cx.now;
+                room.proof.reported_at = cx.now;
             }
             if new_reason.is_some() && self.version.has_controls() {
                 catch_up.reported = Some(cx.now);
@@ -290,7 +290,8 @@ impl SessionState {
             }
             let is_sent = if self.check_readable(message, cx) {
                 self.target.wants_replay()
-                    && form(message, self.version).is_none_or(|event| self.target.send(event, false))
+                    && encode_for_client(message, self.version)
+                        .is_none_or(|event| self.target.send(event, false))
             } else {
                 self.flush()
             };
@@ -364,11 +365,11 @@ impl SessionState {
             room.stage = Stage::Live;
             room.proof.go_live();
             has_new_live_room = true;
-            if std::mem::take(&mut room.is_join_misdated) {
+            if std::mem::take(&mut room.has_join_at_clock_jump) {
                 let catch_up = room.catch_up.get_or_insert_default();
                 catch_up.reason = Some(Incomplete::Lost);
                 catch_up.reported = None;
-                room.proof.told = cx.now;
+                room.proof.reported_at = cx.now;
             }
             if let Some(catch_up) = room.catch_up.take() {
                 for waiter in self
@@ -390,7 +391,7 @@ impl SessionState {
             self.control.live.push(room.name.clone());
         }
         if has_new_live_room || renews {
-            self.position = self.position.max(cx.settled);
+            self.position = self.position.max(cx.position);
             self.control.position = Some(Offset { origin: cx.own, number: self.position.0 });
             self.control.emitters = cx.covered.map(|until| (until, self.retire_emitters(until, cx)));
         }
@@ -459,7 +460,7 @@ impl SessionState {
 }
 
 /// Encodes a message for a client with replay.
-pub(crate) fn form(message: &Message, version: Version) -> Option<Value> {
+pub(crate) fn encode_for_client(message: &Message, version: Version) -> Option<Value> {
     let encoded = message.encoded();
     let payload = if version.has_legacy_formats() {
         encoded.with_trailer(Some(message.offset))

@@ -25,7 +25,7 @@ pub(crate) struct Context<'a> {
     pub(crate) epoch: Stamp,
     pub(crate) log: &'a ReplayLog,
     pub(crate) ledger: &'a Ledger,
-    pub(crate) settled: Stamp,
+    pub(crate) position: Stamp,
     /// See [`Emitters::covered`].
     pub(crate) covered: Option<Stamp>,
     pub(crate) emitters: &'a Emitters,
@@ -55,8 +55,8 @@ impl Context<'_> {
         if id == self.own { Some(self.epoch.as_epoch()) } else { self.ledger.epoch(id) }
     }
 
-    pub(crate) fn vouches_for(&self, id: InstanceId) -> bool {
-        id == self.own || self.ledger.vouches_for(id)
+    pub(crate) fn covers_positions_of(&self, id: InstanceId) -> bool {
+        id == self.own || self.ledger.covers_positions_of(id)
     }
 
     /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.

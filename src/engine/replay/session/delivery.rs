@@ -82,7 +82,7 @@ impl SessionState {
             !room.proof.holds(message.offset.origin)
                 && message.stamp >= room.range.first_readable()
                 && !is_checked
-                && !room.range.was_settled(message.offset, message.arrival)
+                && !room.range.had_at_connect(message.offset, message.arrival)
         };
         let mut rooms = shared(&message.rooms, &self.rooms).map(|(_, room)| room);
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
@@ -148,7 +148,7 @@ impl SessionState {
                 let was_passed = !room.proof.holds(offset.origin) && !awaits_local;
                 // The state from an earlier connection may have passed the message in an incomplete replay.
                 let is_certain =
-                    is_legacy || !(may_be_queued || room.range.was_settled(offset, message.arrival));
+                    is_legacy || !(may_be_queued || room.range.had_at_connect(offset, message.arrival));
                 // A join has the stamp of the message before it, if the clock has not advanced.
                 is_certain
                     && !room.proof.has_holes()
@@ -202,7 +202,7 @@ impl SessionState {
         for (_, room) in
             self.rooms.iter_mut().filter(|(key, room)| room.has_ticket && is_affected(**key, room))
         {
-            room.proof.told = cx.now;
+            room.proof.reported_at = cx.now;
             if self.is_prefetch {
                 continue;
             }
@@ -266,12 +266,12 @@ impl SessionState {
     }
 
     /// The same for the rooms that a server may not have heard of. They are not live on the client yet.
-    pub(crate) fn hold_unproven(&mut self, server: InstanceId, origins: &Arc<HashSet<InstanceId>>) {
+    pub(crate) fn hold_unconfirmed(&mut self, server: InstanceId, origins: &Arc<HashSet<InstanceId>>) {
         let is_announced = |room: &Room| matches!(room.stage, Stage::Due | Stage::Requested(_));
         for room in self
             .rooms
             .values_mut()
-            .filter(|room| is_announced(room) && room.proof.route(server) == Route::Unproven)
+            .filter(|room| is_announced(room) && room.proof.route(server) == Route::Unconfirmed)
         {
             room.hold_origins(origins);
             room.stage = Stage::Due;
@@ -307,8 +307,8 @@ impl SessionState {
         if cx.log.last_except <= self.position || !self.version.has_controls() {
             return;
         }
-        let is_settled = |room: &Room| room.has_ticket && room.catch_up.is_none();
-        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| is_settled(room)) {
+        let is_caught_up = |room: &Room| room.has_ticket && room.catch_up.is_none();
+        for (key, room) in self.rooms.iter_mut().filter(|(_, room)| is_caught_up(room)) {
             let floor = Floor { servers: self.position.max(room.range.since), ..room.range.floor() };
             let excepts = |list: &List| {
                 let after = list.after(room.range.cursor(list.origin), floor);

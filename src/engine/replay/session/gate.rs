@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
-use super::catch_up::form;
+use super::catch_up::encode_for_client;
 use super::protocol::Version;
 use crate::engine::replay::log::Entry;
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::{Admission, Incomplete, SessionId, State};
+use crate::engine::replay::{Admission, Incomplete, ReplayState, SessionId};
 
 /// A logged message on its way to local clients. The gate decides which clients with replay get it now, and in which form.
 pub(crate) struct Gate<'a> {
-    pub(in crate::engine::replay) state: &'a mut State,
+    pub(in crate::engine::replay) state: &'a mut ReplayState,
     pub(super) entry: Arc<Entry>,
     /// Whether a backfill has already fetched the message. Then clients with replay have received it.
     pub(super) is_repeat: bool,
@@ -39,7 +39,7 @@ impl Gate<'_> {
         }
         let event = &mut self.forms[usize::from(session.version.has_legacy_formats())];
         if event.is_none() {
-            *event = form(message, session.version);
+            *event = encode_for_client(message, session.version);
         }
         if let Some(event) = event
             && !session.send_live(event.clone())
@@ -54,7 +54,7 @@ impl Gate<'_> {
         if self.is_repeat {
             return None;
         }
-        self.forms[0] = form(&self.entry.message, Version::Current);
+        self.forms[0] = encode_for_client(&self.entry.message, Version::Current);
         self.forms[0].clone()
     }
 
@@ -98,7 +98,7 @@ impl Gate<'_> {
     }
 }
 
-impl State {
+impl ReplayState {
     /// Takes the result of adding a message to the log.
     pub(crate) fn deliver_logged<T>(
         &mut self,

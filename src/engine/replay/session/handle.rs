@@ -12,7 +12,7 @@ use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::verdict::Incomplete;
-use crate::engine::replay::{Context, Replay, SessionId, State};
+use crate::engine::replay::{Context, Replay, ReplayState, SessionId};
 use crate::peers::peer::count;
 
 /// A client that has sent the field `roomcast`. Dropping it ends the session.
@@ -237,7 +237,7 @@ impl Drop for Session {
     }
 }
 
-impl State {
+impl ReplayState {
     /// The origins whose broadcasts to the whole namespace only a backfill can replay for a client that connects. `None` if it needs no
     /// replay, or if this server does not know the cluster yet.
     fn held_at_connect(&mut self, id: SessionId, now: Stamp) -> Option<HashSet<InstanceId>> {
@@ -249,7 +249,7 @@ impl State {
         if position >= whole_after.max(self.clock.epoch) || self.preload.covers(key, position, whole_after) {
             return Some(self.ledger.relayed_after(position.max(self.clock.epoch)));
         }
-        (self.rounds.settled() > Stamp::ZERO)
+        (self.rounds.position() > Stamp::ZERO)
             .then(|| self.waiting(self.ledger.alive().collect(), HashSet::from_iter([key]), now))
     }
 }

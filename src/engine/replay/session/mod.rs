@@ -168,7 +168,7 @@ pub(crate) struct Room {
     /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
     /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
-    pub(crate) is_join_misdated: bool,
+    pub(crate) has_join_at_clock_jump: bool,
     /// See [`SessionState::mark_tickets`].
     pub(crate) is_marked: bool,
 }
@@ -245,7 +245,7 @@ impl Room {
             is_resumed: false,
             has_ticket: false,
             skipped: None,
-            is_join_misdated: false,
+            has_join_at_clock_jump: false,
             is_marked: false,
         }
     }

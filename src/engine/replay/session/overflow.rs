@@ -8,7 +8,7 @@ use super::{SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::ledger::Cause;
-use crate::engine::replay::{Admission, Context, Gate, Incomplete, SessionId, State};
+use crate::engine::replay::{Admission, Context, Gate, Incomplete, ReplayState, SessionId};
 
 /// The circumstances of a drop.
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(crate) struct Overflow {
     pub(crate) reason: Incomplete,
 }
 
-impl State {
+impl ReplayState {
     /// Reports a dropped message. `direct` are the clients that it names by their ids. No replay covers that, so they are told for the namespace.
     /// `unlogged` are its rooms, if their members cannot catch up from the log.
     pub(crate) fn on_overflow(
@@ -29,9 +29,10 @@ impl State {
         overflow: Overflow,
     ) {
         self.report_overflow(direct, &HashSet::from_iter([ns.everyone()]), overflow);
-        let untold =
-            |room: &u64| self.sessions.members_where(&[*room], |it| it.is_untold(RoomKey(*room), overflow));
-        let mut ids: Vec<_> = unlogged.iter().flat_map(untold).collect();
+        let unreported = |room: &u64| {
+            self.sessions.members_where(&[*room], |it| it.is_unreported(RoomKey(*room), overflow))
+        };
+        let mut ids: Vec<_> = unlogged.iter().flat_map(unreported).collect();
         ids.sort_unstable();
         ids.dedup();
         self.report_overflow(&ids, &unlogged.iter().copied().map(RoomKey).collect(), overflow);
@@ -69,24 +70,24 @@ impl Gate<'_> {
 impl SessionState {
     /// Gives a verdict for those of the rooms that have had none for this overflow.
     pub(crate) fn report_overflow(&mut self, rooms: &HashSet<RoomKey>, overflow: Overflow, cx: &Context<'_>) {
-        let untold: HashSet<_> = self
+        let unreported: HashSet<_> = self
             .rooms
             .keys()
             .copied()
-            .filter(|key| rooms.contains(key) && self.is_untold(*key, overflow))
+            .filter(|key| rooms.contains(key) && self.is_unreported(*key, overflow))
             .collect();
         let mut lacks_ticket = false;
-        for (_, room) in self.rooms.iter_mut().filter(|(key, _)| untold.contains(*key)) {
-            room.proof.told_of_overflow = overflow.number;
+        for (_, room) in self.rooms.iter_mut().filter(|(key, _)| unreported.contains(*key)) {
+            room.proof.reported_overflow = overflow.number;
             lacks_ticket |= matches!(room.stage, Stage::Unredeemed(_));
         }
         if lacks_ticket {
             self.expire_claims(u64::MAX, cx);
         }
-        self.report_loss(overflow.reason, |key, _| untold.contains(&key), cx);
+        self.report_loss(overflow.reason, |key, _| unreported.contains(&key), cx);
     }
 
-    fn is_untold(&self, room: RoomKey, Overflow { number, .. }: Overflow) -> bool {
-        self.rooms.get(&room).is_some_and(|room| number.is_none() || room.proof.told_of_overflow != number)
+    fn is_unreported(&self, room: RoomKey, Overflow { number, .. }: Overflow) -> bool {
+        self.rooms.get(&room).is_some_and(|room| number.is_none() || room.proof.reported_overflow != number)
     }
 }

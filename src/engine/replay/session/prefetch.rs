@@ -16,7 +16,7 @@ use super::{ReplayTarget, Room, SessionState, Stage};
 use crate::base::ids::RoomKey;
 use crate::engine::replay::boundary::Output;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::{Context, SessionId, State};
+use crate::engine::replay::{Context, ReplayState, SessionId};
 use crate::quic::wire::PayloadKind;
 
 /// Calls of `rejoin` are a loop while each begins within this time of the previous one. Its prefetch session ends with it.
@@ -38,7 +38,7 @@ struct Nobody {
     opens_envelopes: bool,
 }
 
-impl State {
+impl ReplayState {
     /// Begins the prefetch of a session that is in a loop, unless it has one.
     pub(super) fn begin_prefetch(&mut self, id: SessionId) {
         if self.prefetches.contains_key(&id) || !self.legacy_peers.is_empty() {
@@ -153,7 +153,7 @@ impl SessionState {
 
 /// Whether a call can rely on the progress of a prefetch session. An overdue one only lets it return `pending`, and a round of its own follows.
 fn is_current(progress: &Progress, cx: &Context<'_>) -> bool {
-    let is_fresh = cx.now.us_since(cx.settled) < FRESH_US && !cx.ledger.has_unlinked();
+    let is_fresh = cx.now.us_since(cx.position) < FRESH_US && !cx.ledger.has_unlinked();
     progress.is_overdue || (progress.is_complete && is_fresh && !progress.omits_server && !progress.is_fenced)
 }
 

@@ -80,7 +80,7 @@ impl Server {
             epoch: JOINED,
             log,
             ledger,
-            settled: now,
+            position: now,
             covered: Some(now),
             emitters: &self.emitters,
             has_legacy_peer: false,

@@ -13,12 +13,12 @@ use crate::engine::replay::session::needs::Need;
 use crate::engine::replay::session::{Room, SessionState};
 use crate::engine::replay::timers::Timer;
 use crate::engine::replay::verdict::{Incomplete, Loss};
-use crate::engine::replay::{SessionId, State};
+use crate::engine::replay::{ReplayState, SessionId};
 
 /// A link notices a clock jump within this time, in microseconds. A link that is silent for longer has ended.
 const JUMP_NOTICED_US: u64 = 5_000_000;
 
-impl State {
+impl ReplayState {
     /// Another server could not send a broadcast to these rooms. Such messages are too large to be frequent, so there is no rate limit,
     /// which would involve the clients of all other rooms.
     pub(crate) fn report_unkept(&mut self, rooms: &[u64]) {
@@ -108,7 +108,7 @@ impl State {
         is_dropped: impl Fn(&SessionState) -> bool,
     ) {
         let is_affected = |key: RoomKey, room: &Room| {
-            rooms.binary_search(&key.0).is_ok() && room.proof.told.max(room.range.since) < loss.stamp
+            rooms.binary_search(&key.0).is_ok() && room.proof.reported_at.max(room.range.since) < loss.stamp
         };
         for id in self.sessions.members_where(rooms, is_dropped) {
             self.with_session(id, |session, cx| session.report_loss(loss.reason, is_affected, cx));
@@ -122,7 +122,7 @@ impl State {
         self.ledger.record(Cause::ClockJump, &[peer], now);
         let is_recent = |_, room: &Room| {
             !room.is_resumed
-                && !room.is_join_misdated
+                && !room.has_join_at_clock_jump
                 && !room.proof.has_holes()
                 && now.us_since(room.joined.max(room.range.since)) < JUMP_NOTICED_US
         };

@@ -9,10 +9,10 @@ use crate::engine::replay::log::emitters::Continuity;
 use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::verdict::Loss;
-use crate::engine::replay::{Admission, Incomplete, MissedConfig, Source, State};
+use crate::engine::replay::{Admission, Incomplete, MissedConfig, ReplayState, Source};
 use crate::engine::router::Replica;
 
-impl State {
+impl ReplayState {
     /// The offset of this process's next message. An emitter must [confirm](Self::note_emitted) that it has used the number.
     pub(crate) fn next_offset(&mut self, source: Source, is_emitter: bool) -> Offset {
         match source {
@@ -50,8 +50,8 @@ impl State {
     /// A message has arrived whose number is a stamp.
     pub(crate) fn note_stamped(&mut self, message: &Message, is_late: bool) {
         self.observe(message.offset.origin, message.stamp);
-        let is_owed = self.ledger.note_running(message.offset.origin, message.stamp);
-        if is_owed && message.stamp <= self.rounds.settled() && !self.log.contains(message) {
+        let was_skipped = self.ledger.note_running(message.offset.origin, message.stamp);
+        if was_skipped && message.stamp <= self.rounds.position() && !self.log.contains(message) {
             // This server had gone on without the origin, so a cursor or a position that has passed the message proves nothing.
             self.report_before(&message.rooms, message.loss(Incomplete::Lost), |session| {
                 session.is_addressed(message) && session.admit(message, is_late) == Admission::Held

@@ -1,4 +1,4 @@
-//! The decisions of the [`State`] that involve several parts of replay (pure).
+//! The decisions of the [`ReplayState`] that involve several parts of replay (pure).
 
 mod drops;
 mod messages;
@@ -16,7 +16,7 @@ use super::ledger::{Cause, Horizon, Ledger, PossibleLoss, Scope};
 use super::log::ReplayLog;
 use super::session::SessionState;
 use super::session::table::Sessions;
-use super::{ClockSync, Context, MissedConfig, SessionId, State};
+use super::{ClockSync, Context, MissedConfig, ReplayState, SessionId};
 use crate::base::domain::Place;
 use crate::base::ids::InstanceId;
 use crate::engine::stats::counters::REPLAY_VERDICTS;
@@ -24,7 +24,7 @@ use crate::engine::stats::counters::REPLAY_VERDICTS;
 /// A client that a server closes is back on another one within this time.
 const RECONNECT_MS: i64 = 10_000;
 
-impl State {
+impl ReplayState {
     pub(crate) fn new(
         own: InstanceId,
         place: Place,
@@ -156,7 +156,7 @@ impl State {
             epoch: self.clock.epoch,
             log: &self.log,
             ledger: &self.ledger,
-            settled: self.rounds.settled(),
+            position: self.rounds.position(),
             covered: self.emitters.covered(),
             emitters: &self.emitters,
             has_legacy_peer: !self.legacy_peers.is_empty(),

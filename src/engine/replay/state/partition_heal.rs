@@ -2,7 +2,7 @@
 //! those messages' rooms are told of a loss.
 
 use crate::base::ids::{InstanceId, RoomKey};
-use crate::engine::replay::State;
+use crate::engine::replay::ReplayState;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
@@ -16,7 +16,7 @@ const UNSENT_US: u64 = 5_000_000;
 /// Within this time after it has joined, in microseconds, a new server knows of all others.
 const MEETING_US: u64 = 1_000_000;
 
-impl State {
+impl ReplayState {
     /// Messages of a server were lost on its link.
     pub(crate) fn on_link_gap(&mut self, from: &PeerView<'_>) {
         let now = self.now();

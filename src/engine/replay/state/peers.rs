@@ -2,7 +2,7 @@
 
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
-use crate::engine::replay::State;
+use crate::engine::replay::ReplayState;
 use crate::engine::replay::backfill::exchange::Request;
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::boundary::PeerView;
@@ -10,7 +10,7 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, LogFate, Record};
 use crate::peers::peer::LinkState;
 
-impl State {
+impl ReplayState {
     /// Takes all peers. Call it regularly, and when a link has changed.
     pub(crate) fn observe_peers(&mut self, peers: &[PeerView<'_>], now: Stamp) {
         let had_legacy = !self.legacy_peers.is_empty();

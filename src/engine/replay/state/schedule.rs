@@ -12,7 +12,7 @@ use crate::engine::replay::ledger::Lookup;
 use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::timers::Timer;
 use crate::engine::replay::verdict::ReplayRange;
-use crate::engine::replay::{SessionId, State};
+use crate::engine::replay::{ReplayState, SessionId};
 
 /// The longest pause of the driver, and the pause while a round waits.
 const IDLE_MS: u64 = 1_000;
@@ -20,7 +20,7 @@ const BUSY_MS: u64 = 50;
 /// After this many new emitters, a checkpoint lets the clients drop them from their cursors.
 const EMITTERS_PER_CHECKPOINT: usize = 50;
 
-impl State {
+impl ReplayState {
     /// Runs the timers that are due, and ends and begins rounds. Returns the backfills to send.
     pub(crate) fn tick(&mut self, lookup: Option<Lookup>) -> Vec<Arc<Backfill>> {
         self.run_timers();
@@ -153,7 +153,7 @@ impl State {
     /// The first round comes first, because it finds the other servers and the holes that would outdate the fetch.
     fn wants_preload(&self) -> bool {
         Preload::is_early(self.time.us)
-            && self.rounds.settled() > Stamp::ZERO
+            && self.rounds.position() > Stamp::ZERO
             && self.ledger.alive().next().is_some()
             && self.legacy_peers.is_empty()
             && self.preload.is_due(self.log.whole_after)
@@ -162,7 +162,7 @@ impl State {
     fn backfill(&mut self, round: RoundId, responders: Arc<[InstanceId]>, refetch: Refetch) -> Backfill {
         let mut queries = self.sessions.begin_round(round, &self.log, &self.ledger);
         if refetch != Refetch::Nothing {
-            let position = self.rounds.settled();
+            let position = self.rounds.position();
             let since = if refetch == Refetch::Emitters { self.clock.epoch.min(position) } else { position };
             for (room, ns) in self.sessions.rooms() {
                 let mut range = ReplayRange { since, position, ..ReplayRange::default() };

@@ -2,7 +2,7 @@
 
 use super::{Findings, count, has_live_losses, has_reloads, ids, ids_in, is_recent};
 use crate::engine::stats::causes::{INHERITED, SAME_EVENT_MS};
-use crate::node::survey::evidence::State;
+use crate::node::survey::evidence::ServerState;
 use crate::node::survey::problems::list;
 use crate::node::survey::summary::{Phase, Summary};
 use crate::peers::close::ExitKind;
@@ -71,14 +71,14 @@ fn effects(findings: &Findings<'_>) -> Vec<String> {
 
 fn unknowns(findings: &Findings<'_>) -> Vec<String> {
     let mut old = findings.responders(|it| it.impact.is_none());
-    old.extend(ids(&findings.servers(State::TooOld)));
+    old.extend(ids(&findings.servers(ServerState::TooOld)));
     let mut unknowns = sentences([
         (
             "Unknown: clients that are still on",
-            ids(&findings.servers(State::Unreachable)),
+            ids(&findings.servers(ServerState::Unreachable)),
             ". If the network is split, the clients of each side miss the other side's messages",
         ),
-        ("Unknown: the clients on", ids(&findings.servers(State::NoAnswer)), " (no answer)"),
+        ("Unknown: the clients on", ids(&findings.servers(ServerState::NoAnswer)), " (no answer)"),
         ("Partly unknown: the clients on", old, " (roomcast 0.6.0 or older)"),
         (
             "Replay is off on",

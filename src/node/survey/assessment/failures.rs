@@ -1,7 +1,7 @@
 //! What has failed (pure).
 
 use super::{Findings, count, ids, ids_in};
-use crate::node::survey::evidence::State;
+use crate::node::survey::evidence::ServerState;
 use crate::node::survey::problems::list;
 use crate::node::survey::report::{DomainReport, Problem, ServerReport};
 
@@ -56,7 +56,7 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
 
 /// The named domains without a reachable server, and the other unreachable servers.
 pub(super) fn unreachable_parts<'a>(findings: &'a Findings<'_>) -> (Vec<&'a str>, Vec<&'a str>) {
-    let servers = findings.servers(State::Unreachable);
+    let servers = findings.servers(ServerState::Unreachable);
     let is_lost = |domain: &&DomainReport| {
         domain.servers.iter().all(|id| servers.iter().any(|server| server.id == *id))
             && servers.iter().any(|server| server.failure_domain.as_ref() == Some(&domain.name))
@@ -78,7 +78,7 @@ fn unreachable(findings: &Findings<'_>) -> String {
         (_, more) => format!("{} and {}", named("Domain", &domains), count(more as u64, "other server")),
     };
     let verb = if domains.len() + others.len() == 1 { "is" } else { "are" };
-    format!("{subject} {verb} unreachable ({})", size(&findings.servers(State::Unreachable)))
+    format!("{subject} {verb} unreachable ({})", size(&findings.servers(ServerState::Unreachable)))
 }
 
 fn size(servers: &[&ServerReport]) -> String {

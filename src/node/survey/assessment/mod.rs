@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Response, State};
+use super::evidence::{Response, ServerState};
 use super::report::{Assessment, ClusterReport, Problem, ServerReport};
 use super::summary::Summary;
 use crate::gossip::departures::{Departure, REMEMBERED_MS};
@@ -47,7 +47,7 @@ impl Findings<'_> {
         self.responses.iter().filter(|(_, it)| is_wanted(&it.summary)).map(|(id, _)| id.as_str()).collect()
     }
 
-    fn servers(&self, state: State) -> Vec<&ServerReport> {
+    fn servers(&self, state: ServerState) -> Vec<&ServerReport> {
         self.report.servers.iter().filter(|server| server.state == state.name()).collect()
     }
 

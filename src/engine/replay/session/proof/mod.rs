@@ -26,10 +26,10 @@ pub(crate) struct Proof {
     /// This server, from a first join until the room is live. Other servers may not have heard of the join.
     new_on: Option<InstanceId>,
     /// When the client last got the verdict "incomplete" on this connection. It has reloaded what came before.
-    pub(crate) told: Stamp,
+    pub(crate) reported_at: Stamp,
     /// The last overflow of the binding's queue for which the client has got that verdict.
     #[cfg(feature = "bridge")]
-    pub(crate) told_of_overflow: Option<std::num::NonZeroU32>,
+    pub(crate) reported_overflow: Option<std::num::NonZeroU32>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(crate) enum Route {
     /// As they arrive, and each proves the earlier ones.
     Live,
     /// As they arrive. The origin may not know of the room, and then sends only those that this server gets for another reason.
-    Unproven,
+    Unconfirmed,
     /// From the log, to which the backfill has added the missing ones.
     Replay,
     /// Not before a backfill has brought the earlier ones.
@@ -75,7 +75,7 @@ impl Proof {
         match (self.holds(origin), has_responded) {
             (true, true) => Route::Replay,
             (true, false) => Route::Wait,
-            (false, false) if self.new_on.is_some_and(is_other) => Route::Unproven,
+            (false, false) if self.new_on.is_some_and(is_other) => Route::Unconfirmed,
             (false, _) => Route::Live,
         }
     }
@@ -103,13 +103,13 @@ impl Proof {
 
     /// Whether the cursor may have passed messages that the client lacks.
     pub(crate) fn has_holes(&self) -> bool {
-        self.told > Stamp::ZERO
+        self.reported_at > Stamp::ZERO
     }
 
     /// Moves the cursor to a message that has passed the gate, if that proves the earlier ones. An emitter sends all of them to every server.
     pub(crate) fn pass_live(&self, range: &mut ReplayRange, offset: Offset) {
         let route = self.route(offset.origin);
-        if route == Route::Live || (route == Route::Unproven && offset.stamp().is_none()) {
+        if route == Route::Live || (route == Route::Unconfirmed && offset.stamp().is_none()) {
             range.advance(offset);
         }
     }
@@ -134,10 +134,10 @@ impl Proof {
         let stamp = Stamp(offset.number);
         let may_lack = match self.route(offset.origin) {
             Route::Live | Route::Replay => !was_logged,
-            Route::Unproven => true,
+            Route::Unconfirmed => true,
             Route::Wait => false,
         };
-        let is_excused = is_loss && stamp <= self.told.max(range.judged_from());
+        let is_excused = is_loss && stamp <= self.reported_at.max(range.judged_from());
         may_lack
             && !is_excused
             && stamp > position
@@ -149,7 +149,7 @@ impl Proof {
     /// have bypassed this server for good.
     pub(crate) fn may_have_missed(&self, range: &ReplayRange, position: Stamp, missed_until: Stamp) -> bool {
         let omits_server = self.progress.as_ref().is_some_and(|it| it.omits_server);
-        self.told < missed_until && (omits_server || range.judged_from().max(position) < missed_until)
+        self.reported_at < missed_until && (omits_server || range.judged_from().max(position) < missed_until)
     }
 
     /// Holds back some origins until the next backfill.

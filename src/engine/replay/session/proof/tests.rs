@@ -41,11 +41,11 @@ fn joined(second: u64) -> ReplayRange {
 
 #[test]
 fn a_cursor_passes_a_message_only_on_the_route_that_proves_it() {
-    use Route::{Live, Replay, Unproven, Wait};
+    use Route::{Live, Replay, Unconfirmed, Wait};
     for (proof, routes) in [
         (Proof::default(), [Live, Live, Live, Live]),
-        (Proof::first_join(OWN), [Live, Live, Unproven, Unproven]),
-        (waiting(Proof::first_join(OWN), &[A]), [Live, Live, Unproven, Live]),
+        (Proof::first_join(OWN), [Live, Live, Unconfirmed, Unconfirmed]),
+        (waiting(Proof::first_join(OWN), &[A]), [Live, Live, Unconfirmed, Live]),
         (holding(&[A]), [Live, Live, Wait, Live]),
         (waiting(holding(&[A, B]), &[A]), [Live, Live, Wait, Replay]),
         (closed(), [Wait, Wait, Wait, Wait]),
@@ -61,7 +61,7 @@ fn a_cursor_passes_a_message_only_on_the_route_that_proves_it() {
             proof.pass_whole_log(&mut resumed, of(origin, 1));
             assert_eq!(
                 [live, replayed, emitted, resumed].map(|range| range.cursor(origin).is_some()),
-                [route == Live, route == Replay, matches!(route, Live | Unproven), proof.is_closed()]
+                [route == Live, route == Replay, matches!(route, Live | Unconfirmed), proof.is_closed()]
             );
         }
     }
@@ -71,7 +71,7 @@ fn a_cursor_passes_a_message_only_on_the_route_that_proves_it() {
 fn a_relayed_message_or_loss_holds_its_origin_for_the_clients_that_may_lack_it() {
     let message = Relayed { offset: of(A, 5), is_loss: false, was_logged: false };
     let (loss, logged) = (Relayed { is_loss: true, ..message }, Relayed { was_logged: true, ..message });
-    let told = |second| Proof { told: stamp(second), ..Proof::default() };
+    let reported = |second| Proof { reported_at: stamp(second), ..Proof::default() };
     let with_cursor = |second| {
         let mut range = joined(1);
         range.advance(of(A, second));
@@ -93,9 +93,9 @@ fn a_relayed_message_or_loss_holds_its_origin_for_the_clients_that_may_lack_it()
         ("held already", holding(&[A]), joined(1), 0, message, false),
         ("unknown to the replay", waiting(closed(), &[]), joined(1), 0, message, true),
         ("known to the replay", waiting(closed(), &[]), joined(1), 0, logged, false),
-        ("a loss since the client was told", told(4), joined(1), 0, loss, true),
-        ("a loss that it has reloaded", told(5), joined(1), 0, loss, false),
-        ("a message keeps its order then", told(5), joined(1), 0, message, true),
+        ("a loss since the client was told", reported(4), joined(1), 0, loss, true),
+        ("a loss that it has reloaded", reported(5), joined(1), 0, loss, false),
+        ("a message keeps its order then", reported(5), joined(1), 0, message, true),
     ] {
         assert_eq!(proof.is_at_risk(&range, stamp(position), relayed), is_at_risk, "{case}");
     }
@@ -104,7 +104,7 @@ fn a_relayed_message_or_loss_holds_its_origin_for_the_clients_that_may_lack_it()
 #[test]
 fn a_client_is_told_once_before_its_position_passes_what_its_server_may_have_missed() {
     let omitting = || Some(Arc::new(Progress { omits_server: true, ..Progress::default() }));
-    for (since, position, told, progress, is_told) in [
+    for (since, position, reported, progress, is_reported) in [
         (1, 4, 0, None, true),
         (1, 5, 0, None, false),
         (5, 0, 0, None, false),
@@ -114,10 +114,14 @@ fn a_client_is_told_once_before_its_position_passes_what_its_server_may_have_mis
         (6, 6, 0, omitting(), true),
         (6, 6, 5, omitting(), false),
     ] {
-        let proof = Proof { told: stamp(told), progress, ..Proof::default() };
-        assert_eq!(proof.may_have_missed(&joined(since), stamp(position), stamp(5)), is_told, "{proof:?}");
+        let proof = Proof { reported_at: stamp(reported), progress, ..Proof::default() };
+        assert_eq!(
+            proof.may_have_missed(&joined(since), stamp(position), stamp(5)),
+            is_reported,
+            "{proof:?}"
+        );
     }
-    assert!(!Proof::default().has_holes() && Proof { told: stamp(0), ..Proof::default() }.has_holes());
+    assert!(!Proof::default().has_holes() && Proof { reported_at: stamp(0), ..Proof::default() }.has_holes());
 }
 
 #[test]
