@@ -6,6 +6,7 @@
 pub(super) mod absorb;
 pub(super) mod exchange;
 mod fetch;
+mod holes;
 pub(super) mod preload;
 mod requester;
 mod responder;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use crate::base::ids::{NamespaceId, RoomKey};
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::range::{ALL_EMITTERS, Cursor, ReplayRange};
 use crate::engine::replay::session::needs::{Queries, RoundId};
-use crate::engine::replay::verdict::{ALL_EMITTERS, Cursor, Loss, ReplayRange};
+use crate::engine::replay::verdict::Loss;
 use crate::rooms::RoomMap;
 
 /// How far back a server fetches, and for how long after its start. That is twice the longest reconnection delay of socket.io-client.

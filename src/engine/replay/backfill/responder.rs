@@ -9,8 +9,9 @@ use crate::engine::replay::ReplayState;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::log::{Entry, ReplayLog};
 use crate::engine::replay::offset::Offset;
+use crate::engine::replay::range::Floor;
 use crate::engine::replay::session::needs::Query;
-use crate::engine::replay::verdict::{Floor, Loss};
+use crate::engine::replay::verdict::Loss;
 
 /// The most bytes in a response with journals. A server that is further behind fetches only what its clients need.
 const JOURNAL_BYTES: usize = 4 << 20;

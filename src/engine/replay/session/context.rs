@@ -12,7 +12,8 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
 use crate::engine::replay::log::emitters::Emitters;
-use crate::engine::replay::verdict::{Incomplete, Loss, ReplayRange};
+use crate::engine::replay::range::ReplayRange;
+use crate::engine::replay::verdict::{Incomplete, Loss};
 use crate::peers::peer::count;
 
 /// The shared state that a session reads during an update.

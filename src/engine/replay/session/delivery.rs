@@ -15,7 +15,8 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::{List, Message, shared};
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::verdict::{Floor, Incomplete};
+use crate::engine::replay::range::Floor;
+use crate::engine::replay::verdict::Incomplete;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
 

@@ -9,6 +9,7 @@ pub(super) mod context;
 pub(super) mod delivery;
 pub(super) mod gate;
 pub(super) mod handle;
+mod judging;
 pub(super) mod needs;
 #[cfg(feature = "bridge")]
 pub(super) mod overflow;
@@ -32,7 +33,8 @@ use super::clock::Stamp;
 use super::ledger::Cause;
 use super::log::ReplayLog;
 use super::offset::Offset;
-use super::verdict::{Incomplete, ReplayRange};
+use super::range::ReplayRange;
+use super::verdict::Incomplete;
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::verdict::{Cursor, Loss, ReplayRange};
+use crate::engine::replay::range::{Cursor, ReplayRange};
+use crate::engine::replay::verdict::Loss;
 use crate::rooms::RoomMap;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

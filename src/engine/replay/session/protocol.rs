@@ -10,7 +10,8 @@ use socketioxide_core::Value;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::offset::{Offset, RESERVED_EVENT, origin_name, parse_origin};
-use crate::engine::replay::verdict::{Cursor, Incomplete};
+use crate::engine::replay::range::Cursor;
+use crate::engine::replay::verdict::Incomplete;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
 

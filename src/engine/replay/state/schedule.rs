@@ -9,9 +9,9 @@ use crate::engine::replay::backfill::preload::Preload;
 use crate::engine::replay::backfill::rounds::{Input, Now, Output, Rounds};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Lookup;
+use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::timers::Timer;
-use crate::engine::replay::verdict::ReplayRange;
 use crate::engine::replay::{ReplayState, SessionId};
 
 /// The longest pause of the driver, and the pause while a round waits.

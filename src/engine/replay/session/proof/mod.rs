@@ -15,7 +15,7 @@ use crate::base::hash::HashSet;
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::verdict::ReplayRange;
+use crate::engine::replay::range::ReplayRange;
 
 /// What a server knows of the messages to one room of one client.
 #[derive(Debug, Default)]
