@@ -157,7 +157,7 @@ impl Replay {
             self.lock().merge_response(&self.view(peer), &mut response);
         }
         for losses in response.losses.chunks(LOSSES_PER_TURN) {
-            self.lock().hold_for_losses(id, losses);
+            self.lock().absorb_losses(id, losses);
         }
         fetched.losses.extend(response.losses);
         let has_peers = || !self.router.peers().is_empty();

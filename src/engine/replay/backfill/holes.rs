@@ -1,4 +1,5 @@
-//! Gates an origin whose earlier messages this server may not have (pure).
+//! Gates an origin whose earlier messages this server may not have: its messages are held back from the clients until a backfill has asked
+//! every server (pure). A client's cursor could otherwise pass the hole.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
 
 impl ReplayState {
-    /// Repairs the holes that the summaries of another server reveal.
+    /// Compares the newest message numbers of the emitters with those of the server `from`, and repairs the holes.
     pub(super) fn compare_emitters(
         &mut self,
         from: InstanceId,
@@ -28,7 +29,8 @@ impl ReplayState {
         }
     }
 
-    /// A server has not confirmed in time that it knows of new rooms. Its messages to these wait, so that they overtake no earlier ones.
+    /// Gates a server that has not confirmed in time that it knows of new rooms. Example: it sends message 8 past this server, then hears of
+    /// the room, and sends 9 here. Without the gate, 9 would overtake 8, which only the backfill brings.
     pub(crate) fn hold_unconfirmed(&mut self, server: InstanceId) {
         let origins = Arc::new(HashSet::from_iter(server.process_origins()));
         for id in self.sessions.in_rounds() {
@@ -52,8 +54,8 @@ impl ReplayState {
         }
     }
 
-    /// A process goes on with an emitter after its server has left. Unless that server has said goodbye here, its last messages may
-    /// have to be fetched first.
+    /// Gates the first message of an emitter that replaces a closed server in the same process. Example: a Node.js application closes its
+    /// server, and then emits once more. If the server's goodbye has not arrived here, that message could overtake the server's last ones.
     pub(crate) fn hold_for_server(&mut self, Offset { origin, number }: Offset) {
         if number == 1
             && !self.emitters.knows(origin)
@@ -63,8 +65,8 @@ impl ReplayState {
         }
     }
 
-    /// The positions of clients have passed emitter messages from `oldest` on, which a separate cluster had accepted. Connected clients get
-    /// them now, unless they may have expired.
+    /// Withdraws the claim that clients have all emitter messages from `oldest` on. Example: an emitter reached only the other side of a
+    /// partition, while this side gave out positions. Connected clients get its messages now, or a report if these may have expired.
     fn revoke_coverage(&mut self, from: InstanceId, oldest: Stamp, now: Stamp) {
         self.ledger.record(Cause::SplitEmitter, &[from], now);
         if now.us_since(oldest) > self.retention_us() / 2 {

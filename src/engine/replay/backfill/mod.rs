@@ -1,7 +1,7 @@
 //! Fetches the messages that [sessions need](super::session::needs) from the other servers.
 //!
 //! [`rounds`] decides when, and [`exchange`] is the wire format. [`fetch`] and [`serve`] are its two sides, with their decisions in [`requester`],
-//! [`absorb`] and [`responder`].
+//! [`absorb`], [`holes`] and [`responder`].
 
 pub(super) mod absorb;
 pub(super) mod exchange;

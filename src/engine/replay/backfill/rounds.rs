@@ -102,7 +102,7 @@ pub(crate) struct Rounds {
     refetches: u64,
     /// The repairs that complete rounds have made.
     repaired: Repairs,
-    /// The watermark of the last complete round.
+    /// The watermark of the last complete round: this server has every message up to it.
     position: Stamp,
 }
 

@@ -130,7 +130,8 @@ impl Emitters {
         summaries.iter().any(|it| may_use(it.newest.origin) && self.behind(it).is_some())
     }
 
-    /// Whether clients got a coverage that a summary proves wrong, because its server was in another cluster then. True once for each origin.
+    /// Whether a summary shows messages from before the [coverage](Self::covered) that clients got. Its server was in another cluster then.
+    /// True once for each origin.
     pub(crate) fn is_contradicted_by(&mut self, summary: &Summary) -> bool {
         let Some(origin) = self.origins.get_mut(&summary.newest.origin) else { return false };
         let is_contradicted =

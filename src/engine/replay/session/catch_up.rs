@@ -17,7 +17,7 @@ use crate::engine::replay::Context;
 use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
 use crate::engine::replay::log::{Entry, Message, shared};
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::verdict::{Incomplete, judge};
+use crate::engine::replay::verdict::{Finding, Incomplete, Phase, find_loss};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;
@@ -50,7 +50,7 @@ impl SessionState {
             return Next::Idle;
         }
         self.expire_claims(cx.now_ms, cx);
-        let ready = self.judge(cx);
+        let ready = self.judge_replays(cx);
         self.judge_connected(cx);
         let next = if self.connected_ms.is_some() { self.advance(&ready, cx) } else { Next::Idle };
         self.wake_waiters(cx);
@@ -68,10 +68,11 @@ impl SessionState {
     ) -> Option<Vec<Value>> {
         let key = self.ns.everyone();
         let room = self.rooms.get(&key).filter(|room| room.proof.is_closed())?;
-        let catch_up = room.catch_up.as_ref()?;
-        let is_plain =
-            catch_up.unresolved.is_none() && catch_up.reason.is_none() && self.version.has_controls();
-        if !is_plain || judge(&room.range, &cx.ledger.horizon(), cx.log.losses(key)).is_some() {
+        let review = room.catch_up.as_ref()?.review;
+        let is_plain = !matches!(review.phase, Phase::JoinTimeUnknown { .. })
+            && review.finding == Finding::NoLoss
+            && self.version.has_controls();
+        if !is_plain || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key)).is_some() {
             return None;
         }
         let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
@@ -107,7 +108,7 @@ impl SessionState {
         let mut keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
         keys.sort_unstable();
         // The log may have evicted some of them.
-        self.judge(cx);
+        self.judge_replays(cx);
         let local = self.target.local_origin();
         let backlog = self.backlog(&keys, usize::MAX, |_, origin| Some(origin) == local, cx);
         let wanted =
@@ -261,24 +262,21 @@ impl SessionState {
             room.proof.go_live();
             has_new_live_room = true;
             if std::mem::take(&mut room.has_join_at_clock_jump) {
-                let catch_up = room.catch_up.get_or_insert_default();
-                catch_up.reason = Some(Incomplete::Lost);
-                catch_up.reported = None;
+                room.catch_up.get_or_insert_default().review.finding = Finding::Unreported(Incomplete::Lost);
                 room.proof.reported_at = cx.now;
             }
             if let Some(catch_up) = room.catch_up.take() {
-                for waiter in self
-                    .waiters
-                    .iter_mut()
-                    .filter(|waiter| catch_up.reason.is_some() && waiter.rooms.contains(key))
-                {
-                    waiter.reason = catch_up.reason;
+                let finding = catch_up.review.finding;
+                for waiter in self.waiters.iter_mut().filter(|waiter| waiter.rooms.contains(key)) {
+                    waiter.reason = finding.reason().or(waiter.reason);
                 }
-                if room.has_ticket
-                    && catch_up.reported.is_none()
-                    && (catch_up.report == Report::Verdict || catch_up.reason.is_some())
-                {
-                    cx.give_verdict(&mut self.control, &room.name, catch_up.reason);
+                let is_due = match finding {
+                    Finding::NoLoss => catch_up.report == Report::Verdict,
+                    Finding::Unreported(_) => true,
+                    Finding::Reported { .. } => false,
+                };
+                if room.has_ticket && is_due {
+                    cx.give_verdict(&mut self.control, &room.name, finding.reason());
                 }
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
                 self.control.progress.insert(room.name.clone(), room.range.sent.clone());

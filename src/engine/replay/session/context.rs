@@ -12,8 +12,7 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
 use crate::engine::replay::log::emitters::Emitters;
-use crate::engine::replay::range::ReplayRange;
-use crate::engine::replay::verdict::{Incomplete, Loss};
+use crate::engine::replay::verdict::Incomplete;
 use crate::peers::peer::count;
 
 /// The shared state that a session reads during an update.
@@ -26,6 +25,7 @@ pub(crate) struct Context<'a> {
     pub(crate) epoch: Stamp,
     pub(crate) log: &'a ReplayLog,
     pub(crate) ledger: &'a Ledger,
+    /// The position that this server gives to its clients.
     pub(crate) position: Stamp,
     /// See [`Emitters::covered`].
     pub(crate) covered: Option<Stamp>,
@@ -36,13 +36,6 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether a loss is of an emitter's messages that the client's coverage includes. A server that was stalled gets them late, and its
-    /// record has that time.
-    pub(super) fn is_covered(&self, loss: &Loss, range: &ReplayRange) -> bool {
-        let arrival = loss.offset.and_then(|offset| self.emitters.arrived_by(offset));
-        arrival.is_some_and(|arrival| arrival <= range.floor().emitters)
-    }
-
     pub(crate) fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
         let (issuer, since) = if version.has_legacy_formats() || self.has_legacy_peer {
             (self.own, Since::IssuerClock(room.range.since.on_clock(self.epoch.as_epoch())))
@@ -54,10 +47,6 @@ impl Context<'_> {
 
     pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
         if id == self.own { Some(self.epoch.as_epoch()) } else { self.ledger.epoch(id) }
-    }
-
-    pub(crate) fn covers_positions_of(&self, id: InstanceId) -> bool {
-        id == self.own || self.ledger.covers_positions_of(id)
     }
 
     /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.

@@ -7,7 +7,7 @@ use socketioxide_core::Value;
 use super::needs::Need;
 use super::proof::{Relayed, Route};
 use super::ticket::Since;
-use super::{Claim, Lack, Room, SessionState, Stage};
+use super::{Claim, Room, SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
@@ -16,7 +16,7 @@ use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::log::{List, Message, shared};
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::range::Floor;
-use crate::engine::replay::verdict::Incomplete;
+use crate::engine::replay::verdict::{Incomplete, Missing, Phase};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
 
@@ -179,8 +179,13 @@ impl SessionState {
     fn set_marks(&mut self, is_marked: bool, cx: &Context<'_>) {
         for room in self.rooms.values_mut().filter(|room| room.is_marked != is_marked) {
             room.is_marked = is_marked;
-            // The start of an unresolved membership is not known yet. The end of its replay renews the ticket.
-            if room.has_ticket && room.catch_up.as_ref().is_none_or(|it| it.unresolved.is_none()) {
+            // A ticket needs the time of the join. If that is not known yet, the end of the replay renews the ticket.
+            if room.has_ticket
+                && room
+                    .catch_up
+                    .as_ref()
+                    .is_none_or(|it| !matches!(it.review.phase, Phase::JoinTimeUnknown { .. }))
+            {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
             }
         }
@@ -208,12 +213,12 @@ impl SessionState {
                 continue;
             }
             if let Some(catch_up) = &mut room.catch_up {
-                catch_up.reason.get_or_insert(reason);
-                if !self.version.has_controls() {
-                    // Such a client would mistake the event for the end of the replay.
+                // A client of 0.2.0 would mistake the event for the end of the replay.
+                let reports_now = self.version.has_controls();
+                catch_up.review.finding.add(reason, reports_now.then_some(cx.now));
+                if !reports_now {
                     continue;
                 }
-                catch_up.reported = Some(cx.now);
             }
             if !self.version.has_controls() {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
@@ -237,7 +242,7 @@ impl SessionState {
                 return false;
             }
             room.proof.close_before(&mut room.range, first);
-            room.catch_up.get_or_insert_default().lack = Lack::Any;
+            room.catch_up.get_or_insert_default().review.missing = Missing::AnyOrigin;
             true
         });
     }
@@ -250,7 +255,7 @@ impl SessionState {
         self.suspend(cx, |room| {
             room.proof.rewind(&mut room.range, first);
             room.proof.hold(&origins);
-            room.catch_up.get_or_insert_default().lack = Lack::Any;
+            room.catch_up.get_or_insert_default().review.missing = Missing::AnyOrigin;
             true
         });
     }

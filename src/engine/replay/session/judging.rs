@@ -1,100 +1,63 @@
-//! Judges the replays of a session (pure).
+//! Collects the facts for [`judge`], and passes its verdicts to the client and to the calls of `rejoin` (pure).
 
-use super::ticket::{MARKED, Since};
-use super::{Lack, Room, SessionState, Stage, Waiter};
-use crate::base::ids::RoomKey;
+use super::needs::Progress;
+use super::ticket::MARKED;
+use super::{Room, SessionState, Stage, Waiter};
+use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::ledger::{Cause, Horizon};
-use crate::engine::replay::offset::Offset;
-use crate::engine::replay::verdict::{Incomplete, judge, judge_again};
+use crate::engine::replay::ledger::Cause;
+use crate::engine::replay::verdict::{
+    Backfill, Facts, Finding, Incomplete, Issuer, KnownLoss, Missing, Phase, Verdict, judge,
+};
 
 impl SessionState {
-    /// Checks the replays whose backfill has responses for reasons to be incomplete. Returns the rooms that are ready for messages, sorted.
-    pub(super) fn judge(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
-        let (mut ready, local) = (Vec::new(), self.target.local_origin());
+    /// Judges the replays whose backfill has responses. Returns the rooms that are ready for messages, sorted.
+    pub(super) fn judge_replays(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
+        let local = self.target.local_origin();
+        let mut ready = Vec::new();
         for (key, room) in &mut self.rooms {
-            // The earlier rooms of a loop in a middleware are judged again when the client is connected.
+            // A middleware that calls `rejoin` in a loop would have each earlier room judged again with every call. Once is enough, when
+            // the client is connected.
             let can_wait = self.connected_ms.is_none()
                 && room.name.is_some()
-                && room.catch_up.as_ref().is_some_and(|it| it.is_judged);
-            if can_wait && !self.waiters.iter().any(|waiter| waiter.rooms.contains(key)) {
-                continue;
-            }
-            let Some(progress) = room.proof.progress.clone() else { continue };
+                && room.catch_up.as_ref().is_some_and(|it| it.review.phase == Phase::Judged)
+                && !self.waiters.iter().any(|waiter| waiter.rooms.contains(key));
+            let Some(progress) = room.proof.progress.clone().filter(|_| !can_wait) else { continue };
             room.follow_log(*key, cx.log, local);
-            let is_first_join = !room.is_resumed && room.range.position == Stamp::ZERO;
-            room.has_join_at_clock_jump |=
-                is_first_join && !progress.is_complete && cx.position < cx.ledger.horizon().clock_jump;
-            let Some(catch_up) = &mut room.catch_up else { continue };
-            if catch_up.lack == Lack::Origins && !progress.is_complete {
-                // The server that has not responded may be the one with the earlier messages.
+            room.note_clock_jump(&progress, cx);
+            self.cause = room.resolve_join_time(&progress, cx).or(self.cause);
+
+            let verdict = room.verdict(*key, &progress, cx);
+            let Some(catch_up) = room.catch_up.as_mut().filter(|_| verdict != Verdict::Blocked) else {
                 continue;
-            }
-            if let Some(ticket) = catch_up.unresolved {
-                let since = match (ticket.since, cx.epoch(ticket.issuer)) {
-                    (Since::IssuerClock(time_us), Some(epoch)) => Stamp::of_clock(time_us, epoch),
-                    _ if progress.is_complete => {
-                        self.cause = Some(Cause::UnknownIssuer);
-                        catch_up.reason = Some(Incomplete::Lost);
-                        cx.now
-                    }
-                    _ => continue,
-                };
-                (room.range.since, catch_up.unresolved) = (room.range.since.max(since), None);
-            }
-            let losses = progress.losses.get(key).into_iter().flatten().copied().chain(cx.log.losses(*key));
-            let losses = losses.filter(|loss| !cx.is_covered(loss, &room.range));
-            let is_for_origins = catch_up.lack == Lack::Origins;
-            let is_held = |last: Offset| last.stamp().is_none() || room.proof.holds(last.origin);
-            let losses = losses.filter(|loss| !is_for_origins || loss.offset.is_some_and(is_held));
-            let mut horizon = if is_for_origins { Horizon::default() } else { cx.ledger.horizon() };
-            if room.has_join_at_clock_jump {
-                // That is reported when the room goes live, because a server can omit messages until it has responded.
-                horizon.clock_jump = Stamp::ZERO;
-            }
-            let cannot_vouch = |issuer| progress.is_fenced || !cx.covers_positions_of(issuer);
-            let is_unknown = || progress.is_complete && catch_up.issuer.is_some_and(cannot_vouch);
-            let new_reason = match catch_up.reported {
-                Some(reported) => {
-                    // The horizon can grow with every step, so it counts once. After that, the client learns of lost servers like all
-                    // connected ones.
-                    let is_due = progress.is_complete && !catch_up.is_judged;
-                    judge_again(
-                        &room.range,
-                        reported,
-                        if is_due { horizon.lost_until } else { Stamp::ZERO },
-                        losses,
-                    )
-                }
-                None => (catch_up.reason)
-                    .or_else(|| judge(&room.range, &horizon, losses))
-                    .or_else(|| is_unknown().then_some(Incomplete::Lost)),
             };
-            let is_foreign = |issuer| ![cx.own, MARKED].contains(&issuer) && !cx.ledger.contains(issuer);
-            if new_reason == Some(Incomplete::Lost)
+            ready.push(*key);
+            if progress.is_complete {
+                catch_up.review.phase = Phase::Judged;
+            }
+            let Verdict::Incomplete(reason) = verdict else { continue };
+            if reason == Incomplete::Lost
                 && progress.is_complete
-                && catch_up.issuer.is_some_and(is_foreign)
+                && issuer(catch_up.issuer, cx) == Issuer::Unknown
             {
                 self.cause = Some(Cause::UnknownIssuer);
             }
-            catch_up.is_judged |= progress.is_complete;
-            catch_up.reason = catch_up.reason.or(new_reason);
-            if new_reason.is_some() {
-                room.proof.reported_at = cx.now;
+            let reports_now = self.version.has_controls();
+            room.proof.reported_at = cx.now;
+            catch_up.review.finding.add(reason, reports_now.then_some(cx.now));
+            if reports_now {
+                cx.give_verdict(&mut self.control, &room.name, Some(reason));
             }
-            if new_reason.is_some() && self.version.has_controls() {
-                catch_up.reported = Some(cx.now);
-                cx.give_verdict(&mut self.control, &room.name, new_reason);
-            }
-            ready.push(*key);
         }
         ready.sort_unstable();
         ready
     }
 
-    /// Tells the client before a position passes messages that this server may have missed for good. A replay has the cluster's horizon for
-    /// that, unless it has left out a server or has its verdict already.
+    /// Applies the horizon of connected clients. Example: a server crashes before its last messages arrive here, and its replica crashes too.
+    /// The client's next position would pass these messages without a word.
+    ///
+    /// [`judge`] covers this case for a replay, unless the backfill has left out a server or the client has its verdict already.
     pub(super) fn judge_connected(&mut self, cx: &Context<'_>) {
         let (position, missed_until) = (self.position, cx.ledger.missed_until());
         let is_affected = |_, room: &Room| match &room.proof.progress {
@@ -102,8 +65,9 @@ impl SessionState {
                 room.stage == Stage::Live && room.proof.may_have_missed(&room.range, position, missed_until)
             }
             Some(progress) => {
-                let is_replay =
-                    room.catch_up.as_ref().is_some_and(|it| it.lack == Lack::Any && it.reported.is_none());
+                let is_replay = room.catch_up.as_ref().is_some_and(|it| {
+                    it.review.missing == Missing::AnyOrigin && !it.review.finding.is_reported()
+                });
                 (progress.omits_server || !is_replay)
                     && room.proof.may_have_missed(&room.range, Stamp::ZERO, missed_until)
             }
@@ -119,15 +83,16 @@ impl SessionState {
         let verdict = |waiter: &Waiter| {
             let mut verdict = waiter.reason.map_or(Ok(()), Err);
             for room in waiter.rooms.iter().filter_map(|key| rooms.get(key)) {
-                let Some(catch_up) = &room.catch_up else { continue };
+                let Some(review) = room.catch_up.as_ref().map(|it| it.review) else { continue };
                 let progress = room.proof.progress.as_ref()?;
                 // A room has its progress before the step that judges it.
-                let is_due = if progress.is_complete { catch_up.is_judged } else { progress.is_overdue };
-                let is_decided = is_due || catch_up.reason.is_some();
+                let is_due =
+                    if progress.is_complete { review.phase == Phase::Judged } else { progress.is_overdue };
+                let is_decided = is_due || review.finding.reason().is_some();
                 if !is_decided || (is_connected && (progress.is_complete || room.proof.is_closed())) {
                     return None;
                 }
-                match catch_up.reason {
+                match review.finding.reason() {
                     Some(reason) => verdict = Err(reason),
                     None if !progress.is_complete => verdict = verdict.and(Err(Incomplete::Pending)),
                     None => {}
@@ -146,5 +111,65 @@ impl SessionState {
                 None => self.waiters.push(waiter),
             }
         }
+    }
+}
+
+impl Room {
+    fn verdict(&self, key: RoomKey, progress: &Progress, cx: &Context<'_>) -> Verdict {
+        let Some(catch_up) = &self.catch_up else { return Verdict::Blocked };
+        let facts = Facts {
+            range: &self.range,
+            backfill: match (progress.is_complete, progress.is_fenced) {
+                (false, _) => Backfill::Waiting,
+                (true, false) => Backfill::Complete,
+                (true, true) => Backfill::Fenced,
+            },
+            horizon: cx.ledger.horizon(),
+            issuer: issuer(catch_up.issuer, cx),
+            has_join_at_clock_jump: self.has_join_at_clock_jump,
+        };
+        let of_other_logs = progress.losses.get(&key).into_iter().flatten().copied();
+        let losses = of_other_logs.chain(cx.log.losses(key)).map(|loss| KnownLoss {
+            loss,
+            emitter_arrival: loss.offset.and_then(|last| cx.emitters.arrived_by(last)),
+            is_origin_gated: loss.offset.is_some_and(|last| self.proof.holds(last.origin)),
+        });
+        judge(catch_up.review, &facts, losses)
+    }
+
+    /// Sets [`has_join_at_clock_jump`](Self::has_join_at_clock_jump) if no backfill has completed since the last jump.
+    fn note_clock_jump(&mut self, progress: &Progress, cx: &Context<'_>) {
+        let is_first_join = !self.is_resumed && self.range.position == Stamp::ZERO;
+        self.has_join_at_clock_jump |=
+            is_first_join && !progress.is_complete && cx.position < cx.ledger.horizon().clock_jump;
+    }
+
+    /// Ends [`Phase::JoinTimeUnknown`] if possible. If no server knows the ticket's issuer, the replay begins now, and this returns the cause.
+    fn resolve_join_time(&mut self, progress: &Progress, cx: &Context<'_>) -> Option<Cause> {
+        let review = &mut self.catch_up.as_mut()?.review;
+        let Phase::JoinTimeUnknown { issuer, time_us } = review.phase else { return None };
+        let joined = cx.epoch(issuer).map(|epoch| Stamp::of_clock(time_us, epoch));
+        if joined.is_none() && !progress.is_complete {
+            return None;
+        }
+        review.phase = Phase::Open;
+        self.range.since = self.range.since.max(joined.unwrap_or(cx.now));
+        if joined.is_some() {
+            return None;
+        }
+        review.finding = match review.finding {
+            Finding::Reported { at, .. } => Finding::Reported { reason: Incomplete::Lost, at },
+            Finding::NoLoss | Finding::Unreported(_) => Finding::Unreported(Incomplete::Lost),
+        };
+        Some(Cause::UnknownIssuer)
+    }
+}
+
+fn issuer(id: Option<InstanceId>, cx: &Context<'_>) -> Issuer {
+    match id {
+        None => Issuer::None,
+        Some(id) if id == cx.own || cx.ledger.covers_positions_of(id) => Issuer::Trusted,
+        Some(id) if id == MARKED || cx.ledger.contains(id) => Issuer::Distrusted,
+        Some(_) => Issuer::Unknown,
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the client's cursor and position never pass a message that it has not been sent, unless it has been sent the reason. So a room is gated
 //! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
-//! [`proof`](self::proof) has the rules, [`delivery`](self::delivery) applies the gates, and [`catch_up`](self::catch_up) opens them.
+//! [`proof`](self::proof) has the rules, [`delivery`](self::delivery) applies the gates, [`judging`](self::judging) obtains the verdicts, and
+//! [`catch_up`](self::catch_up) opens the gates.
 
 pub(super) mod catch_up;
 pub(super) mod context;
@@ -34,7 +35,7 @@ use super::ledger::Cause;
 use super::log::ReplayLog;
 use super::offset::Offset;
 use super::range::ReplayRange;
-use super::verdict::Incomplete;
+use super::verdict::{Finding, Incomplete, Missing, Phase, Review};
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
@@ -127,30 +128,13 @@ pub(crate) enum Report {
     Verdict,
 }
 
-/// Which messages a client may lack. Only their losses count.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Lack {
-    #[default]
-    Any,
-    /// It has got everything live, except from the origins that the gate holds.
-    Origins,
-}
-
 /// A replay that is not finished.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// Set for a claim. The ledger must know its issuer.
-    pub(crate) issuer: Option<InstanceId>,
-    /// A ticket whose time is not converted to a stamp yet.
-    unresolved: Option<Ticket>,
-    pub(crate) report: Report,
-    pub(crate) lack: Lack,
-    pub(crate) reason: Option<Incomplete>,
-    /// The stamp at which the client last got the verdict "incomplete". It then reloads the earlier state, and must be notified of each later
-    /// loss.
-    pub(crate) reported: Option<Stamp>,
-    /// Whether the replay has been judged with the responses of all servers.
-    is_judged: bool,
+    /// For a redeemed [`Claim`]: its issuer.
+    issuer: Option<InstanceId>,
+    report: Report,
+    review: Review,
     /// Whether the adapter has yet to take the messages of its local origin.
     awaits_local: bool,
 }
@@ -169,7 +153,7 @@ pub(crate) struct Room {
     has_ticket: bool,
     /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
-    /// Whether a server heard of a first join late, while it may have misjudged this server's clock. It then omits earlier broadcasts.
+    /// Whether a server has heard of a first join around a clock jump. It may take later broadcasts for older than the join, and omit them.
     pub(crate) has_join_at_clock_jump: bool,
     /// See [`SessionState::mark_tickets`].
     pub(crate) is_marked: bool,
@@ -216,12 +200,14 @@ impl Claim {
     /// The gated room, with a replay from the stamp `earliest` on.
     fn redeem(self, earliest: Stamp) -> Room {
         let Self { name, range, ticket, issuer, .. } = self;
-        let (since, unresolved) = match ticket.since {
-            Since::Stamp(since) => (since, None),
-            Since::IssuerClock(_) => (Stamp::ZERO, Some(ticket)),
+        let (since, phase) = match ticket.since {
+            Since::Stamp(since) => (since, Phase::Open),
+            Since::IssuerClock(time_us) => {
+                (Stamp::ZERO, Phase::JoinTimeUnknown { issuer: ticket.issuer, time_us })
+            }
         };
-        let catch_up =
-            CatchUp { issuer: Some(issuer), unresolved, report: Report::Verdict, ..CatchUp::default() };
+        let review = Review { phase, ..Review::default() };
+        let catch_up = CatchUp { issuer: Some(issuer), report: Report::Verdict, review, awaits_local: false };
         let mut room = Room {
             range: ReplayRange { since: since.max(earliest), ..range },
             catch_up: Some(Box::new(catch_up)),
@@ -261,7 +247,8 @@ impl Room {
     /// Holds back some origins, until a backfill has brought their earlier messages.
     pub(crate) fn hold_origins(&mut self, origins: &Arc<HashSet<InstanceId>>) {
         self.proof.hold(origins);
-        self.catch_up.get_or_insert_with(|| Box::new(CatchUp { lack: Lack::Origins, ..CatchUp::default() }));
+        let review = Review { missing: Missing::GatedOrigins, ..Review::default() };
+        self.catch_up.get_or_insert_with(|| Box::new(CatchUp { review, ..CatchUp::default() }));
     }
 
     /// Moves the cursor to the end of the log for every origin that passes the gate: the client has got these messages as they arrived.
@@ -412,7 +399,7 @@ impl SessionState {
         if let Some(catch_up) = &mut room.catch_up {
             catch_up.report = Report::Verdict;
             if let Some(reason) = room.skipped.take() {
-                (catch_up.reason, catch_up.reported) = (Some(reason), None);
+                catch_up.review.finding = Finding::Unreported(reason);
             }
             room.range.since = room.range.since.max(earliest);
             return Ok(false);

@@ -14,7 +14,7 @@ use crate::engine::replay::clock::Stamp;
 
 const TAG_BYTES: usize = 10;
 const SIGNED_BYTES: usize = InstanceId::BYTES + 8;
-/// The issuer of a ticket that is marked for an unreported gap. No server vouches for it, so its replay has the verdict "lost".
+/// The issuer of a ticket that is marked for an unreported gap. No server trusts it, so its replay has the verdict "lost".
 pub(crate) const MARKED: InstanceId = InstanceId([0; InstanceId::BYTES]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

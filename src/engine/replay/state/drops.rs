@@ -115,8 +115,8 @@ impl ReplayState {
         }
     }
 
-    /// A clock has jumped. Until a link notices that, the other server misdates joins here, and omits the broadcasts just after them. A room that is
-    /// already marked for that gets its one report when it goes live.
+    /// A clock has jumped. Until a link notices that, the other server takes joins here for later than they were, and omits the broadcasts
+    /// just after them. A room that is already marked for that gets its one report when it goes live.
     pub(crate) fn on_clock_jump(&mut self, peer: InstanceId) {
         let now = self.now();
         self.ledger.record(Cause::ClockJump, &[peer], now);

@@ -1,0 +1,297 @@
+//! Decides whether the replay of one room is complete for one client (pure).
+//!
+//! A reconnecting client names what it has received: its [`ReplayRange`]. Its server then runs a *backfill*, which copies the missing messages
+//! from all other servers' logs into its own. [`judge`] says "complete" only if all of these hold:
+//!
+//! 1. Every live server has responded to the backfill.
+//! 2. No log has dropped a message that the client needs. A log records each drop as a [`Loss`].
+//! 3. No such message can have vanished without a record, as it does in a crash of both servers that held it. The [`Horizon`] has the latest
+//!    times at which that was possible.
+//! 4. The horizon applies to the client's *position*, the time up to which it has every message: see [`Issuer`].
+//!
+//! A session calls `judge` before each batch of messages that it replays, so that "incomplete" reaches the client before any message that
+//! follows the loss. All times are [`Stamp`]s, which servers can compare. `tests.rs` has a table of cases.
+
+use serde::{Deserialize, Serialize};
+
+use super::clock::Stamp;
+use super::ledger::Horizon;
+use super::offset::Offset;
+use super::range::ReplayRange;
+use crate::base::ids::InstanceId;
+use crate::engine::stats::counters::REPLAY_VERDICTS;
+
+/// Judges a replay. `review` has the results of the earlier calls.
+pub(super) fn judge(review: Review, facts: &Facts<'_>, losses: impl Iterator<Item = KnownLoss>) -> Verdict {
+    let has_all_responses = facts.backfill != Backfill::Waiting;
+    if matches!(review.phase, Phase::JoinTimeUnknown { .. }) {
+        return Verdict::Blocked;
+    }
+    // Example: an emitter's message 8 has arrived without 7, and the server that has not responded is the one with 7.
+    // A replay now would move the client's cursor to 8, and hide the gap.
+    if review.missing == Missing::GatedOrigins && !has_all_responses {
+        return Verdict::Blocked;
+    }
+
+    let losses = losses.filter(|known| may_be_missing(known, review.missing, facts.range));
+    let losses = losses.map(|known| known.loss);
+    let horizon = relevant_horizon(review.missing, facts);
+    match review.finding {
+        Finding::NoLoss => match find_loss(facts.range, &horizon, losses) {
+            Some(reason) => Verdict::Incomplete(reason),
+            None if !has_all_responses => Verdict::Pending,
+            None if is_position_trusted(facts) => Verdict::Complete,
+            None => Verdict::Incomplete(Incomplete::Lost),
+        },
+        Finding::Unreported(reason) => Verdict::Incomplete(reason),
+        // The client has reloaded its state at that time, so only later losses concern it.
+        Finding::Reported { at, .. } => {
+            // Example: an emitter without replay sends a message during a long replay. No log has it, but the client gets it live.
+            // Another report would make the client reload for nothing.
+            let later = losses.filter(|loss| loss.stamp > at && loss.reason != Incomplete::Unkept);
+            // Example: during a partition, the horizon moves with every step. It counts once, with the last response, or the client would
+            // reload at each step. Afterwards the client hears of lost servers as all connected clients do.
+            let counts_horizon = has_all_responses && review.phase != Phase::Judged;
+            match newest_needed(facts.range, later) {
+                Some(loss) => Verdict::Incomplete(loss.reason),
+                None if counts_horizon && horizon.lost_until > at => Verdict::Incomplete(Incomplete::Lost),
+                None => Verdict::AlreadyReported,
+            }
+        }
+    }
+}
+
+/// Conditions 2 and 3: the reason why a message in `range` may be gone.
+pub(super) fn find_loss(
+    range: &ReplayRange,
+    horizon: &Horizon,
+    losses: impl Iterator<Item = Loss>,
+) -> Option<Incomplete> {
+    let start = range.judged_from();
+    // Example: a client joins, a server's clock jumps, and the client reconnects before it has a position. Its range begins at the join,
+    // which only wall clocks can order against other servers' messages. Later ones might pass as older than the join, and be skipped.
+    let relies_on_clocks = range.position < range.since;
+    if let Some(loss) = newest_needed(range, losses) {
+        Some(loss.reason)
+    } else if start < horizon.unkept_until {
+        Some(Incomplete::Unkept)
+    } else if start < horizon.lost_until || (relies_on_clocks && start < horizon.clock_jump) {
+        Some(Incomplete::Lost)
+    } else {
+        None
+    }
+}
+
+/// The newest loss that neither the client's position nor its cursor has passed.
+fn newest_needed(range: &ReplayRange, losses: impl Iterator<Item = Loss>) -> Option<Loss> {
+    let is_needed = |loss: &Loss| {
+        loss.stamp > range.judged_from() && loss.offset.is_none_or(|last| !range.is_behind_cursor(last))
+    };
+    losses.filter(is_needed).max_by_key(|loss| loss.stamp)
+}
+
+/// False if the client has received the dropped messages in a way that its position and its cursor do not show.
+fn may_be_missing(known: &KnownLoss, missing: Missing, range: &ReplayRange) -> bool {
+    // Example: a stalled server gets an emitter's message a minute late, and drops it. The record has the late stamp, but the client had
+    // the message from another server long before. It would reload for nothing.
+    if known.emitter_arrival.is_some_and(|arrival| arrival <= range.floor().emitters) {
+        return false;
+    }
+    match (missing, known.loss.offset) {
+        (Missing::AnyOrigin, _) => true,
+        // Example: a connected client waits for one server's messages, while the log evicts those of another, which it got live.
+        // It would reload for nothing. An emitter's loss always counts, because its messages can be missing on any link.
+        (Missing::GatedOrigins, Some(last)) => known.is_origin_gated || last.stamp().is_none(),
+        (Missing::GatedOrigins, None) => false,
+    }
+}
+
+fn relevant_horizon(missing: Missing, facts: &Facts<'_>) -> Horizon {
+    match missing {
+        // Example: two servers crashed a minute ago, and the client was connected throughout. It got their messages live, so it would reload
+        // for nothing. Connected clients have a horizon of their own: see `judge_connected`.
+        Missing::GatedOrigins => Horizon::default(),
+        // Example: a clock jumps at a first join, so another server omits broadcasts until it has responded. A report now would make the
+        // client reload before the last omission. The session reports the jump when the room goes live.
+        Missing::AnyOrigin if facts.has_join_at_clock_jump => {
+            Horizon { clock_jump: Stamp::ZERO, ..facts.horizon }
+        }
+        Missing::AnyOrigin => facts.horizon,
+    }
+}
+
+/// Condition 4.
+fn is_position_trusted(facts: &Facts<'_>) -> bool {
+    match facts.issuer {
+        Issuer::None => true,
+        // Example: this server's node is cut off from two others, which go on flushing without it. All servers that it still counts have
+        // responded, so a returning client would hear "complete" without those messages.
+        Issuer::Trusted => facts.backfill != Backfill::Fenced,
+        Issuer::Distrusted | Issuer::Unknown => false,
+    }
+}
+
+/// The result of [`judge`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// No verdict yet, and no message may be replayed.
+    Blocked,
+    /// No loss so far, but a server has not responded. The other servers' messages may be replayed.
+    Pending,
+    /// The client gets this verdict after the last message of its replay.
+    Complete,
+    /// The client gets this verdict before any further message.
+    Incomplete(Incomplete),
+    /// The client has got "incomplete", and nothing was lost since.
+    AlreadyReported,
+}
+
+/// Why a replay may lack messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Incomplete {
+    /// The client was disconnected for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
+    #[error("messages expired from the replay log")]
+    Expired,
+    /// Messages of the room were evicted at the memory limit.
+    #[error("messages were evicted at the memory limit")]
+    Evicted,
+    /// Servers that may have had the only copies have crashed or cannot be reached, or messages between servers were lost.
+    #[error("servers that may have had messages were lost")]
+    Lost,
+    /// A server or an emitter without replay has emitted meanwhile.
+    #[error("a server or emitter without replay sent messages")]
+    Unkept,
+    /// The client sent a malformed `roomcast` field or an invalid ticket, or could not fit all its tickets into the field.
+    #[error("the client did not send a valid ticket")]
+    Invalid,
+    /// Not known yet, because a server is stalled or the client has disconnected. The client gets the verdict when there is one.
+    #[error("a server has not responded yet")]
+    Pending,
+}
+
+impl Incomplete {
+    /// The name in the event `rejoined` and in the metric `roomcast_replays_total`.
+    pub fn name(self) -> &'static str {
+        REPLAY_VERDICTS[self as usize + 1]
+    }
+}
+
+/// What the server knows at one step of a replay.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub(super) range: &'a ReplayRange,
+    pub(super) backfill: Backfill,
+    pub(super) horizon: Horizon,
+    pub(super) issuer: Issuer,
+    /// Whether this is the client's first join of the room, and a server has heard of it around a clock jump.
+    pub(super) has_join_at_clock_jump: bool,
+}
+
+/// How far the room's backfill is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backfill {
+    /// A live server has not responded.
+    Waiting,
+    Complete,
+    /// Complete, but this server's failure domain is cut off from the others.
+    Fenced,
+}
+
+/// The server that gave the client its position, or else its ticket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Issuer {
+    /// The client has not presented a ticket: this is a first join, or a connected client that catches up.
+    None,
+    /// A server of this cluster, which is running or is known to have ended.
+    Trusted,
+    /// The cluster has given up on the silent server, or that server has marked the ticket because of a gap. Example: the client comes from
+    /// the other side of a partition. Its position is after the horizon, but does not cover the messages of this side.
+    Distrusted,
+    /// Example: all servers were restarted. The new cluster has no horizon, so it would call its empty log complete.
+    Unknown,
+}
+
+/// The record of dropped messages to one room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Loss {
+    /// The stamp of the newest one.
+    pub(crate) stamp: Stamp,
+    /// The offset of the newest one, if all have one origin. An emitter's offset has no stamp.
+    pub(crate) offset: Option<Offset>,
+    pub(crate) reason: Incomplete,
+}
+
+/// A loss, and what this server knows of its origin.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KnownLoss {
+    pub(super) loss: Loss,
+    /// For an emitter: by when the messages had reached their first server.
+    pub(super) emitter_arrival: Option<Stamp>,
+    /// Whether the client's gate holds back the live messages of the origin.
+    pub(super) is_origin_gated: bool,
+}
+
+/// What a replay remembers from one call of [`judge`] to the next.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Review {
+    pub(super) missing: Missing,
+    pub(super) phase: Phase,
+    pub(super) finding: Finding,
+}
+
+/// Whose messages the client may have missed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Missing {
+    /// It was disconnected, or its buffer was full.
+    #[default]
+    AnyOrigin,
+    /// It is connected, and has got all messages live except those of the servers and emitters that its gate holds back.
+    GatedOrigins,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// A ticket in the format of 0.2.0 has the time of the join on its issuer's own clock. Until the backfill reveals that clock, a replay
+    /// could send messages from before the join.
+    JoinTimeUnknown {
+        issuer: InstanceId,
+        time_us: i64,
+    },
+    /// Not yet judged with the responses of all servers.
+    #[default]
+    Open,
+    Judged,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Finding {
+    #[default]
+    NoLoss,
+    /// The client has yet to hear of it. A client of 0.2.0 hears of it only at the end of the replay.
+    Unreported(Incomplete),
+    /// `reason` is that of the first report, and `at` the time of the last one.
+    Reported { reason: Incomplete, at: Stamp },
+}
+
+impl Finding {
+    pub(super) fn reason(self) -> Option<Incomplete> {
+        match self {
+            Self::NoLoss => None,
+            Self::Unreported(reason) | Self::Reported { reason, .. } => Some(reason),
+        }
+    }
+
+    pub(super) fn is_reported(self) -> bool {
+        matches!(self, Self::Reported { .. })
+    }
+
+    /// Adds a loss. `reported_at` is set if the client hears of it now.
+    pub(super) fn add(&mut self, reason: Incomplete, reported_at: Option<Stamp>) {
+        let reason = self.reason().unwrap_or(reason);
+        *self = reported_at.map_or(Self::Unreported(reason), |at| Self::Reported { reason, at });
+    }
+}
+
+#[cfg(test)]
+mod tests;
