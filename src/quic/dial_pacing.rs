@@ -4,18 +4,18 @@
 //! socket meanwhile. So when many dials are unanswered, their retransmissions are thinned out. A dial's first packet is always sent,
 //! so whoever begins many dials at once asks [`SendBuffer`] first.
 
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quinn::AsyncUdpSocket;
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::SockRef;
 use tokio::time::Instant;
+
+use super::layer::SocketLayer;
 
 /// How long Linux tries to resolve an address.
 const HOLD_TIME: Duration = Duration::from_secs(3);
@@ -114,9 +114,9 @@ impl DialPacer {
     }
 }
 
-impl AsyncUdpSocket for DialPacer {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.socket).create_io_poller()
+impl SocketLayer for DialPacer {
+    fn socket(&self) -> &Arc<dyn AsyncUdpSocket> {
+        &self.socket
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -128,32 +128,8 @@ impl AsyncUdpSocket for DialPacer {
         }
     }
 
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let count = ready!(self.socket.poll_recv(cx, buffers, meta))?;
-        let received = &meta[..count];
-        self.unanswered.lock().retain(|handshake| received.iter().all(|it| it.addr != handshake.addr));
-        Poll::Ready(Ok(count))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.socket.max_transmit_segments()
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.socket.max_receive_segments()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.socket.may_fragment()
+    fn on_received(&self, packets: &[RecvMeta]) {
+        self.unanswered.lock().retain(|handshake| packets.iter().all(|it| it.addr != handshake.addr));
     }
 }
 
@@ -178,7 +154,8 @@ mod tests {
 
     /// Starts a server that keeps dialling this many dead addresses, at the rate of the dialer.
     fn start(network: &Network, dead: u8) -> quinn::Endpoint {
-        let own = endpoint(Arc::new(DialPacer::new(network.socket(1), BUFFER_BYTES)), QuicConfig::default());
+        let own =
+            endpoint(DialPacer::new(network.socket(1), BUFFER_BYTES).into_socket(), QuicConfig::default());
         for number in 0..dead {
             let own = own.clone();
             tokio::spawn(async move {

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::congestion::ObservedCubicConfig;
 use super::dial_pacing::DialPacer;
 use super::driver::{DriverPriority, Drivers};
+use super::layer::SocketLayer;
 use super::mtu::MtuDiscovery;
 use super::release::Release;
 use super::send_hooks::SendHooks;
@@ -171,7 +172,7 @@ pub(crate) fn bind(listen: SocketAddr, config: &QuicConfig) -> io::Result<UdpSoc
 /// Wraps a bound socket for [`Endpoint`]. Simulations supply their own socket.
 pub(crate) fn async_socket(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let send_buffer_bytes = SockRef::from(&socket).send_buffer_size().unwrap_or(usize::MAX);
-    Ok(Arc::new(DialPacer::new(TokioRuntime.wrap_udp_socket(socket)?, send_buffer_bytes)))
+    Ok(DialPacer::new(TokioRuntime.wrap_udp_socket(socket)?, send_buffer_bytes).into_socket())
 }
 
 /// A server's QUIC endpoint. Its certificate is renewed while it runs.

@@ -7,6 +7,7 @@ pub(crate) mod driver;
 pub(crate) mod endpoint;
 #[cfg(test)]
 pub(crate) mod fake_network;
+mod layer;
 pub(crate) mod mtu;
 mod offload;
 pub(crate) mod own_address;

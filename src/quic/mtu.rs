@@ -1,17 +1,16 @@
 //! Path MTU discovery settings. Larger packets cost less CPU time, so QUIC probes for the largest size that the network supports.
 
 use std::cell::Cell;
-use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::IpAddr;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig, UdpPoller};
+use quinn::udp::Transmit;
+use quinn::{AsyncUdpSocket, MtuDiscoveryConfig, TransportConfig};
 
 use super::coalesce::{self, CALL_BYTES};
+use super::layer::SocketLayer;
 use super::offload;
 use crate::base::variables;
 
@@ -95,7 +94,7 @@ impl MtuDiscovery {
 
     /// Limits how many packets quinn passes to the kernel at once, and how much memory it allocates for receiving.
     pub(super) fn limit(self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
-        Arc::new(Limited { socket, received: BUFFER_BYTES.div_ceil(self.accepted.into()) })
+        Limited { socket, received: BUFFER_BYTES.div_ceil(self.accepted.into()) }.into_socket()
     }
 
     pub(super) fn set(self, transport: &mut TransportConfig) {
@@ -113,9 +112,9 @@ struct Limited {
     received: usize,
 }
 
-impl AsyncUdpSocket for Limited {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.socket).create_io_poller()
+impl SocketLayer for Limited {
+    fn socket(&self) -> &Arc<dyn AsyncUdpSocket> {
+        &self.socket
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -123,19 +122,6 @@ impl AsyncUdpSocket for Limited {
         LARGEST.set(LARGEST.get().max(size));
         offload::log_fallback(transmit.destination);
         coalesce::send(&self.socket, transmit)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        self.socket.poll_recv(cx, buffers, meta)
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
     }
 
     /// quinn sends one packet of a larger size on its own before it sends a batch of that size.
@@ -148,10 +134,6 @@ impl AsyncUdpSocket for Limited {
 
     fn max_receive_segments(&self) -> usize {
         self.socket.max_receive_segments().min(self.received)
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.socket.may_fragment()
     }
 }
 

@@ -3,21 +3,21 @@
 //! The socket's own reference count cannot tell: it is zero while another thread is still closing the socket, and quinn's pollers bypass
 //! the socket's wrappers.
 
-use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+
+use super::layer::SocketLayer;
 
 pub(super) struct Release(Weak<()>);
 
 impl Release {
     pub(super) fn track(socket: Arc<dyn AsyncUdpSocket>) -> (Self, Arc<dyn AsyncUdpSocket>) {
         let token = Arc::new(());
-        (Self(Arc::downgrade(&token)), Arc::new(Tracked { inner: socket, token }))
+        (Self(Arc::downgrade(&token)), Tracked { inner: socket, token }.into_socket())
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -33,39 +33,14 @@ struct Tracked<T> {
     token: Arc<()>,
 }
 
-impl AsyncUdpSocket for Tracked<Arc<dyn AsyncUdpSocket>> {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+impl SocketLayer for Tracked<Arc<dyn AsyncUdpSocket>> {
+    fn socket(&self) -> &Arc<dyn AsyncUdpSocket> {
+        &self.inner
+    }
+
+    fn create_io_poller(&self) -> Pin<Box<dyn UdpPoller>> {
         let inner = Arc::clone(&self.inner).create_io_poller();
         Box::pin(Tracked { inner, token: Arc::clone(&self.token) })
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.inner.try_send(transmit)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        self.inner.poll_recv(cx, buffers, meta)
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.local_addr()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.inner.max_transmit_segments()
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.inner.max_receive_segments()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.inner.may_fragment()
     }
 }
 

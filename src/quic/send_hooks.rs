@@ -1,14 +1,14 @@
 //! Calls a function just before each packet to an address, so that a port probe can go ahead of QUIC's retransmissions.
 
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::AsyncUdpSocket;
+use quinn::udp::Transmit;
+
+use super::layer::SocketLayer;
 
 /// Runs under the lock of a QUIC connection, so it must neither wait nor use QUIC.
 pub(crate) trait SendHook: Send + Sync {
@@ -26,7 +26,7 @@ impl SendHooks {
     }
 
     pub(super) fn wrap(self: &Arc<Self>, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
-        Arc::new(HookedSocket { socket, hooks: Arc::clone(self) })
+        HookedSocket { socket, hooks: Arc::clone(self) }.into_socket()
     }
 
     pub(crate) fn run(&self, destination: SocketAddr) {
@@ -51,38 +51,13 @@ struct HookedSocket {
     hooks: Arc<SendHooks>,
 }
 
-impl AsyncUdpSocket for HookedSocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.socket).create_io_poller()
+impl SocketLayer for HookedSocket {
+    fn socket(&self) -> &Arc<dyn AsyncUdpSocket> {
+        &self.socket
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         self.hooks.run(transmit.destination);
         self.socket.try_send(transmit)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        self.socket.poll_recv(cx, buffers, meta)
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.socket.max_transmit_segments()
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.socket.max_receive_segments()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.socket.may_fragment()
     }
 }
