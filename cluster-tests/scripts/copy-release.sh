@@ -11,8 +11,13 @@ mkdir -p "$2/today/src"
 cd "$2"
 git -C "$ROOT" archive "$commit" | tar -x
 
-sections() { awk -v dev="$1" '/^\[/ { is_dev = /^\[profile\.dev/ } is_dev == dev'; }
-{ git -C "$ROOT" show "$commit:Cargo.toml" | sections 0 && sections 1 <"$ROOT/Cargo.toml"; } >Cargo.toml
+# `take_tables PREFIX` replaces these tables of the release's manifest with today's.
+take_tables() {
+    tables() { awk -v prefix="[$1" -v wanted="$2" '/^\[/ { matches = index($0, prefix) == 1 } matches == wanted' "$3"; }
+    { tables "$1" 0 Cargo.toml && tables "$1" 1 "$ROOT/Cargo.toml"; } >Cargo.toml.new
+    mv Cargo.toml.new Cargo.toml
+}
+take_tables profile.dev
 # Cargo names build artifacts by version and features, not by the location of the workspace. Without this empty feature, it would reuse
 # today's library for a release with the same version number.
 sed -i.old 's/^default = \[/released = []\
@@ -21,6 +26,7 @@ sed -i.old 's/^default = \[/released = []\
 wire_versions() { grep -A1 -E '^name = "(bincode|chitchat|quinn|quinn-proto|rmp-serde|rustls|serde_json|socketioxide|zstd)"' "$1"; }
 if [ "$(wire_versions "$ROOT/Cargo.lock")" = "$(wire_versions Cargo.lock)" ]; then
     cp "$ROOT/Cargo.lock" .
+    take_tables workspace.dependencies
     printf '[package]\nname = "today"\nedition = "2024"\n' >today/Cargo.toml
     sed -n '/^\[dependencies\]/,/^\[dev-dependencies\]/{/opentelemetry/d; s/, optional = true//; p;}' "$ROOT/Cargo.toml" >>today/Cargo.toml
     touch today/src/lib.rs
