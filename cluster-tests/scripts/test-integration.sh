@@ -18,14 +18,15 @@ set -e
 [ "${statuses[1]}" -eq 0 ] || failed+=(Python)
 # This test starts a process, which would hold the sockets of the other tests for a moment.
 spawns=a_socket_that_another_process_has
-cargo test --workspace --lib -- --ignored --skip $spawns && cargo test --workspace --lib -- --ignored $spawns || failed+=("unit tests")
-cargo test --workspace --test real_time || failed+=(real_time)
+run_suite unit cargo test --workspace --lib -- --ignored --skip $spawns || failed+=("unit tests")
+run_suite unit-spawning cargo test --workspace --lib -- --ignored $spawns || failed+=("$spawns")
+run_suite real_time cargo test --workspace --test real_time || failed+=(real_time)
 
 printf '\nThe logs are in %s.\n' "$TEST_LOGS"
 grep -hE '^SKIPPED |: skipped: needs ' "$TEST_LOGS"/*.log || true
 if [ ${#failed[@]} -gt 0 ]; then
     echo "FAILED: ${failed[*]}"
-    grep -h '^to repeat: ' "$TEST_LOGS"/*.log
+    grep -hE '^to repeat: |^test .* FAILED$' "$TEST_LOGS"/*.log || true
     exit 1
 fi
 echo "All suites have passed."

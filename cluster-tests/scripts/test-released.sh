@@ -22,7 +22,7 @@ for version; do
         echo "no test of the suite real_time has _$version in its name" >&2
         status=1
     fi
-    cargo test --workspace --test real_time -- --ignored "_$version" || status=1
+    run_suite "real_time-$version" cargo test --workspace --test real_time -- --ignored "_$version" || status=1
     if [[ " ${PYTHON_RELEASES[*]} " == *" $version="* ]]; then
         # These need only the packages of the quick tests.
         TEST_PYTHON=$VENV/bin/python TEST_RELEASES=$version=$commit ROOMCAST_SLOW=1 \

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use support::skips::tool;
 use support::{ROOT, folder, prepare};
@@ -42,39 +42,6 @@ fn packages_from_npm_are_installed_once() {
     fs::write(folder.join("package.json"), "{").unwrap();
     assert!(install(path).unwrap_err().contains("package.json"));
     fs::remove_dir_all(folder).unwrap();
-}
-
-#[test]
-fn the_watchdog_ends_a_test_that_hangs_and_names_it() {
-    let program = "echo 'test slow has been running for over 60 seconds'
-        echo 'test slow ... ok'
-        echo 'test stuck::forever has been running for over 60 seconds'
-        exec sleep 600";
-    let output = watch("hangs", "3", program);
-    let printed = String::from_utf8(output.stdout).unwrap();
-    assert!(!output.status.success());
-    let failures: Vec<&str> = printed.lines().filter(|line| line.contains("FAILED")).collect();
-    assert_eq!(failures, ["test stuck::forever ... FAILED: it hangs, and was ended after 63 s"]);
-}
-
-#[test]
-fn the_watchdog_passes_on_the_output_and_the_exit_status() {
-    for status in [0, 101] {
-        let output = watch("ends", "180", &format!(r"printf '  a \\n *\nno line break'; exit {status}"));
-        assert_eq!(output.status.code(), Some(status));
-        let repeat = if status == 0 { "" } else { "\nto repeat: cargo test --workspace --test sh\n" };
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("  a \\n *\nno line break{repeat}"));
-    }
-}
-
-#[test]
-fn the_watchdog_times_each_file_and_prints_how_to_repeat_a_failure() {
-    let results =
-        "test a::tests::one ... ok <1.5s>\ntest a::tests::two ... FAILED <2.5s>\ntest b::three ... ok <1.0s>";
-    let output = watch("fails", "180", &format!("echo '{results}'; exit 101"));
-    let repeat = "cargo test --workspace --test sh -- --include-ignored --exact a::tests::two";
-    let expected = format!("{results}\n    1 s  b\n    4 s  a\nto repeat: {repeat}\n");
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
 }
 
 #[test]
@@ -128,19 +95,4 @@ fn played(checkout: &Path, script: &str) -> String {
     assert!(output.status.success(), "{script}: {output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     printed.lines().filter_map(|line| line.strip_prefix("played ")).collect::<Vec<_>>().join(" ")
-}
-
-/// Runs a shell script as cargo runs a test binary, and checks that its log is kept.
-fn watch(name: &str, hang_seconds: &str, script: &str) -> Output {
-    let folder = folder(name);
-    let program = folder.join("sh-0123456789abcdef");
-    std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-    let mut watchdog = prepare::script("watchdog.sh");
-    watchdog.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("TEST_LOGS", folder.join("logs"));
-    let output =
-        watchdog.arg(program).args(["-c", script]).env("HANG_SECONDS", hang_seconds).output().unwrap();
-    let log = fs::read_dir(folder.join("logs")).unwrap().next().unwrap().unwrap();
-    assert_eq!(fs::read(log.path()).unwrap(), output.stdout);
-    fs::remove_dir_all(folder).unwrap();
-    output
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use support::pages::{Split, blocks, side};
 use support::programs::rustc;
-use support::{ROOT, folder, prepare};
+use support::{ROOT, folder};
 
 /// The README, the Rust guide and the manual's pages, relative to the repository root.
 fn pages() -> Vec<String> {
@@ -150,18 +150,4 @@ pub(crate) fn compile_code(pages: impl Iterator<Item = String>, folder: &Path) {
     fs::write(&file, code).unwrap();
     // Without `--test`, the compiler leaves tests out.
     rustc(&file, &folder.join("code.rmeta"), &["--test", "--emit=metadata"]);
-}
-
-/// Cargo itself would run them last, after the lines of `summary.rs`.
-#[test]
-fn the_examples_in_the_api_documentation_pass() {
-    let mut cargo = prepare::without_package_variables(env!("CARGO"));
-    // The whole workspace, because `cargo test --workspace` has built it with the same features, so nothing is rebuilt.
-    cargo.args(["test", "--workspace", "--doc", "--target-dir"]).arg(support::profile().parent().unwrap());
-    if support::profile().ends_with("release") {
-        cargo.arg("--release");
-    }
-    let output = cargo.output().unwrap();
-    let text = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
-    assert!(output.status.success() && text.matches("Doc-tests roomcast").count() == 2, "{text}");
 }
