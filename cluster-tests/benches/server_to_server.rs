@@ -22,8 +22,6 @@ const SYSTEMS: [System; 6] = [
     System { id: "nats", title: "NATS" },
     System { id: "quinn", title: "raw QUIC" },
 ];
-/// Only on request, because it takes long to compile.
-const ZENOH: System = System { id: "zenoh", title: "Zenoh" };
 /// The end of the name of a broker that uses TLS.
 const WITH_TLS: &str = "-tls";
 
@@ -36,7 +34,7 @@ fn main() -> Outcome<()> {
         shared_table: Some("server to server"),
         program: Program::Worker,
         systems: SYSTEMS.to_vec(),
-        on_request: vec![ZENOH],
+        on_request: Vec::new(),
         load: bytes,
     });
     let feature = |system: System| {

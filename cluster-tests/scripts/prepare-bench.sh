@@ -4,7 +4,6 @@
 #   prepare-bench.sh worker FEATURES   `cluster-tests/bench-worker`
 #   prepare-bench.sh nodejs            the npm package, with the addon in the file `ADDON` if that is set
 #   prepare-bench.sh python            an environment with the Python package or the file `WHEEL`, the web servers and the Redis client
-#   prepare-bench.sh returns           the Rust server of the replay tests
 #   prepare-bench.sh bun               Bun, from its npm package
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
@@ -30,10 +29,6 @@ python)
         --constraint src/python/tests/requirements.txt --constraint src/python/tests/requirements-slow.txt \
         "${WHEEL:-./src/python}" uvicorn websockets fastapi gunicorn gevent packaging redis hiredis >&2
     echo "$ROOT/target/python-bench/bin/python"
-    ;;
-returns)
-    "${CARGO:-cargo}" build --release --locked --workspace --example returns --features roomcast-test-support/servers --target-dir "${BUILT%/*}"
-    echo "${BUILT%/*}/release/examples/returns"
     ;;
 bun)
     mkdir -p target/bun

@@ -36,8 +36,6 @@ pub(crate) async fn run(role: &str, system: &str, address: SocketAddr, plan: &[&
         "redis" => play::<wires::redis::Redis>(address, job).await,
         #[cfg(feature = "nats")]
         "nats" => play::<wires::nats::Nats>(address, job).await,
-        #[cfg(feature = "zenoh")]
-        "zenoh" => play::<wires::zenoh::Zenoh>(address, job).await,
         _ => Err("the worker was built without this system".into()),
     }
 }

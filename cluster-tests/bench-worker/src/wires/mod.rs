@@ -6,8 +6,6 @@ pub(crate) mod quic;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 pub(crate) mod roomcast;
-#[cfg(feature = "zenoh")]
-pub(crate) mod zenoh;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
