@@ -69,8 +69,14 @@ run_on_kubernetes() {
         # shellcheck disable=SC2034 # `full` reads it.
         has_left_out=1
     else
-        run kubernetes-e2e "$@"
+        step "kubernetes-e2e $*" cluster-tests/kubernetes/e2e.sh "$@"
     fi
+}
+
+# Builds a release's files for this machine in `target/tried`.
+build_packages() {
+    cluster-tests/scripts/build-binaries.sh target/tried/binaries
+    cluster-tests/scripts/assemble-release.sh target/tried/binaries target/tried
 }
 
 missing() {

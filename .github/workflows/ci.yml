@@ -103,5 +103,5 @@ jobs:
         run: |
           # shellcheck disable=SC1091
           source .ci/steps.sh
-          recipe build-packages
-          recipe try-packages
+          build_packages
+          cluster-tests/scripts/try-packages.sh target/tried/files

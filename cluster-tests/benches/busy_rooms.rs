@@ -1,4 +1,4 @@
-//! `just bench-busy-rooms`: messages to a room with many default clients, in Node.js, Python and Rust. It measures the rate at saturation,
+//! `just bench busy_rooms`: messages to a room with many default clients, in Node.js, Python and Rust. It measures the rate at saturation,
 //! the latency at half of that rate, and the highest rate at which nothing is lost and the 99th percentile of the latency stays under 250 ms.
 //!
 //! Three servers and Redis share one core. All clients are one process (`cluster-tests/bench-worker`) on another.

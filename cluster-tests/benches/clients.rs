@@ -1,4 +1,4 @@
-//! `just bench-clients`: messages between the clients of small rooms across several servers, in Node.js, Python and Rust, with roomcast
+//! `just bench clients`: messages between the clients of small rooms across several servers, in Node.js, Python and Rust, with roomcast
 //! and with the Redis adapters. Further roomcast variants measure the overhead of replay, of forwarding every request, and of a plain
 //! TCP relay.
 //!

@@ -1,4 +1,4 @@
-//! `just bench-many-clients`: three Socket.IO servers with up to 5,000 default clients each, in Node.js, Python and Rust. The clients
+//! `just bench many_clients`: three Socket.IO servers with up to 5,000 default clients each, in Node.js, Python and Rust. The clients
 //! connect all at once, receive broadcasts, send messages to the rooms of single users, and disconnect all at once. CPU time and memory are
 //! those of all servers and Redis.
 //!

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `test-wheel.sh PYTHON pinned|newest [ARGUMENT]...` installs the wheel of `just build-packages` for an interpreter, outside the checkout, and runs the quick
+# `test-wheel.sh PYTHON pinned|newest [ARGUMENT]...` installs the wheel of `.ci/full packages` for an interpreter, outside the checkout, and runs the quick
 # Python tests with it. With `newest`, the libraries and web servers have their newest versions. Further arguments and the variables
 # are those of `test-python.sh`.
 set -euo pipefail
@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 wheels=(target/tried/files/*.whl)
 if [ ! -e "${wheels[0]}" ]; then
-    echo "there is no wheel: run \`just build-packages\` first" >&2
+    echo "there is no wheel: run \`.ci/full packages\` first" >&2
     exit 1
 fi
 case ${2:-} in

@@ -4,7 +4,7 @@
 //! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
 //! a further argument `busy-rooms` selects that benchmark's server.
 //! `bench-worker clients PLAN`, `many-clients PLAN` or `busy-rooms PLAN` runs all clients, for servers in any language.
-//! `bench-worker soak-server` is the Rust server of `just bench-soak`. `bench-worker relay SERVER` is a TCP proxy in front of a server.
+//! `bench-worker soak-server` is the Rust server of `just bench soak`. `bench-worker relay SERVER` is a TCP proxy in front of a server.
 //! `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
 
 #[cfg(feature = "clients")]

@@ -1,4 +1,4 @@
-//! A server of `just bench-soak`, as `cluster-tests/js/soak/cluster.mjs` describes it.
+//! A server of `just bench soak`, as `cluster-tests/js/soak/cluster.mjs` describes it.
 
 use axum::Router;
 use axum::routing::get;

@@ -1,4 +1,4 @@
-// `just bench-soak`: does the memory of a server level off? Two servers stay for the whole run, while users, emitters and a third server
+// `just bench soak`: does the memory of a server level off? Two servers stay for the whole run, while users, emitters and a third server
 // come and go. A rest follows, in which the retention of messages and members ends. Linux only.
 //
 // Speed is not measured, so the users are official clients with `keepUp`, and not the load generator of the other benchmarks.
@@ -9,7 +9,7 @@ import { Churn } from "./churn.mjs";
 import { Cluster, LANGUAGES } from "./cluster.mjs";
 import { Counts } from "./counts.mjs";
 
-const HELP = `just bench-soak [options]
+const HELP = `just bench soak [options]
 
   --language NAME  ${LANGUAGES.join(", ")}; default is rust
   --minutes N      the duration of the load; default is 60

@@ -1,6 +1,6 @@
 //! Backward compatibility: released servers form one cluster with today's.
 //!
-//! Building a release takes minutes, so every test that runs one is ignored by default. `just test-released` runs those with the newest
+//! Building a release takes minutes, so every test that runs one is ignored by default. `just test released` runs those with the newest
 //! release, in this and other modules: it selects them by the version in their names.
 
 use std::net::SocketAddr;

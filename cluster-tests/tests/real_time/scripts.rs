@@ -48,10 +48,10 @@ fn packages_from_npm_are_installed_once() {
 fn the_full_run_resumes_after_a_failure_or_an_interruption() {
     let Some(checkout) = checkout("resumes") else { return };
     let run = |script| played(&checkout, script);
-    assert_eq!(run("! GRID='kill -9 $$ $BASHPID' .ci/full simulation grid"), "test-simulation grid");
-    assert_eq!(run("! GRID=false .ci/full simulation grid slow-web"), "grid test-slow");
-    assert_eq!(run(".ci/full simulation grid slow-web"), "grid");
-    assert_eq!(run(".ci/full simulation grid slow-web"), "");
+    assert_eq!(run("! GRID='kill -9 $$ $BASHPID' .ci/full slow-rust grid"), "slow-rust grid");
+    assert_eq!(run("! GRID=false .ci/full slow-rust grid slow-web"), "grid slow-web");
+    assert_eq!(run(".ci/full slow-rust grid slow-web"), "grid");
+    assert_eq!(run(".ci/full slow-rust grid slow-web"), "");
     assert_eq!(run("! GRID=false .ci/full --again grid && .ci/full grid"), "grid grid");
     fs::remove_dir_all(checkout).unwrap();
 }
@@ -64,11 +64,11 @@ fn the_full_run_records_only_whole_parts_of_an_unchanged_checkout() {
         assert_eq!(run(&format!("{change} && .ci/full grid && .ci/full grid")), "grid", "{change}");
     }
     assert_eq!(run("GRID='touch edit' .ci/full --again grid && rm edit && .ci/full grid"), "grid grid");
-    assert_eq!(run("GRID='touch edit' .ci/full --again grid slow-web"), "grid test-slow");
-    assert_eq!(run(".ci/full slow-web"), "test-slow");
+    assert_eq!(run("GRID='touch edit' .ci/full --again grid slow-web"), "grid slow-web");
+    assert_eq!(run(".ci/full slow-web"), "slow-web");
     assert_eq!(run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full grid"), "grid");
     // Without Kubernetes, this part leaves its last step out.
-    assert_eq!(run(".ci/full kubernetes && .ci/full kubernetes"), "build-packages build-packages");
+    assert_eq!(run(".ci/full kubernetes && .ci/full kubernetes"), "packages packages");
     fs::remove_dir_all(checkout).unwrap();
 }
 
@@ -80,7 +80,8 @@ fn checkout(name: &str) -> Option<PathBuf> {
         cp -R "$ROOT/.ci" . && cp "$ROOT/cluster-tests/scripts/tree-id.sh" cluster-tests/scripts
         echo 'exit 77' >cluster-tests/kubernetes/cluster.sh && chmod +x cluster-tests/kubernetes/cluster.sh
         echo 'install_system_tools() { :; }; install_packages() { :; }
-            recipe() { echo "played $1"; [ "$1" != grid ] || eval "${GRID:-}"; }' >>.ci/steps.sh
+            build_packages() { echo played packages; }
+            recipe() { echo "played ${2:-$1}${3:+-$3}"; [ "$1" != grid ] || eval "${GRID:-}"; }' >>.ci/steps.sh
         git init --quiet && git add --all && commit"#;
     played(&checkout, script);
     Some(checkout)

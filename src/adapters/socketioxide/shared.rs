@@ -3,7 +3,7 @@
 //! Only socketioxide's broadcast can share a packet. It evaluates the selection again, so joins wait meanwhile, and it does not report whose
 //! buffer was full, so only clients with short queues take part.
 //!
-//! In `just bench-busy-rooms`, this raises the rate of a room with 900 replay clients by 60 %.
+//! In `just bench busy_rooms`, this raises the rate of a room with 900 replay clients by 60 %.
 
 use socketioxide_core::Sid;
 use socketioxide_core::adapter::errors::SocketError;

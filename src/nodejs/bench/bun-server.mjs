@@ -1,4 +1,4 @@
-// The anchor of `just bench-busy-rooms`: one Bun server with native publishing, without Socket.IO or a cluster.
+// The anchor of `just bench busy_rooms`: one Bun server with native publishing, without Socket.IO or a cluster.
 // It imitates only the packets that the load generator needs, and does not parse messages.
 
 /* global Bun */

@@ -1,4 +1,4 @@
-// A server of `just bench-clients`, `just bench-many-clients` and `just bench-busy-rooms`, with the events of its Rust twins,
+// A server of `just bench clients`, `just bench many_clients` and `just bench busy_rooms`, with the events of its Rust twins,
 // `serve.rs` and `busy_server.rs` in `cluster-tests/bench-worker/src`. `cluster-tests/benches/servers/mod.rs` describes its arguments.
 
 import cluster from "node:cluster";

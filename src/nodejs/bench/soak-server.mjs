@@ -1,4 +1,4 @@
-// A server of `just bench-soak`, as `cluster-tests/js/soak/cluster.mjs` describes it. Needs `--expose-gc`.
+// A server of `just bench soak`, as `cluster-tests/js/soak/cluster.mjs` describes it. Needs `--expose-gc`.
 
 import { once } from "node:events";
 import { createServer } from "node:http";

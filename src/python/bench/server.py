@@ -1,4 +1,4 @@
-"""A server of `just bench-clients`, `just bench-many-clients` and `just bench-busy-rooms`.
+"""A server of `just bench clients`, `just bench many_clients` and `just bench busy_rooms`.
 
 It has the events of `serve.rs` and `busy_server.rs` in `cluster-tests/bench-worker/src` that its cases need.
 The event `repeat` emits a message several times. The first argument is `asgi`, `fastapi` or `gevent`.

@@ -1,4 +1,4 @@
-"""A server of `just bench-soak` under uvicorn, as `cluster-tests/js/soak/cluster.mjs` describes it."""
+"""A server of `just bench soak` under uvicorn, as `cluster-tests/js/soak/cluster.mjs` describes it."""
 
 import ctypes
 import gc

@@ -21,7 +21,7 @@ const SHARED_BYTES: usize = BLOCK_BYTES / 2;
 /// can pin a whole block.
 const BLOCK_BYTES: usize = 8192;
 /// Payloads from [`INLINE_BYTES`] to [`COPIED_BYTES`] share blocks of this size, so that no link has to copy them. A link then carries a tenth
-/// more messages of 4 KiB in `just bench-server-to-server`.
+/// more messages of 4 KiB in `just bench server_to_server`.
 const MEDIUM_BLOCK_BYTES: usize = 32 * 1024;
 /// They do so only while less than this fraction of the budget is in use, because the backlog of a stalled peer would pin mostly unused blocks.
 const MEDIUM_PART: usize = 8;

@@ -5,7 +5,7 @@
 //! queue, while its next batch grows. No timer is involved: on an idle server, its turn comes at once. Nor does it wait
 //! while its queue may fill up, because `socket.emit` would then fail.
 //!
-//! Beside a room of 900 in `just bench-busy-rooms`, a quiet room has a median latency of 8 ms instead of 42 ms at half load, and of 49 ms
+//! Beside a room of 900 in `just bench busy_rooms`, a quiet room has a median latency of 8 ms instead of 42 ms at half load, and of 49 ms
 //! instead of 93 ms at saturation. The busy room's own rate is about a tenth lower.
 
 use std::pin::Pin;

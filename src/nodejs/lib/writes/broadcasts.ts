@@ -130,7 +130,7 @@ export class Broadcasts {
     const encoded = this.encode(packet, opts, busy);
     const { message } = encoded;
     let isRun = busy.source === "remote" && this.isWholeRoom(opts);
-    // Visiting the members takes over a third of the CPU time in the large room of `just bench-busy-rooms`.
+    // Visiting the members takes over a third of the CPU time in the large room of `just bench busy_rooms`.
     if (
       isRun &&
       run?.ids === busy.ids &&

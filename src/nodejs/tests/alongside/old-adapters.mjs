@@ -51,7 +51,8 @@ export const KINDS = {
     return worker();
   },
 };
-// The justfile's `alongside` recipe sets these.
+// CI has neither database. To include them, install `@socket.io/postgres-adapter`, `pg`, `@socket.io/mongo-adapter` and `mongodb` with
+// `npm install --no-save`, and set these URLs. MongoDB needs a replica set.
 const { POSTGRES, MONGO } = process.env;
 if (POSTGRES) {
   const { createAdapter } = await import("@socket.io/postgres-adapter");

@@ -5,7 +5,7 @@ import { writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
 import { inspect } from "node:util";
 
-const { TEST_COMMAND = "just test-node", TEST_LOGS } = process.env;
+const { TEST_COMMAND = "just test node", TEST_LOGS } = process.env;
 /** How many of a file's last output lines a failure shows. */
 const SHOWN_LINES = 40;
 /** How long the runner may take to exit after the report. */
