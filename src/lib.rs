@@ -66,23 +66,39 @@
 //! ```
 //!
 //! A process that is not a server publishes with an [`Emitter`].
-
-// The layout, from the lowest layer to the highest. `docs/architecture.md` in the repository has the state, threads and invariants.
-//
-// base      ids, events, clocks, parsers, traces
-// client    the built browser client
-// quic      endpoint, TLS, MTU; `wire` encodes frames
-// platform  system services that a simulation replaces
-// rooms     routing: which peers need a broadcast
-// peers     links: `outbox` retransmits and evicts, `inbox` drops duplicates, `link` batches writes
-// engine    `router`, `rpc`, `replay`, `presence`, `forwarding`, and the `backlog` of slow clients
-// gossip    discovery and membership: `table` declares servers suspect or dead
-// node      configuration, start, readiness, drain
-// serve     the web server for Rust: the `any_server` layer, client `connections`, graceful shutdown
-// adapters  the native API and socketioxide
-// ingress   commands from emitters, HTTP and the Redis port
-// status    dashboard, metrics, probes
-// bridge    the Rust half of the bindings in `nodejs` and `python`
+//!
+//! # How it works
+//!
+//! The servers form a full mesh. The paths below are relative to `src`.
+//!
+//! | part | file | job |
+//! |---|---|---|
+//! | gossip (chitchat) | `gossip/actor/mod.rs` | Finds the other servers, starting from the seeds. The `Membership` actor combines gossip with the state of the links, and decides which servers are peers. |
+//! | peer actors (actix) | `peers/actor.rs` | There is one `PeerActor` for each other server. It chooses the connection that is the link, and starts the link's tasks. The peer's outbox outlives the link, so a new link resends what was not acknowledged. |
+//! | room-registry actor (actix) | `rooms/actor.rs` | `RoomRegistry` publishes in batches which rooms have members on this server, and detects peers that have stopped publishing theirs. It owns no room: adapters hold the members, and `rooms/routes` the peers of each room. |
+//! | QUIC (quinn) | `quic/endpoint.rs` | Carries gossip and messages over one UDP port, with mutual TLS. |
+//!
+//! **No broadcast passes through an actor.** The emitting thread delivers to local clients, looks up the peers that advertise the rooms, and
+//! appends one encoded frame to each of their outboxes (`engine/router`). On the other server, the link's reader calls the adapter directly.
+//!
+//! ## Modules
+//!
+//! From the lowest layer to the highest; a module imports only from lower ones. `docs/architecture.md` has the state, threads and invariants.
+//!
+//! | module | content |
+//! |---|---|
+//! | `base`, `client` | ids, events, clocks and traces; the built browser client |
+//! | `quic` | the endpoint, TLS, and the `wire` format |
+//! | `platform` | the system services that a simulation replaces |
+//! | `rooms` | routing: which peers need a broadcast |
+//! | `peers` | links: `outbox` retransmits and evicts, `inbox` drops duplicates, `link` batches writes |
+//! | `engine` | `router`, `rpc`, `presence`, `forwarding`, and `replay`, whose `verdict` decides whether a client has missed anything |
+//! | `gossip` | discovery and membership: `table` declares servers suspect or dead |
+//! | `node` | configuration, start, readiness and drain |
+//! | `adapters`, `serve` | the native API and socketioxide; the web server for Rust |
+//! | `ingress` | commands from emitters, HTTP and the Redis port |
+//! | `status` | dashboard, metrics and probes |
+//! | `bridge`, `cli` | the Rust half of the bindings in `nodejs` and `python`; the command line |
 
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(
