@@ -22,7 +22,11 @@ export const ADDON_PACKAGE = `roomcast-${getPlatform()}`;
 /** npm writes this file last. */
 const INSTALLED = join(FRAMEWORKS, "node_modules/.package-lock.json");
 /** The options of a test that uses the frameworks. */
-export const needsFrameworks = { skip: !existsSync(INSTALLED) && "the packages of `cluster-tests/scripts/prepare.sh packages cluster-tests/frameworks`" };
+export const needsFrameworks = {
+  skip:
+    !existsSync(INSTALLED) &&
+    "the packages of `cluster-tests/scripts/prepare.sh packages cluster-tests/frameworks`",
+};
 
 const scratch = mkdtempSync(join(tmpdir(), "roomcast-frameworks-"));
 after(() => rm(scratch, { recursive: true }));
