@@ -1,10 +1,11 @@
 //! Logs the messages that a backfill has fetched, and gives connected clients those that they have missed (pure).
 //!
-//! A client's cursor is the number of the last message that it has from each origin, so it must get an origin's messages without a hole. An
-//! origin's own log has them all. Any other server's log has only those that were routed to that server. So a message from there is
-//! *relayed*, and *gates* its origin: the origin's messages are held back from the clients that may need earlier ones, until their own
-//! backfill has asked every server. [`message_action`] and [`loss_action`] decide, and [`proof`](crate::engine::replay::session::proof) selects
-//! the clients.
+//! Messages are numbered by their *origin*: a server, or an *emitter*, which only sends. A client's cursor has the last number that it got from
+//! each origin, so it must get an origin's messages without a hole. A server's own log has all its recent messages, but any other log has only
+//! those that were routed there. So a message from a third server's log is *relayed*, and *gates* its origin: the origin's messages are held
+//! back from the clients that may need earlier ones, until their own backfill has asked every server.
+//!
+//! [`message_action`] and [`loss_action`] decide, and [`proof`](crate::engine::replay::session::proof) selects the clients.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::engine::replay::verdict::{Incomplete, Loss};
 /// Which messages a response has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selection {
-    /// Those of some rooms, in the log of this server.
+    /// Those of some rooms, in the log of the given server.
     Rooms(InstanceId),
     /// For each emitter, all after the newest one that this server had. That sequence is the emitter's *journal*.
     Journals,
@@ -35,7 +36,7 @@ enum Source {
     NextInJournal,
     /// The log of a third server, and this server's log does not hold it.
     Relayed,
-    /// Its origin's log, or any other source that can hide no hole. The holes of an emitter show in its consecutive numbers.
+    /// Anything else: it is from its origin's log, of this server, already in this log, or of an emitter, whose numbers reveal a hole.
     Direct,
 }
 
@@ -44,7 +45,7 @@ enum MessageAction {
     Log,
     LogAndJournal,
     GateThenLog,
-    /// Gate the origin as for a loss, and discard the message.
+    /// Discard the message, and gate the origin for the clients whose first join it may not know of.
     GateAsLoss,
     Discard,
 }
@@ -52,6 +53,7 @@ enum MessageAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LossAction {
     Gate(Offset),
+    /// Tell the room's clients "incomplete" now.
     Report,
     /// Only the replays that have asked for this backfill judge it.
     None,
@@ -64,11 +66,11 @@ fn message_action(source: Source, is_past: bool) -> MessageAction {
         // Example: server A has crashed. B's log has A's message 9, and only C's has message 8.
         // Delivered at once, 9 would move a cursor past 8.
         (Source::Relayed, false) => MessageAction::GateThenLog,
-        // Example: the same, but this log has evicted A's messages up to 9, and cannot take one back.
-        // Without the gate, no backfill would tell the clients that never got it.
+        // Example: a client has just joined, and A did not know of the room yet. B's log has A's message 8, but this log has evicted A's 9,
+        // and takes no older one. Without the gate, no backfill would judge that loss for the client.
         (Source::Relayed, true) => MessageAction::GateAsLoss,
         (Source::Direct, false) => MessageAction::Log,
-        // Example: a message has expired here, and a second later it is fetched from a server that got it later.
+        // Example: an emitter's message has expired here, and is then fetched from a server that got it later.
         // It would count as new, and connected clients would get it twice.
         (Source::Direct, true) => MessageAction::Discard,
     }
@@ -129,8 +131,10 @@ impl ReplayState {
 
     fn absorb_one(&mut self, message: Message, at_ms: i64, selection: Selection) {
         let offset = message.offset;
+        // An emitter's first message must not overtake the last ones of a server that it replaces.
         self.hold_for_server(offset);
         let source = match selection {
+            // A journal has no holes, so the number of the previous message does not matter.
             Selection::Journals => match self.emitters.accept(offset, 0, message.arrival) {
                 Continuity::Next => Source::NextInJournal,
                 Continuity::Known(_) | Continuity::Hole => Source::Direct,

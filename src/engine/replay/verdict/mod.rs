@@ -1,16 +1,19 @@
 //! Decides whether the replay of one room is complete for one client (pure).
 //!
-//! A reconnecting client names what it has received: its [`ReplayRange`]. Its server then runs a *backfill*, which copies the missing messages
-//! from all other servers' logs into its own. [`judge`] says "complete" only if all of these hold:
+//! Messages are numbered by their *origin*: a server, or an *emitter*, which only sends. A reconnecting client presents a [`ReplayRange`]: its
+//! *ticket* proves when it joined, its *position* is the time up to which it has every message, and its *cursor* has the last number that it
+//! got from each origin. Its server runs a *backfill*, which copies the missing messages from all other servers' logs. Meanwhile a *gate* holds
+//! back the live ones. [`judge`] says "complete" only if all of these hold:
 //!
 //! 1. Every live server has responded to the backfill.
 //! 2. No log has dropped a message that the client needs. A log records each drop as a [`Loss`].
 //! 3. No such message can have vanished without a record, as it does in a crash of both servers that held it. The [`Horizon`] has the latest
 //!    times at which that was possible.
-//! 4. The horizon applies to the client's *position*, the time up to which it has every message: see [`Issuer`].
+//! 4. This server is not cut off, and the position comes from a server whose losses the horizon covers: see [`Issuer`].
 //!
 //! A session calls `judge` before each batch of messages that it replays, so that "incomplete" reaches the client before any message that
-//! follows the loss. All times are [`Stamp`]s, which servers can compare. `tests.rs` has a table of cases.
+//! follows the loss. Times are [`Stamp`]s of a logical clock, which orders events exactly where servers have communicated in between.
+//! `tests.rs` has a table of cases.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +30,8 @@ pub(super) fn judge(review: Review, facts: &Facts<'_>, losses: impl Iterator<Ite
     if matches!(review.phase, Phase::JoinTimeUnknown { .. }) {
         return Verdict::Blocked;
     }
-    // Example: an emitter's message 8 has arrived without 7, and the server that has not responded is the one with 7.
-    // A replay now would move the client's cursor to 8, and hide the gap.
+    // Example: a connected client waits for a crashed server's last messages, and the server that has not responded is the one with them.
+    // The client gets all other origins live, so there is nothing to replay or to judge before the last response.
     if review.missing == Missing::GatedOrigins && !has_all_responses {
         return Verdict::Blocked;
     }
@@ -49,8 +52,8 @@ pub(super) fn judge(review: Review, facts: &Facts<'_>, losses: impl Iterator<Ite
             // Example: an emitter without replay sends a message during a long replay. No log has it, but the client gets it live.
             // Another report would make the client reload for nothing.
             let later = losses.filter(|loss| loss.stamp > at && loss.reason != Incomplete::Unkept);
-            // Example: during a partition, the horizon moves with every step. It counts once, with the last response, or the client would
-            // reload at each step. Afterwards the client hears of lost servers as all connected clients do.
+            // Example: another server has given up on one that this server still reaches, so each of its responses moves the horizon. The
+            // horizon counts once, or the client would reload again and again. Afterwards `judge_connected` reports lost servers.
             let counts_horizon = has_all_responses && review.phase != Phase::Judged;
             match newest_needed(facts.range, later) {
                 Some(loss) => Verdict::Incomplete(loss.reason),
@@ -67,6 +70,7 @@ pub(super) fn find_loss(
     horizon: &Horizon,
     losses: impl Iterator<Item = Loss>,
 ) -> Option<Incomplete> {
+    // The later of the join and the position.
     let start = range.judged_from();
     // Example: a client joins, a server's clock jumps, and the client reconnects before it has a position. Its range begins at the join,
     // which only wall clocks can order against other servers' messages. Later ones might pass as older than the join, and be skipped.
@@ -93,26 +97,27 @@ fn newest_needed(range: &ReplayRange, losses: impl Iterator<Item = Loss>) -> Opt
 /// False if the client has received the dropped messages in a way that its position and its cursor do not show.
 fn may_be_missing(known: &KnownLoss, missing: Missing, range: &ReplayRange) -> bool {
     // Example: a stalled server gets an emitter's message a minute late, and drops it. The record has the late stamp, but the client had
-    // the message from another server long before. It would reload for nothing.
+    // the message from another server long before, as `floor().emitters` shows. It would reload for nothing.
     if known.emitter_arrival.is_some_and(|arrival| arrival <= range.floor().emitters) {
         return false;
     }
     match (missing, known.loss.offset) {
         (Missing::AnyOrigin, _) => true,
         // Example: a connected client waits for one server's messages, while the log evicts those of another, which it got live.
-        // It would reload for nothing. An emitter's loss always counts, because its messages can be missing on any link.
+        // It would reload for nothing. A loss that names an emitter counts without a gate, because its messages can be missing on any link.
         (Missing::GatedOrigins, Some(last)) => known.is_origin_gated || last.stamp().is_none(),
+        // A record that names no origin is mostly of messages that the client got live. `backfill::absorb` reports the other case.
         (Missing::GatedOrigins, None) => false,
     }
 }
 
 fn relevant_horizon(missing: Missing, facts: &Facts<'_>) -> Horizon {
     match missing {
-        // Example: two servers crashed a minute ago, and the client was connected throughout. It got their messages live, so it would reload
-        // for nothing. Connected clients have a horizon of their own: see `judge_connected`.
+        // Example: two servers have just crashed, and the client has no newer position yet. It was connected and got their messages live, so
+        // it would reload for nothing. Connected clients have a horizon of their own: see `judge_connected`.
         Missing::GatedOrigins => Horizon::default(),
-        // Example: a clock jumps at a first join, so another server omits broadcasts until it has responded. A report now would make the
-        // client reload before the last omission. The session reports the jump when the room goes live.
+        // Example: a clock jumps at a first join. Another server takes the join for later than it was, and omits broadcasts until it has
+        // responded. A report now would precede the last omission, so the session reports the jump when the backfill has ended.
         Missing::AnyOrigin if facts.has_join_at_clock_jump => {
             Horizon { clock_jump: Stamp::ZERO, ..facts.horizon }
         }
@@ -124,8 +129,8 @@ fn relevant_horizon(missing: Missing, facts: &Facts<'_>) -> Horizon {
 fn is_position_trusted(facts: &Facts<'_>) -> bool {
     match facts.issuer {
         Issuer::None => true,
-        // Example: this server's node is cut off from two others, which go on flushing without it. All servers that it still counts have
-        // responded, so a returning client would hear "complete" without those messages.
+        // Example: this server's machine is cut off, and the others go on without it. A client joins here after the horizon has moved, and
+        // then reconnects. All reachable servers respond, so it would hear "complete" without the other side's messages.
         Issuer::Trusted => facts.backfill != Backfill::Fenced,
         Issuer::Distrusted | Issuer::Unknown => false,
     }
@@ -140,7 +145,7 @@ pub(super) enum Verdict {
     Pending,
     /// The client gets this verdict after the last message of its replay.
     Complete,
-    /// The client gets this verdict before any further message.
+    /// The client gets this verdict before any further message, or at the end of the replay if it is of 0.2.0.
     Incomplete(Incomplete),
     /// The client has got "incomplete", and nothing was lost since.
     AlreadyReported,
@@ -205,8 +210,8 @@ pub(super) enum Issuer {
     None,
     /// A server of this cluster, which is running or is known to have ended.
     Trusted,
-    /// The cluster has given up on the silent server, or that server has marked the ticket because of a gap. Example: the client comes from
-    /// the other side of a partition. Its position is after the horizon, but does not cover the messages of this side.
+    /// The cluster has given up on the silent server, or that server has marked the ticket because of a loss that it had not yet reported.
+    /// Example: the client comes from the other side of a partition. Its position is after the horizon, but does not cover this side.
     Distrusted,
     /// Example: all servers were restarted. The new cluster has no horizon, so it would call its empty log complete.
     Unknown,

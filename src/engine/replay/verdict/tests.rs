@@ -43,6 +43,7 @@ impl Case {
 
     /// A log has dropped messages up to a time.
     fn loss(mut self, time: u64, origin: Option<InstanceId>, reason: Incomplete) -> Self {
+        // A server numbers its messages with their stamps, and an emitter counts from 1.
         let offset =
             origin.map(|origin| Offset { origin, number: if origin == EMITTER { 1 } else { at(time).0 } });
         let loss = Loss { stamp: at(time), offset, reason };
@@ -133,7 +134,7 @@ fn each_case_has_its_verdict() {
         ("a server without replay",              returning().unkept_until(201), Reports(Unkept)),
         ("a single copy that still exists",      Case { horizon: one_copy, ..returning() }, Complete),
         ("a position needs no wall clock",       returning().clock_jump(900), Complete),
-        ("a join does",                          returning().without_position().clock_jump(101), Reports(Lost)),
+        ("a clock jump without a position",      returning().without_position().clock_jump(101), Reports(Lost)),
         ("the session reports that jump later",  Case { has_join_at_clock_jump: true, ..first_join().clock_jump(101) }, Complete),
         // The issuer
         ("a position from a lost server",        returning().issuer(Issuer::Distrusted), Reports(Lost)),
