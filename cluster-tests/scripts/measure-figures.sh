@@ -9,7 +9,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
 
-PARTS=(busy-rooms busy-variants many-clients cluster-size clients server-to-server)
+PARTS=(busy-rooms many-clients cluster-size clients)
 ALL_WAYS=roomcast-sticky,roomcast-shared,roomcast
 
 # `measure BENCHMARK SECONDS SYSTEMS OPTION...`. A benchmark only starts the measured processes, so it needs no optimised build.
@@ -19,14 +19,8 @@ measure() {
 }
 
 part_busy-rooms() {
-    measure busy_rooms 2 $ALL_WAYS,redis-sharded --no-search --case Node.js --case 'one room' --case plain
-    measure busy_rooms 2 $ALL_WAYS,redis --no-search --case 'uvicorn|Rust' --case 'one room' --case plain
-}
-
-part_busy-variants() {
-    measure busy_rooms 2 roomcast,redis-sharded --no-search --case Node.js --case '30 rooms|replay|stalled'
-    measure busy_rooms 2 roomcast,redis --no-search --case gevent --case plain
-    measure busy_rooms 2 roomcast,redis --no-search --case 'uvicorn|Rust' --case replay
+    measure busy_rooms 2 $ALL_WAYS,redis-sharded --no-search --case Node.js --case 'one room' --case 'plain|replay'
+    measure busy_rooms 2 $ALL_WAYS,redis --no-search --case 'uvicorn|Rust' --case 'one room' --case 'plain|replay'
 }
 
 part_many-clients() {
@@ -36,15 +30,11 @@ part_many-clients() {
 }
 
 part_cluster-size() {
-    measure many_clients 2 roomcast-sticky,redis,redis-sharded --servers 3,12,24 --case 'Node.js|Rust'
+    measure many_clients 2 roomcast-sticky,redis,redis-sharded --servers 3,24 --case 'Node.js|Rust'
 }
 
 part_clients() {
-    measure clients 1 roomcast,roomcast-detour,redis,redis-sharded --case 'Node.js|uvicorn|Rust, 10 servers'
-}
-
-part_server-to-server() {
-    measure server_to_server 0.5 roomcast,redis,redis-tls,nats,nats-tls --case '256 bytes|64 KiB'
+    measure clients 1 roomcast,redis,redis-sharded --case 'Node.js|uvicorn|Rust, 10 servers' --case WebSocket
 }
 
 rounds=3
@@ -65,13 +55,10 @@ records=target/figures/$("$SCRIPTS/tree-id.sh" ':!docs' ':!README.md')
 mkdir -p "$records"
 
 redis=$(redis-server --version | sed 's/.* v=\([^ ]*\).*/\1/')
-nats=$(nats-server --version | sed 's/.* v//')
 
 "$SCRIPTS/build-binaries.sh" target/tried/binaries
 "$SCRIPTS/assemble-release.sh" target/tried/binaries target/tried
-features=clients,redis
-[[ " $* " != *" server-to-server "* ]] || features+=,nats
-worker=$("$SCRIPTS/prepare-bench.sh" worker $features)
+worker=$("$SCRIPTS/prepare-bench.sh" worker clients)
 nodejs=$(ADDON=target/tried/binaries/$(host_platform)/roomcast.node "$SCRIPTS/prepare-bench.sh" nodejs)
 python=$(WHEEL=$(echo target/tried/files/*.whl) "$SCRIPTS/prepare-bench.sh" python)
 
@@ -85,7 +72,7 @@ conditions=$(printf '%s\t%s\n' \
     machine "$(nproc) cores, $(lscpu | sed -n 's/^Model name: *//p' | head -1)" \
     Node.js "$(node -p process.versions.node), with Socket.IO $(node -p 'require("./src/nodejs/node_modules/socket.io/package.json").version')" \
     Python "$("$python" --version | cut -d ' ' -f 2), with python-socketio $(python_version python-socketio)" \
-    brokers "Redis $redis, NATS $nats" \
+    Redis "$redis" \
     rounds "$rounds")
 
 for part; do
