@@ -71,6 +71,7 @@ nav:
       - Concepts: docs/concepts.md
       - Frameworks: docs/frameworks.md
       - From Redis: docs/from-redis.md
+      - Questions: docs/faq.md
   - Build:
       - Replay: docs/replay.md
       - Failure domains: docs/failure-domains.md
@@ -94,7 +95,7 @@ nav:
       - Update: docs/update.md
   - Look up:
       - Contract: docs/contract.md
-      - Exceptions: docs/exceptions.md
+      - Limits: docs/exceptions.md
       - Reference: docs/reference.md
       - Node.js API:
           - roomcast: docs/api/nodejs/index.md
