@@ -21,7 +21,7 @@ x-server: &server
   stop_grace_period: 30s
 
 services:
-  # Sends each request to any server: no sticky sessions are needed.
+  # Sends each request to any server, which works because servers forward requests. For production, see docs/load-balancers.md.
   balancer:
     image: caddy:2-alpine
     volumes: ["./Caddyfile:/etc/caddy/Caddyfile:ro"]

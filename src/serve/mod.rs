@@ -46,7 +46,11 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// ```
 ///
 /// It adds [`any_server`] as the outermost layer, tracks the listener's [`Connections`], sets `TCP_NODELAY`, calls [`raise_file_limit`], and
-/// gives handlers the client's address as `ConnectInfo`.
+/// gives handlers the client's address as `ConnectInfo`. The app's own layers see a forwarded request only on the owner of its session.
+///
+/// socketioxide's adapter also works without the layer or the listener. But long-polling then needs sticky sessions, a slow client loses its
+/// messages beyond `max_buffer_size`, and a process that has lost its id may keep its clients. Without the layer, an upgrade can lose a
+/// message too, and the verdict can be `unkept`. Without the listener, the messages for a client that stops reading stay in memory.
 ///
 /// A connection is closed if the head of its first request takes 60 s, or if the body of that request pauses for as long. Idle keep-alive
 /// connections stay open.

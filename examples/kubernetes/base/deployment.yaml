@@ -50,9 +50,12 @@ spec:
               cpu: 100m
               memory: 128Mi
             # No CPU limit: it delays the messages of all clients once it is reached.
-            # If you need one, keep it well above the target of an autoscaler.
+            # If you need one, keep it well above the target of an autoscaler. The examples roll out with 200m, and are `suspect` when saturated at 50m.
             limits:
-              # For 1,000 clients, by the formula in docs/kubernetes.md.
+              # For 1,000 clients, by the formula in docs/kubernetes.md. Add 6 KiB for each room with a presence list, 100 KiB for each emitter,
+              # and 5 MiB for each other server if forwarding is busy. A forwarded client that stops reading holds up to 64 KiB, and 256 KiB
+              # together with the others of its room. Redis emitters' messages of several megabytes need twelve times the largest as JSON, or
+              # eight times with MALLOC_MMAP_THRESHOLD_=131072.
               memory: 336Mi
           securityContext:
             allowPrivilegeEscalation: false

@@ -32,6 +32,20 @@
 //! are rejected and logged, and the client gets no response.
 //!
 //! All servers must use the same parser. Broadcasts from a server with a different parser are dropped, and a warning is logged.
+//!
+//! # Limits
+//!
+//! - Only broadcasts wait beyond `max_buffer_size`. Meanwhile `socket.emit` fails, and acknowledgements, events that expect one, and
+//!   presence lists either overtake the waiting broadcasts or fail.
+//! - `socket.volatile().emit` can arrive after newer messages, and so can all volatile messages without `roomcast::serve`.
+//! - Without replay, another server's reaction to a broadcast with over 64 local recipients can reach one of them before the broadcast.
+//! - A server does not announce its sockets' ids, so an emit to such an id goes to every server. If clients of other servers join a room
+//!   with that name, the socket has to join it too.
+//! - `fetch_sockets` and acknowledgements have only the first 16 characters of a Node.js socket's id, which are not a room. Use the methods
+//!   of the fetched socket, or get the full id from the native API.
+//!
+//! This adapter cannot run beside socketioxide-redis. To migrate without downtime, run both groups of servers and relay what your handlers
+//! emit: to the new servers with `POST /emit`, and to the old ones through a Redis channel to which one of them subscribes.
 
 mod acks;
 mod adapter;

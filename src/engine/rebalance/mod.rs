@@ -1,5 +1,7 @@
 //! Rebalancing: a server with clearly more clients than the mean of its pool closes its oldest ones, which then reconnect through the load
 //! balancer. [`rule`] decides how many, and [`sessions`] which. The node runs both, because it also knows the members and the readiness.
+//!
+//! A server's load is its number of Engine.IO sessions, including exempt ones. A server without a pool neither closes clients nor counts.
 
 pub(crate) mod rule;
 pub(crate) mod sessions;

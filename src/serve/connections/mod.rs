@@ -178,6 +178,7 @@ impl Connections {
     ///
     /// With [`of`](Self::of), the first listener in use also yields the connections that other servers [forward](crate::any_server). Each
     /// of them cancels and restarts the inner listener's `accept`, so a TLS listener should run its handshakes in separate tasks.
+    /// The same holds for a listener that reads the PROXY protocol, which axum does not parse.
     /// `/readyz` fails while all listeners of the node are closed or dropped.
     pub fn listener<L: Listener>(&self, listener: L) -> Tracked<L> {
         Tracked::new(listener, self, Arc::default())

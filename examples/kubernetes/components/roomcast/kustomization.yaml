@@ -1,4 +1,5 @@
 # Makes each Deployment and StatefulSet with the label `roomcast: server` a cluster. The first container is the server.
+# For another status port, replace its number in all components.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -44,7 +44,8 @@ template:
             valueFrom:
               fieldRef:
                 fieldPath: status.podIP
-          # Only for a StatefulSet, where a pod can start while its predecessor of the same name still runs.
+          # Only for a StatefulSet, where a pod can start while its predecessor of the same name still runs. After a forced delete, the
+          # predecessor would otherwise lose its id, and all clients with replay would reload.
           - name: ROOMCAST_POD_UID
             valueFrom:
               fieldRef:
@@ -71,6 +72,7 @@ template:
                 key: also-accept
                 optional: true
           # Replay keeps the second copy of a message on another node. docs/kubernetes.md shows how to name the zone instead.
+          # Before Kubernetes 1.35, pods lack the zone's label: run one Deployment for each zone, with that label and a `nodeSelector`.
           - name: ROOMCAST_FAILURE_DOMAIN
             valueFrom:
               fieldRef:

@@ -12,7 +12,7 @@ spec:
   selector:
     roomcast: server
   ports:
-    # New pods use this name to get around cached DNS answers.
+    # New pods use this name to get around cached DNS answers. With another name, or without CoreDNS, the first pods wait up to 40 s.
     - name: roomcast
       port: 7946
       protocol: UDP

@@ -34,7 +34,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.local.sockets(opts).into_iter().filter(|sid| self.is_local(*sid)).for_each(|sid| self.kick(sid));
     }
 
-    /// The DISCONNECT packet follows the messages that wait for the socket.
+    /// The DISCONNECT packet follows the messages that wait for the socket. Until then, the client can still send events.
     pub(in crate::adapters::socketioxide) fn kick(&self, sid: Sid) {
         self.backlogs.get(sid).inspect(|recipient| recipient.close());
         if (self.has_overflow(sid) || !self.try_disconnect(sid)) && self.backlogs.set_kicked(sid, true) {

@@ -232,7 +232,7 @@ const THREE_TO_SIX: [usize; 6] = [1_000, 1_000, 1_000, 0, 0, 0];
 const TWO_TO_FOUR: [usize; 4] = [500, 500, 0, 0];
 const SEEDS: u64 = 30;
 
-/// Prints the figures of `docs/rebalancing.md` with `--nocapture`.
+/// Prints the figures of `docs/design/rebalancing.md` with `--nocapture`.
 #[test]
 fn a_scale_up_is_level_within_three_minutes_at_one_move_for_each_client() {
     for (loads, balancer, most_moves) in [

@@ -2,6 +2,15 @@
 //!
 //! The two rest on each other, and on no clock. A server in cross-domain mode never flushes without another domain. So once no server outside its domain
 //! has a link to it, all its flushed messages have a copy outside, whether it has crashed or is cut off.
+//!
+//! A server without a domain name counts as another domain, so no fence begins while one is linked. A server that goes silent before it
+//! has heard from two other domains is not yet in cross-domain mode, so its silence gives the verdict `lost`.
+//!
+//! Scaling down fences nobody, because a silent server is *written off* once its port has stayed closed for the resume window, a server in
+//! another domain cannot reach it either, or the DNS has dropped it. In a container, the DNS is no evidence.
+//!
+//! A long partition still hides flushed messages until it ends if the cluster had at most two domains, if each side has two, if a firewall
+//! rejects packets, if the DNS lists only its own side, or if a server becomes ready behind it without reaching the earlier servers.
 
 use serde::{Deserialize, Serialize};
 
