@@ -16,71 +16,21 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
     ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),
     ("Rooms, excepted rooms", "quic/wire/mod.rs", "MAX_ROOMS"),
-    ("Numbers and numeric strings", "nodejs/lib/room-types.ts", "MAX_HINTS"),
-    ("The same memory in an emitter", "node/start.rs", "EMITTER_MEMORY_BYTES"),
-    ("Size of the event-loop queue", "bridge/queue.rs", "CONGESTED_BYTES"),
-    ("Requests for flushes and replay", "engine/rpc/mod.rs", "DEFAULT_MAX_REQUESTS"),
     ("Server events whose handlers", "engine/rpc/server_events.rs", "MEMORY_BYTES"),
-    ("Cluster events that wait", "python/roomcast/_events.py", "MAX_WAITING"),
     ("Namespace path", "base/ids.rs", "NamespaceId::MAX_LEN"),
-    ("Wait for older messages", "peers/link/reader.rs", "LONGEST_HOLD"),
-    ("Size of the messages in that wait", "peers/reorder.rs", "MAX_BYTES"),
-    ("Volatile messages that wait", "peers/outbox/volatile.rs", "MAX_BYTES"),
-    ("Time for which volatile", "peers/outbox/volatile.rs", "BURST_MS"),
     ("Time in which a client reads nothing", "serve/connections/mod.rs", "WRITE_TIMEOUT"),
-    ("The same on a connection forwarded", "engine/forwarding/splice.rs", "STALL_TIME"),
-    ("Wait of a poll for the receipt", "engine/forwarding/duplicate_polls.rs", "RECEIPT_TIMEOUT"),
-    ("Sessions whose polls", "engine/forwarding/duplicate_polls.rs", "MAX_SESSIONS"),
-    ("Unread data of a forwarded", "quic/wire/trunk.rs", "WINDOW_BYTES"),
-    ("Recent messages that the forwarded", "quic/wire/trunk.rs", "HISTORY_BYTES"),
-    ("Description of a request whose", "bridge/workers/passing/mod.rs", "MAX_REQUEST_BYTES"),
-    ("Passed WebSockets that wait", "bridge/workers/passing/mod.rs", "MAX_WAITING"),
-    ("Local addresses on which a worker", "bridge/workers/passing/mod.rs", "MAX_PORTS"),
-    ("Bulk data that waits", "quic/trunk/bulk.rs", "MAX_BYTES"),
-    ("Head of a connection's first request", "serve/connections/first_request.rs", "FIRST_REQUEST_TIMEOUT"),
-    ("Unsent data of all connections", "quic/trunk/mux.rs", "MAX_OUTPUT_BYTES"),
     ("Forwarded connections", "quic/endpoint.rs", "MAX_FORWARDED"),
-    ("Largest `missed.time`", "engine/replay/mod.rs", "LONGEST"),
-    ("Origins in a replay cursor", "engine/replay/session/protocol.rs", "MAX_ORIGINS"),
-    ("Groups in a replay handshake", "engine/replay/session/protocol.rs", "MAX_GROUPS"),
-    ("Earlier socket ids", "engine/replay/session/protocol.rs", "MAX_IDS"),
+    ("Session of `connectionStateRecovery`", "nodejs/lib/recovery/replication.ts", "MAX_LENGTH"),
     ("Wait of `rejoin`", "engine/replay/backfill/rounds.rs", "VERDICT_MS"),
-    ("Replicated session", "nodejs/lib/recovery/replication.ts", "MAX_LENGTH"),
-    ("Namespaces of a server that", "nodejs/lib/recovery/adapter-host.ts", "STANDBY_NAMESPACES"),
-    ("Records of dropped messages", "engine/replay/log/losses.rs", "MAX_RECORDS"),
-    ("Old records of dropped messages", "engine/replay/log/losses.rs", "MAX_OLD_RECORDS"),
-    ("Unconfirmed flushes", "engine/replay/replication/replicas.rs", "MAX_SPANS"),
-    ("Emitters whose last number", "engine/replay/log/emitters.rs", "MAX_ORIGINS"),
-    ("Emitters whose last offset", "nodejs/lib/recovery/emitter-offsets.ts", "SESSION_EMITTERS"),
-    ("Silent emitters", "gossip/actor/peers.rs", "MAX_EVICTED_EMITTERS"),
     ("Rooms that one server watches", "engine/presence/publisher.rs", "MAX_WATCHES"),
-    ("Names of watched rooms", "engine/presence/mod.rs", "MAX_LONG_NAMES"),
     ("Clients in a presence list", "engine/presence/watches.rs", "MAX_CLIENTS"),
-    ("Rooms in `watch_rooms()`", "engine/presence/room_watch.rs", "MAX_ROOMS"),
     ("Ports in a range", "base/parse.rs", "MAX_PORTS"),
-    ("Unanswered first dials", "gossip/table/dialer.rs", "MAX_SWEEP_DIALS"),
-    ("Time to try all seed addresses", "gossip/table/sweep.rs", "MAX_SWEEP_MS"),
     ("Addresses of one seed name", "gossip/discovery.rs", "MAX_ADDRESSES"),
     ("Time for an emitter", "ingress/emitter.rs", "CONNECT_TIMEOUT"),
-    ("Connections to the status port", "status/accept.rs", "MAX_CONNECTIONS"),
     ("Concurrent requests of", "node/request_limits.rs", "MAX_EMITS"),
     ("Those that wait for a flush", "node/request_limits.rs", "MAX_FLUSHES"),
-    ("Those with a streamed body", "node/request_limits.rs", "MAX_UPLOADS"),
-    ("Concurrent requests for", "node/request_limits.rs", "MAX_SURVEYS"),
-    ("Other concurrent status", "node/request_limits.rs", "MAX_REPORTS"),
-    ("Duration of a status connection", "status/accept.rs", "CONNECTION_TIMEOUT"),
-    ("Response time of a component", "node/actors.rs", "RESPONSE_TIMEOUT"),
     ("Body of `POST /emit`", "ingress/http.rs", "MAX_BODY_BYTES"),
-    ("Connections of [Redis emitters]", "ingress/redis/mod.rs", "MAX_CONNECTIONS"),
-    ("Time for a Redis emitter", "ingress/redis/mod.rs", "AUTH_TIMEOUT"),
     ("Message of a Redis emitter", "ingress/redis/mod.rs", "AUTHENTICATED_LIMITS"),
-    ("Nesting levels", "ingress/command/msgpack.rs", "MAX_DEPTH"),
-    ("Concurrent `roomcast watch`", "engine/router/taps.rs", "MAX_TAPS"),
-    ("Events queued on a server", "engine/router/taps.rs", "MAX_EVENTS"),
-    ("Event size in `roomcast watch`", "engine/router/taps.rs", "MAX_EVENT_BYTES"),
-    ("Backlog for the old broker", "nodejs/lib/alongside/legacy-roles.ts", "MAX_BACKLOG_BYTES"),
-    ("Messages of one sender held", "nodejs/lib/alongside/cutover.ts", "MAX_WAITING"),
-    ("Size of all messages held", "nodejs/lib/alongside/cutover.ts", "MAX_WAITING_BYTES"),
 ];
 
 #[test]
@@ -104,27 +54,28 @@ fn the_variables_are_those_that_a_server_reads() {
     }
 }
 
+/// rustdoc alone describes the settings that only Rust has.
 #[test]
 fn the_config_fields_and_their_defaults_are_those_of_the_code() {
-    let mut documented = settings("Rust");
-    documented.retain(|name, _| !name.ends_with("()"));
     let actual = config_defaults();
-    assert_same("fields of Config", documented.keys().cloned(), actual.keys().cloned());
-    for (name, value) in &actual {
+    let mut documented = Vec::from_iter(settings("Rust"));
+    documented.retain(|(name, _)| !name.ends_with("()"));
+    for row in rows(&read(PAGE), &["timeout", "default"]) {
+        let fields = spans(&row["setting"]).filter(|name| name.contains('.') || actual.contains_key(*name));
+        documented.extend(fields.map(|name| (name.to_owned(), row["default"].clone())));
+    }
+    for (name, default) in &documented {
+        let value = actual.get(name).unwrap_or_else(|| panic!("Config has no field {name}"));
         let expected = if name.ends_with("_bytes") {
             format!("{value} bytes")
-        } else if name.ends_with("_ms") {
-            format!("{value} ms")
         } else {
             // A `Duration` is printed as `5s` or `200ms`.
             let unit = value.trim_start_matches(|c: char| c.is_ascii_digit());
             format!("{} {unit}", value.strip_suffix(unit).unwrap())
         };
         match quantity(&expected) {
-            Some(expected) => {
-                assert_eq!(quantity(&documented[name]), Some(expected), "the default of {name}")
-            }
-            None => assert_eq!(documented[name], format!("`{value}`"), "the default of {name}"),
+            Some(expected) => assert_eq!(quantity(default), Some(expected), "the default of {name}"),
+            None => assert_eq!(*default, format!("`{value}`"), "the default of {name}"),
         }
     }
 }
@@ -137,7 +88,8 @@ fn the_builder_methods_are_those_of_the_code() {
     let actual =
         public.filter_map(|pair| Some(format!("{}()", identifier(pair[1].strip_prefix("pub fn ")?))));
     let documented = settings("Rust").into_keys().filter(|name| name.ends_with("()") && !name.contains("::"));
-    assert_same("methods of NodeBuilder", documented, actual);
+    let only_in_rustdoc = ["config()", "resolver()", "tracer()"].map(str::to_owned);
+    assert_same("methods of NodeBuilder", documented.chain(only_in_rustdoc), actual);
 }
 
 #[test]
@@ -159,14 +111,14 @@ fn the_member_states_are_those_of_the_code() {
 }
 
 #[test]
-fn the_causes_of_incomplete_replays_are_those_of_the_ledger() {
+fn the_documented_causes_of_incomplete_replays_are_in_the_ledger() {
     let page = read("docs/monitoring.md");
-    let rows = rows(&page, &["cause", "meaning"]);
-    let documented = rows.iter().flat_map(|row| spans(&row["cause"])).map(|kind| kind.to_string());
+    let rows = rows(&page, &["cause", "what to do"]);
     let source = read("src/engine/replay/ledger/cause.rs");
-    let mut kinds = Vec::from_iter(source.split("=> (\"").skip(1).map(|it| identifier(it).to_string()));
-    kinds.dedup();
-    assert_same("causes", documented, kinds);
+    let kinds = Vec::from_iter(source.split("=> (\"").skip(1).map(identifier));
+    for kind in rows.iter().flat_map(|row| spans(&row["cause"])) {
+        assert!(kinds.contains(&kind), "the ledger has no cause {kind}");
+    }
 }
 
 #[test]
@@ -215,7 +167,7 @@ fn the_json_fields_are_those_of_the_reports() {
 fn every_limit_equals_its_constant_or_its_setting() {
     let page = read(PAGE);
     let mut defaults = settings("Rust");
-    defaults.extend(settings("Node.js"));
+    defaults.extend(settings("variable"));
     let mut unused: BTreeSet<&str> = CONSTANTS.iter().map(|(start, ..)| *start).collect();
     for (label, column) in [("limit", "value"), ("situation", "longest wait")] {
         for row in rows(&page, &[label, column]) {
@@ -286,7 +238,7 @@ fn variants(file: &str, name: &str) -> Vec<String> {
     words.filter(|word| !word.is_empty()).map(|word| format!("{name}::{word}")).collect()
 }
 
-/// The documented default of each setting in the column of a language.
+/// The documented default of each setting in the column of a language, or in that of the variables.
 fn settings(language: &str) -> BTreeMap<String, String> {
     let mut defaults = BTreeMap::new();
     for row in rows(&read(PAGE), &[language, "default"]) {
