@@ -1,4 +1,4 @@
-//! `roomcast watch`: prints a room's events.
+//! `roomcast watch`: prints a room's events, without their attachments. Skipped events are counted on standard error.
 
 use std::error::Error;
 use std::io::{self, Write};

@@ -31,7 +31,7 @@ pub struct Config {
     /// The memory limit for all messages to other servers, in bytes. Default is 64 MiB. At the limit, the oldest messages in the longest
     /// peer queues are evicted and reported as a [`Gap`](crate::Event::Gap). Queues grow while other servers are slow or disconnected. A
     /// message to several servers counts once. The late-join buffer, which holds recent broadcasts for clients that are just joining a
-    /// room, uses up to a quarter. An emitter replaces the default with 512 MiB, so that a burst can wait for the servers.
+    /// room, uses up to a quarter. An emitter replaces a value of exactly 64 MiB with 512 MiB, so that a burst can wait for the servers.
     pub memory_bytes: usize,
     /// The memory limit for the backlogs of all slow clients combined, in bytes. Default is 64 MiB. At the limit, the client with the
     /// longest backlog is disconnected, and reconnects automatically. A message to several clients counts once. In Rust, this requires the
@@ -44,9 +44,11 @@ pub struct Config {
     /// The maximum number of namespaces on this server. Default is 16,384. Further ones are rejected. With dynamic namespaces, clients
     /// control the number, because socketioxide retains each of them. Cost: about 1 KiB each.
     pub max_namespaces: usize,
-    /// How many events are buffered for a slow subscriber before it misses some. Default is 4,096. Cost: about 100 bytes each.
+    /// How many events are buffered for a slow subscriber before it misses some, from 1 to 1,048,576. Default is 4,096. Cost: about 100
+    /// bytes each.
     pub event_buffer: usize,
-    /// How long [`Node::drain`](crate::Node::drain) waits for the other servers to receive all queued messages. Default is 5 s.
+    /// How long [`Node::drain`](crate::Node::drain) waits for the other servers to receive all queued messages. Default is 5 s. A shutdown
+    /// first waits equally long for running HTTP requests. Its wait for a lagging client is at most 5 s, or this long if that is shorter.
     pub drain_timeout: Duration,
     /// Links to other servers.
     pub link: LinkConfig,

@@ -33,7 +33,7 @@ use crate::node::request_limits::{Limit, RequestLimits};
 const MAX_CONNECTIONS: usize = 512;
 /// The limit for connections whose refused body is being discarded. Further ones are closed at once.
 const MAX_LINGERING: usize = 64;
-/// The deadline for a connection, from its start to the end of the response.
+/// The deadline for a connection, from its start to the end of the response. The connection is then closed.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the request headers, in bytes.
 const MAX_HEADER_BYTES: usize = 16 * 1024;

@@ -5,7 +5,7 @@
 use rmp::Marker;
 use rmpv::ValueRef;
 
-/// The maximum nesting depth of lists and maps. JavaScript and Python fail at a similar depth.
+/// The maximum nesting depth of lists and maps. A deeper message is refused. JavaScript and Python fail at a similar depth.
 pub(in crate::ingress) const MAX_DEPTH: usize = 1_000;
 
 /// A scalar, or the start of a list or map.

@@ -32,7 +32,7 @@ use crate::peers::peer::count;
 const MAX_CONNECTIONS: usize = 1024;
 /// An unauthenticated connection is closed after this time.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The command size limits before and after authentication. The frame size limit also applies.
+/// The command size limits before and after authentication. A larger command is refused. The frame size limit also applies.
 const UNAUTHENTICATED_LIMITS: Limits = Limits { args: 10, bytes: 16 << 10 };
 const AUTHENTICATED_LIMITS: Limits = Limits { args: 64, bytes: 16 << 20 };
 /// Replies are batched up to this size, in bytes.

@@ -1,4 +1,7 @@
 //! Combines what the servers remember of others that have gone, and lists the cluster's recent incidents (pure).
+//!
+//! A process counts as crashed if no server has heard its goodbye, or if another process has taken its id. The failure of a machine counts
+//! once its server restarts or leaves the DNS.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -28,7 +28,8 @@ pub struct ClusterReport {
     /// Why replays could be incomplete in the last 10 minutes, the newest first.
     #[serde(default)]
     pub incomplete_causes: Vec<IncompleteCause>,
-    /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it.
+    /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it. A server's
+    /// share leaves the sum when the server ends.
     #[serde(default)]
     pub outcomes: Outcomes,
     /// The servers that have not ended, by failure domain.
@@ -55,7 +56,8 @@ pub struct Assessment {
     pub clients: Vec<String>,
     /// The next steps for the operator.
     pub actions: Vec<String>,
-    /// The part of [`Outcomes::lost`] that was queued for servers that have ended or are unreachable.
+    /// The part of [`Outcomes::lost`] that was queued for servers that have ended or are unreachable. Senders with the problem
+    /// `link_down` add nothing to it.
     pub queued_for_absent: u64,
 }
 
@@ -87,7 +89,7 @@ pub struct Incident {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct IncompleteCause {
-    /// For example `second_end` or `silent`. `docs/monitoring.md` lists all kinds.
+    /// For example `second_end` or `silent`. `message` explains it.
     pub kind: String,
     /// The servers or emitters involved. One that the reporting server has never met appears as `#` and a hash.
     pub servers: Vec<String>,
@@ -162,7 +164,7 @@ pub struct ServerReport {
     pub relayed_by: Option<String>,
     /// Its client count. Without a response, this and `rooms` are the latest values from gossip, or 0.
     pub clients: u64,
-    /// The number of rooms with clients on it.
+    /// The number of rooms with clients on it. Node.js and Python also count each socket's own room.
     pub rooms: u64,
     /// `None` if it did not respond.
     pub metrics: Option<ServerMetrics>,

@@ -1,4 +1,7 @@
-//! The events after which clients are told "lost" or "unkept", and which clients each concerns (pure). `docs/monitoring.md` lists them.
+//! The events after which clients are told "lost" or "unkept", and which clients each concerns (pure).
+//!
+//! A server logs each event once, and a long fence or broken link at both its start and its end. `docs/monitoring.md` has advice for the
+//! causes that point to the setup.
 
 /// [`describe`](Self::describe) explains each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -6,6 +9,7 @@ pub(crate) enum Cause {
     SecondEnd,
     /// The same event, for connected clients. It also follows a handover that has left out a crashed server.
     SecondEndBeforeRound,
+    /// A server has ended without a complete handover after it had been alone, or had failed to send its copies.
     SingleCopy,
     EarlyEnd,
     Silent,
@@ -31,6 +35,7 @@ pub(crate) enum Cause {
     InheritedUnkept,
     InheritedClockJump,
     LinkGap,
+    /// If the queue to Python was full, its clients are told "unkept".
     Undeliverable,
     UnknownIssuer,
 }
