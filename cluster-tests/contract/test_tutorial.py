@@ -112,7 +112,9 @@ def test_the_tutorial_runs_as_printed(tmp_path: Path, language: str) -> None:
     assert "crashed" not in [entry["kind"] for entry in report["problems"] + report["incidents"]], report
     until(lambda: servers.get("b", "/cluster")["healthy"], lambda: servers.get("b", "/cluster"))
 
-    # Acknowledge without loss
+    # Acknowledge without loss, from `docs/recipes.md`
+    if language == "Rust":
+        reader.use_rust_server("examples/tutorial/acknowledge.rs")
     posting = {client: reader.follow_until("^node posts.mjs") for client in (ann, bob)}
     servers.restart_all()
     ann, bob = replace(reader, posting)

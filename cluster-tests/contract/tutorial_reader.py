@@ -1,4 +1,4 @@
-"""Takes the code blocks of `docs/tutorial.md` in order, and does with each what its paragraph says, in a home folder of its own."""
+"""Takes the code blocks of the tutorial and its recipe in order, and does with each what its paragraph says, in its own home folder."""
 
 import json
 import os
@@ -37,7 +37,9 @@ def blocks(page: str, language: str) -> Iterator[Block]:
 
 class Reader:
     def __init__(self, home: Path, language: str) -> None:
-        page = (REPOSITORY / "docs/tutorial.md").read_text()
+        sections = (REPOSITORY / "docs/recipes.md").read_text().split("\n## ")
+        [recipe] = [section for section in sections if section.startswith("Acknowledge without loss\n")]
+        page = (REPOSITORY / "docs/tutorial.md").read_text() + f"\n## {recipe}"
         self.ports = {port: str(free_port()) for port in set(re.findall(PORT, page))}
         self.remaining = list(blocks(self._with_ports(page), language))
         self._home = home
@@ -63,6 +65,13 @@ class Reader:
         """The last command replaces the shell, so that it gets the signals."""
         return self._shell(re.sub(r"[^&\n]+\n\Z", r" exec \g<0>", commands))
 
+    def use_rust_server(self, source: str) -> None:
+        """Builds this file of the repository as the example `hello`."""
+        example = self._home / "hello-server/examples/hello.rs"
+        example.parent.mkdir(exist_ok=True)
+        example.write_text(self._with_ports((REPOSITORY / source).read_text()))
+        self._compile(example)
+
     def _apply(self, block: Block) -> None:
         if block.kind == "sh":
             self.run(re.sub(DOWNLOAD, ":", block.code))
@@ -79,19 +88,14 @@ class Reader:
         [name] = re.findall(r"`~/(.*?)`", block.paragraph)
         file = self._home / name
         text = "" if "Save this" in block.paragraph else file.read_text()
-        if block.kind == "diff":
-            for hunk in block.code.split("\n\n"):
-                old, new = ("\n".join(line[1:] for line in hunk.splitlines() if line[0] == sign) for sign in "-+")
-                assert text.count(old) == 1, old
-                text = text.replace(old, new)
-        elif place := re.search(r"after the line with `(.*?)`", block.paragraph):
+        if place := re.search(r"after the line with `(.*?)`", block.paragraph):
             [line] = [line for line in text.splitlines(keepends=True) if place[1] in line]
             text = text.replace(line, line + block.code)
         else:
             assert not text or "at the end" in block.paragraph
             text += block.code
         file.write_text(text)
-        if file.suffix == ".rs" and self.remaining[0].kind != "diff":
+        if file.suffix == ".rs":
             self._compile(file)
 
     def _link_packages(self, language: str) -> None:
@@ -107,10 +111,7 @@ class Reader:
             self._script("hello-client/.venv/bin/uvicorn", f'exec {shlex.quote(sys.executable)} -m uvicorn "$@"')
         else:
             shutil.copytree(REPOSITORY / "src/client", self._home / "hello-server/src/client")
-            example = self._home / "hello-server/examples/hello.rs"
-            example.parent.mkdir()
-            example.write_text(self._with_ports((REPOSITORY / "examples/hello.rs").read_text()))
-            self._compile(example)
+            self.use_rust_server("examples/hello.rs")
             self._script("bin/cargo", '[ "$*" = "run --example hello" ] && exec examples/hello')
 
     def _script(self, name: str, command: str) -> None:

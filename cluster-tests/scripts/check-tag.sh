@@ -8,5 +8,5 @@ cd "$ROOT"
 [ "$1" = "v$VERSION" ] || fail "the tag is $1, but Cargo.toml has the version $VERSION: change the version, or tag v$VERSION"
 grep -qF "\"version\": \"$VERSION\"" src/nodejs/package.json || fail "src/nodejs/package.json needs the version $VERSION of Cargo.toml"
 # GitHub ignores the case of names.
-grep -qsiF "$2/releases/download/$1/" README.md docs/install.md ||
+grep -qsiF "$2/releases/download/$1/" docs/install.md ||
     fail "the manual does not install $1 from $2: run \`just set-repository $2\`, commit, and tag that commit"

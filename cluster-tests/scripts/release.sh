@@ -24,13 +24,13 @@ target=$PWD/target/release-check
 "$folder/bin/roomcast" --version
 cargo run -q -p roomcast-testing --bin scenario -- --run "$folder/bin/hello" split
 
-# All languages from the URL of the repository, as the README and the page on splits say. That is the last commit, without changes since.
+# All languages from the URL of the repository, as the pages on installation and on splits say. That is the last commit, without changes since.
 url=file://$PWD
 make=$(block docs/test-a-split.md 'cargo new' | sed "s#<URL of this repository>#$url#")
 server=$(block docs/test-a-split.md 'pub async fn run')
 test=$(block docs/test-a-split.md '#[tokio::test]')
-install=$(block README.md allow-git | sed "s#[$]repo#$url#")
-pip_install=$(block README.md subdirectory= | sed "s#[$]repo#$url#")
+install=$(block docs/install.md allow-git | sed "s#[$]repo#$url#")
+pip_install=$(block docs/install.md subdirectory= | sed "s#[$]repo#$url#")
 cp src/python/tests/apps/installed.py "$folder"
 (cd "$folder" && export CARGO_TARGET_DIR=$target && eval "$pip_install" && pip install uvicorn requests && timeout 300 python installed.py)
 (cd "$folder" && eval "$make" && mkdir tests && echo "$server" >src/lib.rs && echo "$test" >tests/split.rs && cargo test --test split --target-dir "$target")

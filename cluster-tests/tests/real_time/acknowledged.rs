@@ -14,6 +14,8 @@ use tokio::process::Command;
 use crate::processes::{self, JS, PACKAGE, Process, own_ip};
 
 const PAGE: &str = "docs/tutorial.md";
+/// Its section "Acknowledge without loss" continues the tutorial.
+const RECIPES: &str = "docs/recipes.md";
 /// The flush in each language, and the code that replaces it in the control.
 const FLUSHES: [(&str, &str); 3] =
     [("await flush(io);", ""), ("await manager.flush(timeout=5)", "pass"), ("node.flush().await?;", "")];
@@ -91,7 +93,7 @@ async fn posts_survive_beside(release: Release) {
 #[ignore = "slow"]
 async fn the_tutorials_client_retries_and_reloads() {
     let Some(tutorial) = Tutorial::new("posts-client", true) else { return };
-    let script = block(PAGE, "sh", "posts.mjs <<'END'");
+    let script = block(RECIPES, "sh", "posts.mjs <<'END'");
     let script = script.split_once("<<'END'\n").unwrap().1.split_once("END\n").unwrap().0;
     let Some(servers) = tutorial.all_languages() else { return };
     for server in servers {
@@ -164,7 +166,7 @@ impl Tutorial {
         }
         let mut code = block(PAGE, "js", "keepMissed").replace("127.0.0.1", &self.ip.to_string());
         if takes_posts {
-            code += &self.edited(block(PAGE, "js", "flush(io)"));
+            code += &self.edited(block(RECIPES, "js", "flush(io)"));
         } else {
             // A release without `flush` has no `closeOnSignal` either.
             code = code.replace("closeOnSignal, ", "").replace("closeOnSignal(io);", "");
@@ -176,24 +178,18 @@ impl Tutorial {
     }
 
     fn python(&self, index: u16, python: &Path) -> Value {
-        fs::write(self.folder.join("server.py"), self.edited(blocks(PAGE, "python").join("\n"))).unwrap();
+        let code = blocks(PAGE, "python").join("\n") + &block(RECIPES, "python", "manager.flush");
+        fs::write(self.folder.join("server.py"), self.edited(code)).unwrap();
         let port = (3001 + index).to_string();
         let command = json!([python, "-m", "uvicorn", "server:app", "--host", self.ip, "--port", port]);
         self.server(index, &self.folder, command)
     }
 
     fn rust(&self, index: u16) -> Value {
-        let hello = fs::read_to_string(Path::new(ROOT).join("examples/hello.rs")).unwrap();
-        let change = block(PAGE, "diff", "take_posts");
-        let mut code = hello + &self.edited(block(PAGE, "rust", "fn take_posts"));
-        for hunk in change.split("\n\n").map(|hunk| format!("{}\n", hunk.trim_end())) {
-            let before = support::pages::side(&hunk, '+');
-            assert!(code.contains(&before), "{PAGE} changes this, which is not in the example:\n{before}");
-            code = code.replace(&before, &support::pages::side(&hunk, '-'));
-        }
+        let code = fs::read_to_string(Path::new(ROOT).join("examples/tutorial/acknowledge.rs")).unwrap();
         let file = self.folder.join("hello.rs");
         let program = self.folder.join("hello");
-        fs::write(&file, code).unwrap();
+        fs::write(&file, self.edited(code)).unwrap();
         rustc(&file, &program, &[]);
         self.server(index, &self.folder, json!([program]))
     }

@@ -58,10 +58,10 @@ if (process.env.ROOMCAST_SLOW === "1") {
   });
 
   test(
-    "the README's commands, a later `npm ci` and the Dockerfile each build the package",
+    "the manual's commands for git, a later `npm ci` and the Dockerfile each build the package",
     { concurrency: true },
     async (t) => {
-      const install = `repo=${makeRepository()}\n${installBlock("README.md")}`;
+      const install = `repo=${makeRepository()}\n${installBlock("docs/install.md")}`;
       const registry = await startRegistry(t);
       await Promise.all(
         [OLDEST, NEWEST].map((version) =>
