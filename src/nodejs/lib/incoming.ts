@@ -1,4 +1,8 @@
 // Reads the records from the engine, and dispatches them in order.
+//
+// Records wait for a blocked event loop up to `queueBytes`. After an overflow, replay clients get the kept messages from the log, and an incomplete
+// verdict in each room that has lost others, or that a waiting join command adds them to. No earlier session of connection state recovery is
+// restored.
 
 import type { Displacement } from "./displacement";
 import type { AnyServer } from "./forwarding/index";

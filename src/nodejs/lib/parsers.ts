@@ -3,6 +3,12 @@
 // The engine adds offsets to the argument lists of the two built-in formats, so a packet in another format travels inside such a list, as the
 // *envelope* `["~rc.parser", BYTES]`. Clients get the enclosed packet unchanged. It is encoded again only if it needs an acknowledgement id or
 // further arguments. A packet in a built-in format needs no envelope, whichever parser has produced it, so that Rust servers can deliver it.
+//
+// If a decoder cannot read its encoder's packets, or is asynchronous, values reach other servers as JSON and binary data. A parser that keeps the
+// MessagePack framing but converts each argument works with neither replay nor connection state recovery.
+//
+// Clients of all servers get the same values. The Redis adapter converts them to MessagePack and back for other servers, which changes integers beyond
+// 64 bits, boxed values and `undefined`.
 
 import { isDeepStrictEqual } from "node:util";
 import * as defaultParser from "socket.io-parser";

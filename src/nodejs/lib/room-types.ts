@@ -1,5 +1,8 @@
 // The number 7 and the string "7" are different rooms with the same name in the cluster. Flags give the type of all rooms in a message. This
 // module covers the rest: messages that name both types, and the rooms in responses. Servers that do not know these forms ignore them.
+//
+// Replay, presence and counts treat both as one room, and a Redis emitter's name selects both. Python servers ignore the hints, and `allRooms()`
+// lists their rooms as strings. A room that is neither a string nor a finite number has its string form on other servers.
 
 import { NUMBERS, TEXTS, textOf, twin, typesOf } from "./rooms";
 

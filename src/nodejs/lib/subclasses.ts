@@ -1,4 +1,7 @@
 // `createAdapter` and `alongside` return a factory. JavaScript lets a class extend it, but the adapter is then no instance of that class.
+//
+// A wrapper of the instance sees only this server's calls. In TypeScript, its factory needs the return type `any` if Socket.IO has its own copy of
+// `socket.io-adapter`, as 4.5 does.
 
 import { warn } from "./log";
 
@@ -22,7 +25,7 @@ export function warnOfOverrides(target: { name: string; prototype: object } | un
   if (methods.size > 0) {
     warn(
       `roomcast's adapter cannot be extended, so these methods of ${target.name || "its subclass"} are ignored: ${[...methods].join(", ")}. ` +
-        "Wrap the methods of the adapter instance instead, as docs/from-redis.md shows",
+        "Wrap the methods of the adapter instance instead, as roomcast's README shows",
     );
   }
 }

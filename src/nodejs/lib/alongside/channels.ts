@@ -1,5 +1,9 @@
 // The room subscriptions of a server with `alongside`. With sharded Redis, each room has a channel, to which the official adapter subscribes while
 // the room has members. Here the subscription also lasts while a client may reconnect to the room.
+//
+// As with the official adapter, a room's first member misses legacy messages until the subscription takes effect: one round trip, or two if the room
+// has just closed. A recovered session waits at most 1 s for it. Its client can miss legacy messages if Redis takes longer, has several nodes, or
+// delivers later to the server that the client leaves.
 
 import { nameOf } from "../rooms";
 import type { Coverage } from "./coverage";

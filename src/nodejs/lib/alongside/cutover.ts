@@ -3,6 +3,12 @@
 // Such a server numbers its messages, and sends each one through both clusters. A receiver uses the legacy copies until roomcast links it to the
 // sender, and the roomcast copies from then on. The first roomcast copies are held back until the legacy cluster has delivered the earlier messages.
 // Each receiver decides alone, so a sender need not know which servers are starting.
+//
+// The cutover happens once for each pair of servers, and a later link failure does not undo it. Until it is complete:
+// - The legacy adapter's losses apply, also before it has subscribed, and so does its reordering (several Redis nodes or streams, Postgres).
+// - Presence and connection state recovery lack the link. A replay can be `unkept`, or repeat a message to a client that rejoins at that moment.
+// - While a `socketsJoin` is still in the broker, its new members can miss a broadcast that has stopped waiting, or one to several rooms of which
+//   another has members here.
 
 import { randomBytes } from "node:crypto";
 import { waitPatiently } from "../patience";

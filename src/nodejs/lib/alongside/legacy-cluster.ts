@@ -1,5 +1,8 @@
 // This server's membership in the legacy cluster: Socket.IO servers with an official adapter for Redis, Postgres, MongoDB or `node:cluster`.
 // Everything is sent through the publisher role (`legacy-roles.ts`), which has no sockets, so nothing is delivered locally a second time.
+//
+// After `io.close()`, a broadcast still reaches legacy and dual servers this way. Commands, requests and server events are then only certain to reach
+// legacy servers.
 
 import { recognizes } from "../internals/recognize";
 import { type Lane, findStamp } from "./cutover";

@@ -1,5 +1,8 @@
 // Assigns recovery offsets to the messages of legacy servers, which have none. Every roomcast server derives the same offset for a message, so a
 // client that changes servers neither misses it nor receives it twice.
+//
+// The exception is a message that equals an earlier one, such as `emit("refresh")`: until 2 s after the move, or 20 s after a slow one, it can be
+// missed or repeated although `recovered` is true. A counter or a timestamp in the message avoids that.
 
 import { createHash } from "node:crypto";
 import { LEGACY_PREFIX } from "../recovery/log";
@@ -11,7 +14,7 @@ const MAX_PER_PERIOD = 1e6;
 
 /**
  * The offset is a hash of the message. If that offset is taken, a counter is added, which restarts in each period. Each server counts independently,
- * so the offsets of identical messages can differ between servers: `docs/exceptions.md` states the effect.
+ * so the offsets of identical messages can differ between servers.
  */
 export class LegacyOffsets {
   private period = 0;

@@ -1,5 +1,7 @@
 // Periodically compares the membership of both clusters. This is how roomcast servers discover each other through the legacy cluster. A
 // warning needs two consecutive observations: by then a restarting server is back, and a stopping one has left both clusters.
+//
+// A server without seeds that starts while the broker is down therefore stays isolated until the broker is back.
 
 import { warn } from "../log";
 import type { Node } from "../node";

@@ -1,4 +1,7 @@
 // Combines the errors of a request to both clusters into one. A dual server gets the request in both clusters, and counts once.
+//
+// The error has the responses of both clusters, but `missing` names only roomcast servers. In a namespace that only some servers have opened, the
+// counts can omit legacy servers. Socket.IO's own error for acknowledgements from clients has no counts.
 
 import { timedOut } from "../adapter";
 import type { LegacyResult } from "./legacy-cluster";

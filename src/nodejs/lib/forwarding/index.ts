@@ -1,6 +1,8 @@
 // Session forwarding (the option `anyServer`): load balancers need no sticky sessions, because each server forwards client requests to the server
 // that owns their session. A request is forwarded at most once. This file is the receiving side; `interceptor.ts` decides which requests are
 // forwarded, and `forwarder.ts` sends them.
+//
+// Socket.IO drops an event that it reads together with its client's disconnect, which forwarding makes likelier.
 
 import { type IncomingMessage, type Server, createServer } from "node:http";
 import type { TLSSocket } from "node:tls";

@@ -1,4 +1,6 @@
 // Moves the connection of a WebSocket upgrade between workers that share a port. `bridge/workers/passing` sends the descriptor.
+//
+// An owner at its limit of open files cannot take the connection. It warns, and the client stays on long-polling.
 
 import { IncomingMessage, createServer } from "node:http";
 import { Socket } from "node:net";

@@ -1,5 +1,8 @@
 // Forwards a WebSocket that a framework, such as Nuxt, has accepted itself. Its handshake is over and the framework parses its frames, so the
 // connection cannot be spliced. A second WebSocket is opened instead, which the owner sees as an ordinary forwarded upgrade, and messages are relayed.
+//
+// The owner applies its `engine.use` middleware and `maxHttpBufferSize`, which `onWebSocket` skips for local clients, and its response headers do not
+// reach the client. If the framework still accepts WebSockets after `io.close()` has returned, their clients stay on long-polling.
 
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";

@@ -1,4 +1,6 @@
 // The code of other libraries that roomcast recognizes by its source or name. `recognize.ts` applies this table. (pure)
+//
+// In a bundle, a changed method or listener can pass for the application's own, and then gets the fallback without a warning.
 
 import { TESTED } from "./members";
 

@@ -1,4 +1,18 @@
 // The features that need each private member. The compiler keeps this table in step with `Private`. (pure)
+//
+// The check compares names, not behaviour. roomcast wraps these methods, on the objects of one server and its clients, and never on a prototype:
+// - Readiness and shutdown: `io.bind`, `io.close`, `engine.onWebSocket` and `httpServer.close`. While closing, also `httpServer.emit`,
+//   `httpServer.closeIdleConnections`, the option `allowRequest`, and a transport's `write` or `doClose`.
+// - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.
+// - `anyServer`: the engine's `handleRequest`, `handleUpgrade`, `onWebSocket` and `close`, and `close` of a moved connection's handle. The session id
+//   in the handshake gets a suffix.
+// - `batchWrites`: `close` of the connection and its transport, the WebSocket's `close` and `terminate`, and the methods that change a room's set or
+//   `adapter.sids`. With `perMessageDeflate`, also `_canSendPreEncodedFrame` and `_sender.sendFrame`.
+// - `keepMissed`: `namespace.run`, the socket's `packet`, `disconnect` and `_onclose`, and `send` of uWebSockets.js.
+// - `connectionStateRecovery`: the socket's `emit` and `packet`; with `cleanupEmptyChildNamespaces`, `namespace._remove`.
+// - `informPresence`: `socket.onevent`.
+// - `alongside`: the other adapter's message handlers, and its calls to its broker, such as `sSubscribe` and `sUnsubscribe`.
+// - `keepUp`, in the client: the socket's `packet`, `onopen`, `onconnect` and `onevent`, and the manager's `open` and `decoder.add`.
 
 import type { Private } from "./types";
 

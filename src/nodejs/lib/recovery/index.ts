@@ -9,6 +9,13 @@
 //   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
 //   standby              Creates a successor for a namespace that no other server has open (`standby.ts`, `succession.ts`).
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
+//
+// Known limits:
+// - A client without an offset starts a new session, and volatile messages and those with acknowledgements carry none. So does a client that moves to
+//   or from a Python or Rust server, or whose messages were evicted at `recoveryBytes`.
+// - If a cluster of two servers is partitioned, a client that moves between them can miss or repeat messages.
+// - With replay too, the client drops duplicates if it has missed at most 16,384 messages. `since` does not limit what recovery sends, and a recovery
+//   after a broken replay can deliver messages after newer ones.
 
 import type { Socket } from "../internals/types";
 import { wrapNextCall } from "../internals/wrap";

@@ -1,5 +1,8 @@
 // Migrates a session to the server to which its client has reconnected. If its owner has crashed, the session is rebuilt from a replica and from the
 // logs of all other servers. A replica is used only if no server reaches the owner.
+//
+// No other log has the messages that the crashed server sent only to its own clients, or that an emitter or a Rust server sent to them meanwhile, so
+// those are lost. The last messages can arrive twice.
 
 import { nameOf } from "../rooms";
 import { type Host, PARTITION_TIMEOUT_MS, RESPONSE_MS, RETRY_MS, catchUp } from "./host";

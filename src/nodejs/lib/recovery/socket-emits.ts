@@ -1,5 +1,7 @@
 // Distinguishes `socket.emit` from `io.to(socket.id).emit`. With connection state recovery, Socket.IO calls the adapter with the same arguments for
 // both, but only the second is also for the members of that room on other servers.
+//
+// As with Socket.IO's own adapters, other local clients that have joined the room of that id can receive a `socket.emit`.
 
 interface Emitting {
   id: string;

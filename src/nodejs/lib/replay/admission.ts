@@ -1,5 +1,7 @@
 // Spreads a reconnect storm over many turns of the event loop. Node.js would otherwise admit and replay all clients whose CONNECT packets are
 // waiting before it runs the next timer.
+//
+// If a child namespace is removed while a client waits here or in a middleware, the client's transport is closed, and it reconnects.
 
 import { setImmediate } from "../timers";
 

@@ -1,6 +1,16 @@
 // Replay (`keepMissed`, `rejoin`): a client that reconnects gets the messages that it missed, from any server, before newer ones. The engine keeps
 // the log and decides on tickets, replayed messages and verdicts. This side reports joins and leaves, gates rooms while their replay runs
 // (`session.ts`), and picks each client's form of a message (`forms.ts`). Socket.IO's own connection state recovery is in `../recovery`.
+//
+// Known limits:
+// - Missed broadcasts to the whole namespace are replayed as the client connects, unless they are many, exclude a client, or come from a server that
+//   has only just linked. Room messages and `socket.emit` can then overtake them.
+// - If a client reconnects one namespace while another keeps the connection open, messages can arrive after newer ones.
+// - A message that this server's parser cannot read gives its recipients `lost`, and with several in a second, all clients. One that is too large to
+//   send gives the members on other servers `unkept`.
+// - A client whose parser refuses a kept message skips it, and gets `lost` in all its rooms of the namespace. If it cannot read the offset either,
+//   the message ends two connections, and the unfinished rooms then begin anew with `lost` (`client/decoder.ts`). After two connections in a row that
+//   end at a refused packet, the client does without connection state recovery, which would repeat it.
 
 import type { BroadcastOptions } from "socket.io-adapter";
 import { isMark } from "../client";

@@ -1,4 +1,8 @@
 // Closes the port of an HTTP server without resetting the connections in its accept queue. A proxy has already sent requests over them.
+//
+// With `SO_REUSEPORT`, a connection that arrives in the instant of the close can still be reset. When the last worker of `node:cluster` or PM2 closes
+// the port, such a connection can stay unanswered in the primary. That is a race in round-robin scheduling, which `NODE_CLUSTER_SCHED_POLICY=none`
+// rules out, at the cost of a less even distribution.
 
 import cluster from "node:cluster";
 import { Socket } from "node:net";

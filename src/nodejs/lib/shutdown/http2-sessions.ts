@@ -1,4 +1,6 @@
 // Tracks the HTTP/2 sessions of a server, and closes them gracefully. Before version 24, Node.js keeps serving them after the server has closed.
+//
+// Node.js has no public list of sessions, so those from before Socket.IO was attached are not tracked.
 
 import type { Http2Session, Http2Stream } from "node:http2";
 import type { Server, Socket } from "node:net";

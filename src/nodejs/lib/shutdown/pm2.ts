@@ -1,4 +1,7 @@
 // The settings of PM2 that decide whether a graceful shutdown can finish. PM2 passes an application's settings as variables.
+//
+// With `@socket.io/pm2` and any adapter, workers do not listen, so a reload waits the whole listen timeout for each. Its daemon also sends clients to
+// a new worker before `setupWorker`, and these wait for their connect timeout.
 
 import cluster from "node:cluster";
 import { warn } from "../log";

@@ -2,6 +2,8 @@
 //
 // By default, its primary picks the worker with the fewest sessions, which is the one that drains. A worker has no way to opt out, but the primary
 // counts whatever the worker reports. So the worker reports placeholder sessions until it no longer has the lowest count.
+//
+// With `round-robin` or `random`, the worker refuses its share of new clients, and they retry.
 
 import cluster from "node:cluster";
 import type { EventEmitter } from "node:events";
