@@ -20,6 +20,7 @@ pub(super) const RETAINED_BYTES: usize = 1 << 20;
 /// A piece ends with the record that reaches this size.
 const PIECE_BYTES: usize = 256 << 10;
 /// Emitters wait while the queue holds more than this, or more than a quarter of its limit.
+/// They stop waiting once the event loop has been blocked for 3 s.
 const CONGESTED_BYTES: usize = 4 << 20;
 
 /// The messages that a binding has not taken yet.

@@ -2,6 +2,7 @@
 //! publishes its DNS findings here, for replay.
 //!
 //! Invariant: a server that seems dead is listed for a limited time, however often the list is passed from one new server to the next.
+//! A server that starts after that time queues nothing for the silent one, and so reports no loss.
 
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -74,6 +74,7 @@ impl Readiness {
     ///
     /// If all other servers refuse this one, it is misconfigured. It then does not become ready, because it would take clients that belong
     /// to the cluster.
+    /// New servers with the same wrong secret or cluster name can find each other, however, and then only warn.
     pub(crate) fn next(
         self,
         now_ms: u64,

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::gossip::actor::{Deps, Membership, Tried};
 use crate::rooms::actor::{Ping, RoomRegistry, Stop};
 
-/// An actor that does not respond within this time counts as stalled.
+/// An actor that does not respond within this time counts as stalled, and `/livez` fails.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Actors {

@@ -258,7 +258,7 @@ impl NodeBuilder {
         self
     }
 
-    /// All other settings.
+    /// All other settings. This also overwrites the values that come from environment variables.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self

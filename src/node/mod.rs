@@ -60,6 +60,9 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
 const TRUNK_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A server in the cluster. Cheap to clone. It stops when the last clone is dropped.
+///
+/// Dropped without [`drain`](Self::drain) or [`stop`](Self::stop), it sends only one congestion window to each server, and retransmits
+/// nothing.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,

@@ -20,6 +20,7 @@ pub struct LinkConfig {
     /// Heartbeats acknowledge messages, so a longer interval keeps messages in memory longer.
     pub heartbeat: Duration,
     /// How long a link may be silent before it is replaced. Default is 4 s. A link on which a large frame is arriving is not silent.
+    /// QUIC also closes a silent link, so raise `quic.idle_timeout` with it.
     #[doc(alias = "heartbeat timeout")]
     pub silence_limit: Duration,
     /// The handshake timeout. Default is 5 s.

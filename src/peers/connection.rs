@@ -27,6 +27,7 @@ use crate::quic::stream::OutStream;
 /// The maximum size of a survey message, in bytes. It can list every server.
 pub(super) const MAX_SURVEY_BYTES: usize = 256 * 1024;
 /// The maximum number of concurrent streams per lane. The total stays below the QUIC stream limit.
+/// Further large volatile messages for a server before 0.7.0 are dropped.
 const MAX_STREAMS: usize = 16;
 /// The maximum size of all messages being written on one lane, in bytes. A single message may be larger.
 const MAX_BYTES: usize = 32 << 20;

@@ -3,6 +3,8 @@
 //! The peer may have emitted a message to the room before it knew of the join. It sends this message late, after newer messages that the
 //! client receives for another reason, and after server events whose handlers may leave the room. So those are held until the peer
 //! acknowledges a barrier, which confirms that it knows the room.
+//!
+//! If the network fails during that wait, the held messages are released, and rooms can be out of order with each other for about 4 s.
 
 use std::collections::VecDeque;
 

@@ -2,6 +2,9 @@
 //!
 //! Each worker lists itself in a private folder, under the keys by which the binding names the application. Workers with a common key are
 //! *siblings*. They start one at a time, so each sees all earlier ones.
+//!
+//! Siblings may share their settings. If the id is taken, a worker appends its process id, and a further thread also a number. If a single
+//! `listen` port is taken, a worker takes the next free one and warns, because after a reload no worker may be on the port that the seeds name.
 
 // folder     the locked files that list the workers
 // ports      TCP ports that siblings serve together

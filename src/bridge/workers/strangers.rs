@@ -2,6 +2,7 @@
 //! folder. They cannot be joined: the older ones accept no other secret, and separate folders may be meant to keep them apart.
 //!
 //! Each server posts a notice in the folder that does not depend on `TMPDIR`. A notice has no secret.
+//! That folder is `/dev/shm`, or else `/tmp`. Windows has none, so a changed temporary folder goes unnoticed there.
 
 use std::collections::HashSet;
 use std::sync::Once;

@@ -1,4 +1,6 @@
 //! The interface between the engine and the adapters, which serve the clients. Links call adapters directly, so adapters must not block.
+//!
+//! A command selects only connected clients. So a client that is still in a middleware is not disconnected, even if it has joined the room.
 
 mod handle;
 mod table;

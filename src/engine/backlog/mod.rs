@@ -7,6 +7,9 @@
 //!
 //! Invariant: a message is never charged with more bytes than its transport credits. Uncounted packets and framing therefore only make a
 //! backlog look shorter, and a client that reads everything always returns to zero.
+//!
+//! Rust servers do not charge `socket.emit_with_ack`, acknowledgements, presence lists, or the long-polling sessions whose responses a layer
+//! inside `any_server` compresses.
 
 #[cfg_attr(
     not(all(feature = "socketioxide", feature = "status")),

@@ -3,6 +3,8 @@
 //! A flush is done when each server that may have clients has its messages or can get them from a log, and each kept message has a confirmed
 //! replica. A replica is as distant as any server with a log, even a silent one: that server counts the crashes on this host as a single end.
 //! A server in cross-domain mode needs another domain even when it has none left.
+//!
+//! A flush sees only the queues and the replicas. So without replay, it does not cover a client whose join this server has not heard of yet.
 
 use crate::base::domain::ReplicationMode;
 use crate::engine::router::Replica;

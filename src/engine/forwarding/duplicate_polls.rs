@@ -26,6 +26,7 @@ const MAX_SESSIONS: usize = 1 << 17;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long a poll waits for the receipt of the previous response. The receipt may be held up by an outage, and this is Socket.IO's
 /// default ping timeout. The wait ends earlier with the trunk.
+/// Without the receipt, the session is closed, and the client reconnects.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The hash of a client-facing session id.

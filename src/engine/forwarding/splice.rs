@@ -16,6 +16,7 @@ use crate::quic::trunk::FarEnd;
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one side of a connection may stall without reading. Without this limit, the connection of an ended session would keep its stream
 /// and its memory.
+/// The connection is then closed and counted as stuck, but a WebSocket only after its session has ended.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(60);
 /// The limit for one write.
 const WRITE_BYTES: usize = 64 << 10;

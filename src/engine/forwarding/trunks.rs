@@ -1,4 +1,7 @@
 //! Runs the trunks of a server, reports their troubles, and flushes them when the server ends.
+//!
+//! All clients of a trunk share one congestion window, so packet loss limits their total rate: to about 0.8 MB/s at 1 % loss and a 20 ms
+//! round trip, as measured with 200 clients between network namespaces.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -89,6 +92,7 @@ impl TrunkHost {
 }
 
 /// Waits until the other servers have received what is in the trunks. Cancel safe.
+/// A trunk holds at most a channel's credit for each client, so an exit without a shutdown delivers no more than a socket's buffer would.
 pub(super) async fn flushed(peers: &[Arc<Peer>]) {
     // As tasks, the flushes queue behind those to which a binding has just handed its last data.
     let mut flushes = tokio::task::JoinSet::new();

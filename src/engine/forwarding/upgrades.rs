@@ -2,6 +2,8 @@
 //!
 //! Such a server still forwards upgrades, and closes each WebSocket once its client has switched to it. If it has to abandon an upgrade, it
 //! ends the session, so that the client reconnects. That is the last resort, because it can lose the client's first events.
+//!
+//! An outage in the middle of an upgrade can still outlast the owner's upgrade timeout. The client then reconnects, or stays on long-polling.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

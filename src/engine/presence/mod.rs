@@ -35,6 +35,7 @@ use crate::quic::wire::{BroadcastHeader, Op};
 
 /// The maximum total size, in bytes, of watched room names that exceed `max_room_bytes`. After a lost message, all names are resent to a
 /// server at once, and must fit into the message memory budget. For shorter names, [`MAX_WATCHES`] is a sufficient bound.
+/// A watch beyond this size is refused.
 pub(crate) const MAX_LONG_NAMES: usize = 4 << 20;
 /// The batching delay for deltas.
 pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(50);

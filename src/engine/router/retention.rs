@@ -1,4 +1,5 @@
 //! An emitter retains its messages, so that a server that it meets later gets them too.
+//! Volatile messages and requests with responses are not retained, so they reach only the servers that the emitter knows at that moment.
 //!
 //! Invariant: a message is *settled* when a listed server has acknowledged it, and every other listed server has acknowledged it or has
 //! been reported as missing it. A server's member list precedes its acknowledgements and is applied first, so by then the emitter knows

@@ -47,6 +47,7 @@ pub(super) const CREDIT: u32 = 16;
 /// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
 /// Socket.IO paths begin with `/`, so they cannot clash with it.
 const SERVERS: &str = "!server";
+/// Flushes and replay have this many requests in addition, or `max_requests` if that is higher. Further ones wait.
 const DEFAULT_MAX_REQUESTS: usize = 16_384;
 
 /// Limits for requests to other servers.
@@ -493,6 +494,7 @@ impl Rpc {
         }
         let reply = if id == 0 { Some(Reply::nobody()) } else { Reply::new(self, from, header) };
         let Some(reply) = reply else {
+            // This also hits requests that arrive together after an outage. It is no gap, because the requester lists this server as missing.
             count(&self.router.counters.requests_rejected, 1);
             self.warn_of_rejection();
             return self.send_header(from, &Header::End { id, status: EndStatus::Busy });

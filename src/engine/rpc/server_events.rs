@@ -32,6 +32,7 @@ const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// Two events within this time, in microseconds, can reach another server before the handler of the first has run. A round trip adds to
 /// it, for which the receiver's reorder buffer may hold the first event.
+/// The broadcasts between such events are not routed, so a namespace with over 50 events a second sends every broadcast to all servers.
 const CLOSE_US: u64 = 20_000;
 /// No round trip makes events close that are further apart.
 const MAX_CLOSE_US: u64 = 500_000;
@@ -110,6 +111,7 @@ impl ServerEvents {
     ///
     /// The first handler may join a room, and the second leave it. The receiver then has no open room for which to hold the second event
     /// back, so the broadcasts in between have to be sent without a route. Doing so for all events would end routing for many applications.
+    /// Events that are further apart lose those broadcasts if the receiver's event loop is blocked from the first event to the second.
     pub(super) fn closely_follows(
         &self,
         namespace: RoomKey,

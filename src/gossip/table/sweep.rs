@@ -12,6 +12,7 @@ use crate::base::hash::HashSet;
 /// How long to wait for the response of a seed address if it is unlikely to add anything. Most servers respond within milliseconds.
 pub(crate) const BRIEF_TRY_MS: u64 = 200;
 /// How long after its first member list a server gives up the sweep. Only a list of thousands of addresses takes this long.
+/// The server then becomes ready, and logs an error.
 const MAX_SWEEP_MS: u64 = 120_000;
 
 impl MemberTable {

@@ -22,6 +22,7 @@ const REPORTED_DRIFT_US: i64 = 3_000;
 /// A difference that changes by this much between two heartbeats indicates a clock jump. NTP slewing is slower.
 const JUMP_US: i64 = 500_000;
 /// The maximum heartbeat latency. A longer delay would close the link.
+/// An emitter's clock that stops for less than this looks like a slow network, so its next messages seem older by that time.
 const MAX_LATENCY_US: i64 = 5_000_000;
 /// Further jumps are not reported for this long after one, because several heartbeats reveal the same jump.
 const SAME_JUMP_US: u64 = 5_000_000;

@@ -162,7 +162,7 @@ impl Replay {
                     batch.extend(report.site.filter(|_| has_sites).map(Part::LivenessSite));
                 }
                 Outgoing::Part(part) => batch.push(part),
-                // The response has a longer header than the broadcast had.
+                // The response has a longer header than the broadcast had, so a message near the frame limit counts as evicted.
                 Outgoing::Entry(entry)
                     if size + 1024 + entry.message.rooms.len() + entry.message.except.len() > largest =>
                 {

@@ -11,6 +11,7 @@ use crate::engine::replay::offset::Offset;
 use crate::engine::replay::verdict::{Incomplete, Loss};
 
 /// The maximum number of records. Cost: about 60 bytes each.
+/// Beyond it, the oldest records become coarser, so a client that lacks nothing may be told "expired" or "evicted".
 const MAX_RECORDS: usize = 1 << 18;
 /// The number of records that stay exact at any age. Without this limit, short-lived rooms would fill all records in time.
 const MAX_OLD_RECORDS: usize = 4096;

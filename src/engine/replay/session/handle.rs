@@ -166,6 +166,7 @@ impl Session {
     }
 
     /// The client leaves rooms, or would if it were a member. Returns whether it must discard a ticket.
+    /// A leave does not wait for a replay, so the client never gets the messages that a gate still holds back.
     pub(crate) fn leave(&self, rooms: &[RoomName]) -> bool {
         let had_ticket = self.change(rooms, |session, cx| {
             session.pass_excepted(cx);

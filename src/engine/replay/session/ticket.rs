@@ -3,6 +3,9 @@
 //! A client chooses its own cursor, so only the ticket keeps it from reading messages from before it joined. A ticket is base64url of the
 //! issuing server (6 bytes), the time (8 bytes) and a tag (10 bytes). The tag is HMAC-SHA256 with a key of the cluster, and also covers the
 //! namespace, the room and the kind of the time.
+//!
+//! No server stores tickets, so none can be revoked. A client that is removed from a room still has its ticket if it was offline, or if it
+//! ignores the notice. Only the application's `since` then limits a later replay.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
