@@ -16,6 +16,17 @@ FROM_RELEASE=(src/nodejs/tests src/python/tests README.md src/nodejs/README.md s
 FROM_RELEASE+=(cluster-tests/contract)
 FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json cluster-tests/vectors)
 
+# Prints today's patches as the Markdown table that the READMEs of releases have.
+table_of_patches() {
+    python3 - <<'END'
+import runpy
+
+print("| class or module | wrapped | settings and hooks | in order to |\n|---|---|---|---|")
+for path, row in runpy.run_path("src/python/roomcast/_patches/table.py")["TABLE"].items():
+    print("|", " | ".join([path, ", ".join(row.wraps), ", ".join(row.sets), row.purpose]), "|")
+END
+}
+
 # `make_tree COMMIT FOLDER` copies today's checkout with its built packages, and puts the release's tests in the place of today's.
 make_tree() {
     mkdir "$2"
@@ -28,9 +39,10 @@ make_tree() {
     git archive "$1" $(git ls-tree --name-only "$1" "${FROM_RELEASE[@]}") | tar -xf - -C "$2"
     # Tests compare this page with the package, and so would fail for every addition.
     cp docs/reference.md "$2/docs"
-    # The same holds for the table of Python's patches.
-    local patches='/^| class or module |/'
-    sed -n "$patches,/^\$/p" src/python/README.md | sed -i -e "${patches}r /dev/stdin" -e "$patches,/^\$/d" "$2/src/python/README.md"
+    # The same holds for the table of Python's patches in the release's README.
+    local patches='/^| class or module |/' table
+    table=$(table_of_patches)
+    sed -i -e "${patches}r /dev/stdin" -e "$patches,/^\$/d" "$2/src/python/README.md" <<<"$table"$'\n'
     # The release's commands have to download today's files.
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
     find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \

@@ -77,7 +77,7 @@ class Case:
 
     def _target(self, client):
         choose = self._random.choice
-        # A list does not tell 1 from "1" if it has both kinds: see the README.
+        # A list does not tell 1 from "1" if it has both kinds: see `roomcast.Rooms`.
         rooms = choose([NUMBERS, NUMBERS, NUMERIC_TEXTS]) * 2 + OTHER_ROOMS + [[f"'<{client}>'"]]
         several = choose(COLLECTIONS).format(", ".join(self._room(rooms) for _ in range(choose([1, 2, 3]))))
         return choose(["None", f"'<{client}>'", self._room(rooms), self._room(rooms), several, several, f"range({choose([2, 3, 4])})"])

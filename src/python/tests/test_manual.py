@@ -87,11 +87,10 @@ def test_the_readme_has_replay_and_presence(tmp_path):
 def test_the_python_clients_of_the_manual_get_verdicts_and_lists(tmp_path):
     [source] = [block for block in blocks("src/python/README.md") if "keep_missed" in block]
     [client] = [block for block in blocks("docs/clients.md") if "keep_up" in block]
-    [guide] = blocks("docs/replay.md")
     url = start(tmp_path, source).url
     ann = python("-c", client.replace("http://127.0.0.1:8000", url))
     ann.wait_for("lobby is complete")
-    python("-c", guide.replace('"https://chat.example"', f"{url!r}, auth={{'user': 'Bob'}}"))
+    python("-c", client.replace("http://127.0.0.1:8000", url).replace('"Ann"', '"Bob"'))
     ann.wait_for("'Bob': 1")
 
 

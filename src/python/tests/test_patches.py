@@ -1,4 +1,4 @@
-"""The table of patches matches the README and the source, and its wrapper tolerates other versions."""
+"""The table of patches matches the source, and its wrapper tolerates other versions."""
 
 import ast
 import inspect
@@ -41,16 +41,10 @@ def own_messages(caplog):
     return [record.getMessage() for record in caplog.records if record.name == "roomcast"]
 
 
-def test_the_readme_lists_the_table():
-    text = (TESTS.parent / "README.md").read_text().partition("| class or module |")[2].partition("\n\n")[0]
-    rows = [[cell.strip() for cell in line.replace("`", "").split("|")[1:-1]] for line in text.splitlines()[2:]]
-    assert rows == [[path, ", ".join(row.wraps), ", ".join(row.sets), row.purpose.replace("`", "")] for path, row in TABLE.items()]
-
-
 def test_the_source_wraps_the_members_of_the_table_and_assigns_no_others():
     wrapped = set()
     assigned = set()
-    # The README lists the changes to single WebSockets separately.
+    # The table leaves out the changes to single WebSockets.
     files = [file for file in PACKAGE.glob("_web/*.py") if file.stem not in ("asgi", "outlet", "wires")]
     for file in [*files, PACKAGE / "_patches/sanic_manager.py"]:
         for node in ast.walk(ast.parse(file.read_text())):

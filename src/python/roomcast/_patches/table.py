@@ -1,6 +1,8 @@
 """Every change that roomcast makes to a web server or to the standard library.
 
-The README has the same list. `_private.py` has the changes to python-socketio and python-engineio.
+`_private.py` has the changes to python-socketio and python-engineio, `_web/wires.py` the writes to
+single WebSockets, and `inspections.py` what roomcast only reads. Sanic's manager is patched when it
+is imported, and the rest of a web server only in a process that gives a manager a Socket.IO server.
 """
 
 from typing import NamedTuple
