@@ -63,6 +63,13 @@ public final class KeepUp {
      * Creates a socket with replay, like {@code IO.socket}. It has its own manager, because a cached one may already be connected without replay.
      * Further namespaces from {@code socket.io().socket("/name", options)} share the connection, and have replay too.
      *
+     * <p>Your own {@code callFactory} and {@code webSocketFactory} still apply. With your own {@code decoder}, a refused packet ends the connection.
+     * A listener's exception goes to the event thread's uncaught exception handler, and the message counts as delivered.
+     *
+     * <p>The namespaces of a connection share the server's {@code maxPayload} equally, and a room whose ticket does not fit gets the verdict
+     * {@code invalid}. While another namespace keeps the connection open, pause between {@code disconnect()} and {@code connect()}: a Node.js server
+     * that reads both packets at once closes the connection.
+     *
      * @param uri the server, with the namespace as its path
      * @param options the client's options; this method turns on their request timestamps, by which a server notices a repeated poll
      * @return a socket that is not connected yet

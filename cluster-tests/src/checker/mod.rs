@@ -231,8 +231,8 @@ impl Pair<'_> {
         None
     }
 
-    /// By how much the receiver may misjudge the age of a message that it delivers at `delivered_at`: see "exact times while clocks cannot be
-    /// compared" in `docs/exceptions.md`. It estimates the sender's clock offset from heartbeats, separately for each link. If the first ones
+    /// By how much the receiver may misjudge the age of a message that it delivers at `delivered_at`.
+    /// It estimates the sender's clock offset from heartbeats, separately for each link. If the first ones
     /// are retransmitted, the estimate is off by their delay until a faster one arrives. They were sent after the link came up at the
     /// sender, and had arrived when the link was in sync at the receiver.
     fn clock_error(&self, delivered_at: Duration) -> Duration {

@@ -22,8 +22,7 @@ const LARGE: usize = 30;
 /// The threads of a large cluster. The number does not depend on the machine, because the history depends on it.
 const LARGE_THREADS: usize = 4;
 
-/// A command may or may not reach clients that have joined less than this before: see "the exact moment of a command" in
-/// `docs/exceptions.md`.
+/// A command may or may not reach clients that have joined less than this before.
 const UNCERTAIN: Duration = Duration::from_millis(3);
 
 fn without_runtime<T>(play: impl Future<Output = T>) -> T {

@@ -1,5 +1,9 @@
 //! Draws a play as one SVG image, without scripts or external resources (pure).
 //!
+//! Each server's lane shows its process, its client's deliveries and joins, its reported losses, and its links, which share one row
+//! among more than six servers. A violation is marked at its server and time, a missing message at its emit, and any other failure at
+//! the end. Tooltips have the exact times. With `--run`, link states come from `/status`, which lacks the reason why a link closed.
+//!
 //! * `notes` parses the entries of the history that are text.
 //! * `model` turns the history into spans and marks, with exact times.
 //! * `scale` maps times to pixels, and merges spans and marks that are too close. So the size of the image depends on the number of

@@ -4,6 +4,12 @@ A key is a web server's address with the manager's ordinal: its place among the 
 process. That is the same in all workers only for managers that are created during the startup.
 A later one is named after the module whose import creates it, or after the variables that hold it,
 and stays alone otherwise. It never has its ordinal, which may be another tenant's elsewhere.
+
+The emits of a late manager stay in its worker until the request that has created it ends, or is
+passed on to an application. If no request has called the factory, they stay until the factory and
+all running requests have ended. Its first Socket.IO request ends either wait.
+
+A server that starts before the bind joins its siblings later, but cannot share their status port.
 """
 
 import collections

@@ -3,6 +3,8 @@
 python-socketio checks that a client is connected, marks it and calls its handler without a lock. A
 thread waits for the node's lock between these steps, so another one can overtake it, for example
 when a client closes its connection as the server logs it out.
+
+A disconnected client leaves its rooms only after its handler.
 """
 
 import contextvars

@@ -183,7 +183,10 @@ class _Base:
         self._core.host_id = name
 
     def set_server(self, server: Any) -> None:
-        """Attaches the manager to its server. Only python-socketio calls this.
+        """Attaches the manager to its server. python-socketio calls this.
+
+        If a framework has created its server without this manager, set the server's `manager`, and
+        call this before the first client connects.
 
         Args:
             server: The server that was given this manager as its `client_manager`.
@@ -308,7 +311,8 @@ class _Base:
             key: The field of the clients' data that groups them into entries. Clients without a
                 string or a number there are left out. By default, the key is the `sid`.
             fields: The data fields to send as an entry's value, taken from one of its clients. By
-                default, the value is the entry's number of clients.
+                default, the value is the entry's number of clients. Integers beyond 64 bits are
+                rounded, and a field that is nested more than 127 levels deep is left out.
             namespace: The namespace of the rooms, by default `/`.
 
         Raises:
@@ -440,9 +444,10 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
     async def start(self) -> None:
         """Joins the cluster now. It has no effect if the manager has already joined.
 
-        Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
-        at the first Socket.IO request, emit or presence watch. Call this at the application's
-        startup to be reachable earlier, for jobs, server events or the status port.
+        Under uvicorn, and under gunicorn except with `-k asgi`, a worker joins when it starts.
+        Otherwise it joins at the first Socket.IO request, emit or presence watch, and a request
+        fails if the start does. Call this at the application's startup to be reachable earlier, for
+        jobs, server events or the status port.
 
         With a function as `seeds`, it waits up to 12 s until the server is ready. After that,
         Socket.IO handshakes get status 503 until it is.
@@ -526,10 +531,12 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             data: The event's argument. A tuple is sent as several arguments, and `None` as none.
             namespace: The namespace of the recipients, by default `/`.
             room: The same as `to`, which takes precedence.
-            skip_sid: The session id of a client to leave out, or a list of them.
+            skip_sid: The session id of a client to leave out, or several. A room's name leaves out
+                its members.
             callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
                 of another worker for `callback_timeout` seconds. If too many callbacks wait, the
-                oldest callback of the client or room that has the most is dropped and logged.
+                oldest callback of the client or room that has the most is dropped and logged. For
+                a client of another worker, it runs without that client's context variables.
             to: A session id, a room, or several of them. By default, the whole namespace. An empty
                 list reaches nobody here, but the server's `emit` treats it as the whole namespace.
             ignore_queue: Whether to reach only the clients of this worker.
@@ -917,9 +924,10 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
     def start(self) -> None:
         """Joins the cluster now. It has no effect if the manager has already joined.
 
-        Under uvicorn and gunicorn, a worker joins when it starts. Under other web servers, it joins
-        at the first Socket.IO request, emit or presence watch. Call this at the application's
-        startup to be reachable earlier, for jobs, server events or the status port.
+        Under uvicorn, and under gunicorn except with `-k asgi`, a worker joins when it starts.
+        Otherwise it joins at the first Socket.IO request, emit or presence watch, and a request
+        fails if the start does. Call this at the application's startup to be reachable earlier, for
+        jobs, server events or the status port.
 
         With a function as `seeds`, it waits up to 12 s until the server is ready. After that,
         Socket.IO handshakes get status 503 until it is.
@@ -1003,10 +1011,12 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             data: The event's argument. A tuple is sent as several arguments, and `None` as none.
             namespace: The namespace of the recipients, by default `/`.
             room: The same as `to`, which takes precedence.
-            skip_sid: The session id of a client to leave out, or a list of them.
+            skip_sid: The session id of a client to leave out, or several. A room's name leaves out
+                its members.
             callback: Gets the arguments of each recipient's acknowledgement. It waits for a client
                 of another worker for `callback_timeout` seconds. If too many callbacks wait, the
-                oldest callback of the client or room that has the most is dropped and logged.
+                oldest callback of the client or room that has the most is dropped and logged. For
+                a client of another worker, it runs without that client's context variables.
             to: A session id, a room, or several of them. By default, the whole namespace. An empty
                 list reaches nobody here, but the server's `emit` treats it as the whole namespace.
             ignore_queue: Whether to reach only the clients of this worker.

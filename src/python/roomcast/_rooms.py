@@ -26,6 +26,14 @@ Each client is also in the room of its own `sid`.
 
 Where an argument has this type, a list, tuple, set or generator is several rooms. A string, `bytes`
 or a `frozenset` is one room.
+
+- A number of any type that equals an integer, such as NumPy's, is that integer's room. Other equal
+  numbers of two types, such as `2.5` and `Decimal("2.5")`, are two rooms.
+- A call with both integers and numeric strings, such as `to=[1, "2"]`, also selects `"1"` and `2`.
+  A Redis emitter always selects both, and `allRooms()` in Node.js lists only strings.
+- Dataclasses are compared by their fields, and models by `pk`. Other objects that define `==` are
+  compared by their `repr`, or else their attributes, with a warning. If another worker puts a
+  client into a room of your own class, `rooms(sid)` shows a string.
 """
 
 PREFIX = "python:"

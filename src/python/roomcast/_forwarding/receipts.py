@@ -3,6 +3,9 @@
 The owner of the session holds the next poll back until that receipt, and closes the session without
 it. WSGI's own signal is `close`, but some servers and much middleware never call it, and middleware
 that collects a response may call it before anything is written.
+
+A loss still goes unnoticed if this server ends just as its web server takes the response over, or
+while ASGI middleware buffers the response.
 """
 
 import inspect

@@ -3,6 +3,12 @@
 Most web servers would hold the response, and with WSGI a thread, for as long as the client likes. A
 client answers a ping only after a complete response, so its session has ended by the time of the
 abort. The rule therefore needs no word from the session, which another server may own.
+
+The abort comes after the writing server's ping interval and ping timeout plus 20 s. So a client
+that is disconnected and never reads again is gone within about 90 s. A connection stays open if the
+system has taken the whole response, or the web server has read a further request from it. Nothing
+is aborted under Hypercorn, Granian, Daphne and uWSGI, which hide the connection, with HTTP/2, or
+behind WSGI middleware that collects the response.
 """
 
 import contextlib

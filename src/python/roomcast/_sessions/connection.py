@@ -3,6 +3,9 @@
 If the server closed first and a lagging client then wrote, a proxy would discard what that client
 has not read. So the last message is a ping, and the connection ends at its pong. It is Engine.IO's
 ping, because web servers hide those of WebSockets.
+
+The end has to look like a broken connection. The Java client ignores a close frame until its ping
+timeout, and the Python client takes Engine.IO's close packet as final.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""One module for each web server, which reports its facts and hooks into its start and end."""
+"""One module for each web server, which reports its facts and hooks into its start and end.
+
+An application's addresses are those of its web server's sockets. Under aiohttp, Daphne and Granian,
+all listening sockets of the event loop count, and under an unknown web server those of the process.
+"""
 
 import contextlib
 import signal

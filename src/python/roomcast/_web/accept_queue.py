@@ -1,6 +1,9 @@
 """Closes a port without resetting the connections in its accept queue.
 
 A proxy has already sent requests over them.
+
+With `SO_REUSEPORT`, a connection that arrives in the instant of the close can still be reset. Under
+Tornado's `fork_processes`, the parent keeps the port open, and its queue is reset when that ends.
 """
 
 import asyncio

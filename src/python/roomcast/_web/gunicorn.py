@@ -1,4 +1,9 @@
-"""gunicorn. A worker ends after SIGTERM, a reload or `max_requests`."""
+"""gunicorn. A worker ends after SIGTERM, a reload or `max_requests`.
+
+The hook starts only a synchronous manager, so a worker of `-k asgi` joins on first use. That worker
+and the eventlet worker of older versions go on accepting for up to a second in a reload, and refuse
+those clients with status 503.
+"""
 
 import contextlib
 import functools

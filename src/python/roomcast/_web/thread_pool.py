@@ -1,6 +1,9 @@
 """Warns when requests wait for one of gunicorn's threads, of which gunicorn logs nothing.
 
 A WebSocket keeps its thread, so such a request can wait for as long as the other clients stay.
+
+A low `--worker-connections` is no remedy, because gunicorn often subtracts an ended WebSocket twice
+from its count. gunicorn keeps only the difference between both limits alive between requests.
 """
 
 import contextlib

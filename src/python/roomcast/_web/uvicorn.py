@@ -1,6 +1,8 @@
 """uvicorn. By itself it closes all WebSockets at once, waits for every poll, and skips `atexit`.
 
 The hooks wrap the class, and a process may run several servers.
+
+On the main thread, uvicorn starts the newest ASGI manager, whatever application it serves.
 """
 
 import asyncio

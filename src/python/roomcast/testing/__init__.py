@@ -3,6 +3,8 @@
 Use `Cluster` in a synchronous test, and `AsyncCluster` under asyncio or Trio. The pytest fixtures
 are in `roomcast.testing.plugin`. `docs/test-a-split.md` is the guide.
 
+A `write_only` manager in a server's process or in its children bypasses the faults.
+
 Example:
     ```python
     def test_messages_arrive_after_a_split(roomcast_cluster):
