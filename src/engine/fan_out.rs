@@ -8,7 +8,7 @@ pub(crate) enum FanOut {
     /// No reaction from another server can overtake the broadcast.
     LocalFirst,
     /// All servers deliver at the same time. Otherwise the link's task would also queue behind the tasks of all local recipients.
-    /// Another server's reaction can then reach a local recipient before the broadcast itself.
+    /// The cost is that another server's reaction can reach a local recipient before the broadcast itself.
     PeersFirst,
 }
 

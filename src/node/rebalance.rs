@@ -17,8 +17,8 @@ use crate::gossip::table::{Absence, Unlinked};
 use crate::quic::wire::load::{Condition, LoadReport};
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
-/// A report is stale after this time, in which an idle link has two heartbeats. So a run can close 5 % of the clients after a fault, and
-/// their verdict can be incomplete.
+/// A report is stale after this time, in which an idle link has two heartbeats. So a fault can go unnoticed for this long, in which a
+/// run can close 5 % of the clients. Their verdict can be incomplete.
 const STALE_MS: u64 = 5_000;
 /// An overloaded server logs why it closes no client after this time.
 const EXPLAIN_WAIT_MS: u64 = 60_000;

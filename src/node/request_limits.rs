@@ -1,5 +1,5 @@
 //! Limits each kind of request on the status port, so that one kind starves neither the others nor the probes.
-//! A request beyond its limit waits for a moment, and then gets status 503 with `Retry-After`, without any effect.
+//! A request that does not get its turn in time gets status 503 with `Retry-After`, and has no effect.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

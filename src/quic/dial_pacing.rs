@@ -3,6 +3,8 @@
 //! Linux queues packets for a switched-off machine in the same subnet until address resolution (ARP or NDP) fails, and charges them to the
 //! socket meanwhile. So when many dials are unanswered, their retransmissions are thinned out. A dial's first packet is always sent,
 //! so whoever begins many dials at once asks [`SendBuffer`] first.
+//!
+//! With dozens of silent seeds, a dial whose first packet is lost therefore takes about 4 s. A `net.core.wmem_max` of 4 MiB avoids that.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

@@ -36,6 +36,7 @@ impl Adapter for Namespace {
         let before_us = late_us.unwrap_or_else(|| self.now_us());
         let mut rooms = header.rooms.clone();
         // Few server events join a room, so the broadcasts to empty rooms must not displace those that clients wait for.
+        // Without spare space, a handler's join misses them, and only clients with replay are told.
         let has_events = self.queue.has_pending_events();
         let keeps_for_events = has_events && self.queue.has_spare_space();
         let has_joins = {

@@ -1,6 +1,7 @@
 //! The interface between the engine and the adapters, which serve the clients. Links call adapters directly, so adapters must not block.
 //!
 //! A command selects only connected clients. So a client that is still in a middleware is not disconnected, even if it has joined the room.
+//! A command can also reach a client that came after the call, by up to the one-way latency between the two servers plus about 2 ms.
 
 mod handle;
 mod table;

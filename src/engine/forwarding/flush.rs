@@ -84,7 +84,7 @@ impl SessionFlushes {
 
     /// Flushes those WebSockets whose owner responds, because this server's last broadcasts reach them by way of that owner. The future
     /// waits for at most `limit`.
-    /// An exit that skips this call can lose those broadcasts, and so can a client whose connection the engine has not taken over.
+    /// Those broadcasts can be lost if an exit skips this call, or if the engine has not taken over the client's connection.
     pub(crate) fn flush_detached(&self, limit: Duration) -> impl Future<Output = ()> + use<> {
         let all: Vec<_> = self.detached.lock().values().collect();
         let mut pending = Vec::new();

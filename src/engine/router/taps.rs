@@ -15,7 +15,7 @@ use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
 /// The maximum number of taps on a server. Further requests are rejected and counted.
-/// An interrupted `roomcast watch` occupies its tap for another 20 s.
+/// An interrupted `roomcast watch` occupies its tap for about 20 s more.
 const MAX_TAPS: usize = 16;
 /// The queue capacity of a tap. Further events are skipped, and the subscriber receives their count.
 const MAX_EVENTS: usize = 1024;

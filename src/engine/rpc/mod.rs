@@ -47,7 +47,7 @@ pub(super) const CREDIT: u32 = 16;
 /// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
 /// Socket.IO paths begin with `/`, so they cannot clash with it.
 const SERVERS: &str = "!server";
-/// Flushes and replay have this many requests in addition, or `max_requests` if that is higher. Further ones wait.
+/// The default of `max_requests`. Flushes and replay have a separate limit, which is never below this value. Beyond it, they wait.
 const DEFAULT_MAX_REQUESTS: usize = 16_384;
 
 /// Limits for requests to other servers.

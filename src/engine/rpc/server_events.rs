@@ -32,7 +32,8 @@ const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// Two events within this time, in microseconds, can reach another server before the handler of the first has run. A round trip adds to
 /// it, for which the receiver's reorder buffer may hold the first event.
-/// The broadcasts between such events are not routed, so a namespace with over 50 events a second sends every broadcast to all servers.
+/// The broadcasts between such events go to every server that gets the second event. So a server that sends over 50 events a second in a
+/// namespace loses the benefit of routing there.
 const CLOSE_US: u64 = 20_000;
 /// No round trip makes events close that are further apart.
 const MAX_CLOSE_US: u64 = 500_000;

@@ -2,6 +2,9 @@
 //!
 //! An error reply to `PUBLISH` crashes the process of a Node.js emitter. So a command that cannot be executed gets the reply "0 servers",
 //! and the failure is logged and counted in a metric.
+//!
+//! The port slows an emitter down for this server's event loop, but not for those of other servers. A server event keeps a `Buffer`,
+//! where the Redis adapter delivers its JSON form.
 
 pub(crate) mod emitter_payloads;
 pub(crate) mod resp;

@@ -1,8 +1,8 @@
 // Reads the records from the engine, and dispatches them in order.
 //
-// Records wait for a blocked event loop up to `queueBytes`. After an overflow, replay clients get the kept messages from the log, and an incomplete
-// verdict in each room that has lost others, or that a waiting join command adds them to. No earlier session of connection state recovery is
-// restored.
+// Records wait for a blocked event loop up to `queueBytes`. After an overflow, clients with replay get the kept messages from the log. They get an
+// incomplete verdict in each room that has lost other messages, and in each room to which a waiting join command adds them. Connection state
+// recovery restores no session from before the overflow.
 
 import type { Displacement } from "./displacement";
 import type { AnyServer } from "./forwarding/index";

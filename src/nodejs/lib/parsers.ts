@@ -7,8 +7,8 @@
 // If a decoder cannot read its encoder's packets, or is asynchronous, values reach other servers as JSON and binary data. A parser that keeps the
 // MessagePack framing but converts each argument works with neither replay nor connection state recovery.
 //
-// Clients of all servers get the same values. The Redis adapter converts them to MessagePack and back for other servers, which changes integers beyond
-// 64 bits, boxed values and `undefined`.
+// Clients of all servers get the same values. The Redis adapter converts them to MessagePack and back for other servers, which changes integers
+// beyond 64 bits, boxed values and `undefined`.
 
 import { isDeepStrictEqual } from "node:util";
 import * as defaultParser from "socket.io-parser";

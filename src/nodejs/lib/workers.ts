@@ -1,8 +1,8 @@
 // Names the application of a worker. The engine joins the workers that have the same name.
 //
-// Without settings, several `createAdapter()` calls in a worker form separate clusters, in the order of the calls. With seeds or `findWorkers:
-// "name"`, they form one, unless each has its own `cluster` name. Services that differ only in their environment count as one application, and one
-// worker warns if their ports differ; `findWorkers: true` confirms that they are one.
+// Without settings, several `createAdapter()` calls in a worker form separate clusters, in the order of the calls. With seeds or
+// `findWorkers: "name"`, they form one, unless each has its own `cluster` name. Services that differ only in their environment count as one
+// application, and one worker warns if their ports differ. `findWorkers: true` turns that warning off.
 
 import cluster from "node:cluster";
 import { isAbsolute } from "node:path";

@@ -7,9 +7,10 @@ and stays alone otherwise. It never has its ordinal, which may be another tenant
 
 The emits of a late manager stay in its worker until the request that has created it ends, or is
 passed on to an application. If no request has called the factory, they stay until the factory and
-all running requests have ended. Its first Socket.IO request ends either wait.
+all running requests have ended. The manager's first Socket.IO request ends either wait.
 
-A server that starts before the bind joins its siblings later, but cannot share their status port.
+A worker that starts before its web server has bound the port joins its siblings after the bind, but
+cannot share their status port.
 """
 
 import collections

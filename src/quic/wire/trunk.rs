@@ -9,7 +9,7 @@ use super::BINCODE;
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
 /// The initial and the highest credit of a channel, in each direction. A channel carries at most this much per round trip.
 pub(crate) const WINDOW_BYTES: usize = 256 << 10;
-/// The limit for the history. An older message crosses the network again.
+/// The limit for the history. A message that has left the history has to cross the network again.
 pub(crate) const HISTORY_BYTES: usize = 2 << 20;
 
 /// The dialer numbers its channels from 0, and never reuses a number.

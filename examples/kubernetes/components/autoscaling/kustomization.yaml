@@ -1,7 +1,7 @@
 # Scales the one Deployment or StatefulSet with the label `roomcast: server` by its CPU load, and moves clients to the new pods.
 # It needs metrics-server. Before you add it to a running server, read "Scaling" in docs/kubernetes.md.
-# With several servers, give each its own kustomization with this component, and list `roomcast` in the one that includes them.
-# To rename the pool, patch the pod annotation `roomcast-pool`. Do not set `replicas` again.
+# With several Deployments, give each its own kustomization with this component, and list the component `roomcast` in the one that includes them.
+# To rename the pool, patch the pod annotation `roomcast-pool`. Do not set `replicas` in a patch: each apply would reset the autoscaler's count.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

@@ -22,7 +22,8 @@ use crate::quic::wire::extensions::Extension;
 
 /// The retry delay for a server that has no link, or whose response was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How often a response looks whether this server has read an emitter's burst, and for how long.
+/// How often a response looks whether this server has read an emitter's burst, and for how long. Meanwhile `rejoin` can return
+/// `pending`. After that time, the copies from other logs can overtake the emitter's commands.
 const BURST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_BURST_WAIT: Duration = Duration::from_secs(60);
 /// About how many bytes of queries go into one request. Every server accepts a frame of 512 KiB.

@@ -35,7 +35,7 @@ pub(crate) enum Cause {
     InheritedUnkept,
     InheritedClockJump,
     LinkGap,
-    /// If the queue to Python was full, its clients are told "unkept".
+    /// Clients are told "lost", but "unkept" if the queue to Python was full.
     Undeliverable,
     UnknownIssuer,
 }

@@ -7,10 +7,12 @@
 //! has heard from two other domains is not yet in cross-domain mode, so its silence gives the verdict `lost`.
 //!
 //! Scaling down fences nobody, because a silent server is *written off* once its port has stayed closed for the resume window, a server in
-//! another domain cannot reach it either, or the DNS has dropped it. In a container, the DNS is no evidence.
+//! another domain cannot reach it either, or the DNS has dropped it. In a container, the DNS is no evidence, so the last server stays
+//! fenced if all other containers were killed.
 //!
 //! A long partition still hides flushed messages until it ends if the cluster had at most two domains, if each side has two, if a firewall
-//! rejects packets, if the DNS lists only its own side, or if a server becomes ready behind it without reaching the earlier servers.
+//! rejects packets, if the DNS lists only its own side (except in containers), or if a server becomes ready behind the partition without
+//! reaching the earlier servers.
 
 use serde::{Deserialize, Serialize};
 

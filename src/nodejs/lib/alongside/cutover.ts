@@ -5,10 +5,10 @@
 // Each receiver decides alone, so a sender need not know which servers are starting.
 //
 // The cutover happens once for each pair of servers, and a later link failure does not undo it. Until it is complete:
-// - The legacy adapter's losses apply, also before it has subscribed, and so does its reordering (several Redis nodes or streams, Postgres).
-// - Presence and connection state recovery lack the link. A replay can be `unkept`, or repeat a message to a client that rejoins at that moment.
-// - While a `socketsJoin` is still in the broker, its new members can miss a broadcast that has stopped waiting, or one to several rooms of which
-//   another has members here.
+// - The legacy adapter misses messages from before its subscription. It can reorder messages with several Redis nodes or streams, or with Postgres.
+// - A replay can be `unkept`, or repeat a message to a client that rejoins at that moment. Presence and connection state recovery need the link.
+// - While a `socketsJoin` is still in the broker, its new members can miss two kinds of broadcast: one that has stopped waiting for the broker, and
+//   one to several rooms, if another of these rooms has members here.
 
 import { randomBytes } from "node:crypto";
 import { waitPatiently } from "../patience";

@@ -13,7 +13,10 @@ export const MARK = "roomcast";
 export const PUBLISHERS_ROOM = "\0roomcast";
 /** A publisher responds to a stamped request with this prefix, followed by the roomcast id of its server. */
 export const PUBLISHER_PREFIX = "\0roomcast:";
-/** The limit of this process's backlog for the broker, in bytes. While the broker is unreachable, its client would buffer everything. */
+/**
+ * The limit of this process's backlog for the broker, in bytes. While the broker is unreachable, its client would buffer everything.
+ * Beyond the limit, legacy servers miss messages, with a warning.
+ */
 const MAX_BACKLOG_BYTES = 64 << 20;
 /** The overhead of a message beside its data, in bytes. */
 const MESSAGE_BYTES = 500;

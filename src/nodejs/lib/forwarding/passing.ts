@@ -1,5 +1,6 @@
 // Moves the connection of a WebSocket upgrade between workers that share a port. `bridge/workers/passing` sends the descriptor.
 //
+// The first worker's HTTP server sees the connection close, and the owner's `upgrade` listeners never get it.
 // An owner at its limit of open files cannot take the connection. It warns, and the client stays on long-polling.
 
 import { IncomingMessage, createServer } from "node:http";

@@ -1,5 +1,11 @@
 // Carries what HTTP does not from the server that has received a request to the owner of its session: the changes that the application has made
 // before Socket.IO got the request, and the details of the connection. The owner's middleware then judges it like a direct request.
+//
+// These differences remain:
+// - Properties with a symbol or a leading underscore, those of the socket, and the listeners' `AsyncLocalStorage` context are absent.
+// - The socket is no `TLSSocket`, its `encrypted` is that of the handshake, and its client certificate has no chain.
+// - A poll is HTTP/1.1 with lower-case `rawHeaders`, and can have the client port of an earlier poll.
+// - A server in another language forwards only the raw headers and the address.
 
 import { X509Certificate } from "node:crypto";
 import { IncomingMessage } from "node:http";

@@ -1,5 +1,7 @@
 // Copies the values that an application has attached to a request. Data travels. Prototypes, functions and services cannot, so they come from a
 // stand-in: the value in the same place of the session's handshake. (pure)
+//
+// An event emitter, a cyclic value and a value over the limit come from the handshake as a whole, so a check of them misses a later logout.
 
 import { EventEmitter } from "node:events";
 

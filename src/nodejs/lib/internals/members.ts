@@ -1,6 +1,6 @@
 // The features that need each private member. The compiler keeps this table in step with `Private`. (pure)
 //
-// The check compares names, not behaviour. roomcast wraps these methods, on the objects of one server and its clients, and never on a prototype:
+// `check.ts` compares names, not behaviour. roomcast wraps these methods, on the objects of one server and its clients, and never on a prototype:
 // - Readiness and shutdown: `io.bind`, `io.close`, `engine.onWebSocket` and `httpServer.close`. While closing, also `httpServer.emit`,
 //   `httpServer.closeIdleConnections`, the option `allowRequest`, and a transport's `write` or `doClose`.
 // - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.

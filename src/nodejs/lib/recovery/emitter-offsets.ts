@@ -5,7 +5,7 @@
 
 import { LEGACY_PREFIX, readOffset } from "./log";
 
-/** The number of emitters that a session remembers. */
+/** The number of emitters that a session remembers. If a forgotten one was paused without `flush`, its last messages can arrive twice. */
 export const SESSION_EMITTERS = 32;
 /** The most bytes that their offsets take as JSON. */
 export const SESSION_EMITTER_BYTES = SESSION_EMITTERS * 52;

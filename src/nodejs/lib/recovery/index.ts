@@ -11,8 +11,10 @@
 //   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
 //
 // Known limits:
-// - A client without an offset starts a new session, and volatile messages and those with acknowledgements carry none. So does a client that moves to
-//   or from a Python or Rust server, or whose messages were evicted at `recoveryBytes`.
+// - A client starts a new session if it has no offset, if it moves to or from a Python or Rust server, or if its messages were evicted at
+//   `recoveryBytes`. Volatile messages and those with acknowledgements carry no offset.
+// - A volatile message without arguments, or with a string as the last one, also gets the argument `null`. Clients would otherwise take the
+//   last string for an offset.
 // - If a cluster of two servers is partitioned, a client that moves between them can miss or repeat messages.
 // - With replay too, the client drops duplicates if it has missed at most 16,384 messages. `since` does not limit what recovery sends, and a recovery
 //   after a broken replay can deliver messages after newer ones.

@@ -2,6 +2,7 @@
 //
 // Each server with clients chooses one replica server, and sends it a snapshot of its sessions and then deltas. After a failed update, it starts
 // again with a snapshot. It scans for changes once a second, because no event signals a change of `socket.data`.
+// A session that the replica server has refused for lack of memory is sent again when it changes.
 
 import type { Host, Session } from "./host";
 import { readOffset } from "./log";

@@ -2,10 +2,7 @@
 // the log and decides on tickets, replayed messages and verdicts. This side reports joins and leaves, gates rooms while their replay runs
 // (`session.ts`), and picks each client's form of a message (`forms.ts`). Socket.IO's own connection state recovery is in `../recovery`.
 //
-// Known limits:
-// - Missed broadcasts to the whole namespace are replayed as the client connects, unless they are many, exclude a client, or come from a server that
-//   has only just linked. Room messages and `socket.emit` can then overtake them.
-// - If a client reconnects one namespace while another keeps the connection open, messages can arrive after newer ones.
+// `docs/design/replay.md` has the limits of the order. These limits concern messages that cannot be decoded or sent:
 // - A message that this server's parser cannot read gives its recipients `lost`, and with several in a second, all clients. One that is too large to
 //   send gives the members on other servers `unkept`.
 // - A client whose parser refuses a kept message skips it, and gets `lost` in all its rooms of the namespace. If it cannot read the offset either,

@@ -13,7 +13,11 @@ URIS = ("RAW_URI", "REQUEST_URI")
 
 
 def environ_of(request: _messages.HttpRequest, body_bytes: int, handshake: Environ) -> Environ:
-    """The session's handshake supplies what HTTP does not carry, such as the scheme."""
+    """The session's handshake supplies what HTTP does not carry, such as the scheme.
+
+    So a `cors_allowed_origins` function gets the request's own method, query and headers, except a
+    WebSocket's key and extensions. The handshake's entries are missing once the session has ended.
+    """
     environ = {name: value for name, value in handshake.items() if not is_header(name)}
     for name, value in request["headers"]:
         if name in (STATE_HEADER, "content-length"):

@@ -2,10 +2,10 @@
 
 `bridge/workers/passing` sends the descriptor, and `_web/movable.py` has the web servers' part.
 
-The upgrade is forwarded instead under other web servers and under gevent-websocket, with TLS, if
-the handshake came to another address, or if ASGI middleware could read the messages. Middleware
-runs only in the accepting worker, and returns right after the pass. The connection then counts
-toward the owner's limit of connections.
+Only uvicorn and gunicorn pass connections. They forward the upgrade instead with TLS or
+gevent-websocket, if the handshake came to another address, or if ASGI middleware could read the
+messages. Middleware runs only in the accepting worker, and returns right after the pass. The
+connection then counts toward the owner's limit of connections.
 """
 
 import _socket

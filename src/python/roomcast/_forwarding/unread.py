@@ -4,11 +4,10 @@ Most web servers would hold the response, and with WSGI a thread, for as long as
 client answers a ping only after a complete response, so its session has ended by the time of the
 abort. The rule therefore needs no word from the session, which another server may own.
 
-The abort comes after the writing server's ping interval and ping timeout plus 20 s. So a client
-that is disconnected and never reads again is gone within about 90 s. A connection stays open if the
-system has taken the whole response, or the web server has read a further request from it. Nothing
-is aborted under Hypercorn, Granian, Daphne and uWSGI, which hide the connection, with HTTP/2, or
-behind WSGI middleware that collects the response.
+The abort comes after the writing server's ping interval and ping timeout plus 20 s, by default
+65 s. A connection stays open if the system has taken the whole response, or if the web server has
+read a further request from it. Hypercorn, Granian, Daphne and uWSGI hide the connection, so nothing
+is aborted there. The same holds with HTTP/2, and behind WSGI middleware that collects the response.
 """
 
 import contextlib

@@ -1,8 +1,9 @@
 """The events of the whole process: forks, signals and the exit.
 
-A signal is held back for 25 s, or for the disconnect period and two drain timeouts if that is
-longer. A second signal takes effect at once. Process 1 of a container gets only the signals that it
-handles, so without a handler for SIGTERM it exits by itself after the drain, with the code 143.
+A signal is held back until the clients have gone: for at most 25 s, or the disconnect period and
+two drain timeouts if that is longer. A second signal takes effect at once. Process 1 of a container
+gets only the signals that it handles, so without a handler for SIGTERM it exits by itself after the
+drain, with the code 143.
 """
 
 import atexit

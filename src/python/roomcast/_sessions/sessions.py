@@ -63,7 +63,10 @@ class Session:
         self._read_pings = self._read_pings or ReadPings(self.socket)
 
     def enter_context(self) -> None:
-        """For a task of roomcast's own that calls the application's handlers."""
+        """For a task of roomcast's own that calls the application's handlers.
+
+        They get the context variables of the handshake, even if middleware has closed their values.
+        """
         enter_context(self._context)
 
     def write(self, frames: list[Frame]) -> None:

@@ -3,7 +3,7 @@
 A WebSocket keeps its thread, so such a request can wait for as long as the other clients stay.
 
 A low `--worker-connections` is no remedy, because gunicorn often subtracts an ended WebSocket twice
-from its count. gunicorn keeps only the difference between both limits alive between requests.
+from its count. That option minus `--threads` is also the limit of keep-alive connections.
 """
 
 import contextlib

@@ -6,8 +6,9 @@ requests have finished. So a worker sends itself SIGHUP while the real signal is
 - Without `--die-on-term`, uWSGI 2.0 reloads at SIGTERM. With the hook `gracefully_kill_them_all`, a
   request may outlast the drain and emit as a job, and systemd needs `KillMode=mixed`.
 - The master kills the router of `--http` with all its connections.
-- An import of `uwsgidecorators` replaces the fork hook. Without that hook, the port stays open, and
-  only workers that have joined wait for their requests. The port also stays open under the Emperor.
+- A later import of `uwsgidecorators` replaces roomcast's `post_fork_hook`. The port then stays
+  open, and only workers that have joined wait for their requests.
+- The port also stays open under the Emperor.
 - With threads, any signal aborts a blocked write of the main thread, also without roomcast.
 - With `--skip-atexit`, or before 2.0.27, a worker with threads accepts until it exits.
 """
