@@ -68,15 +68,13 @@ fuzz:
 bench NAME *OPTIONS:
     name=$1 && shift && if [ "$name" = soak ]; then cluster-tests/scripts/prepare-bench.sh nodejs && node cluster-tests/js/soak/main.mjs "$@"; else cargo bench -p roomcast-testing --bench "$name" -- "$@"; fi
 
-# Measures all that `docs/performance.md` shows, and writes its tables and the charts; `just bench-figures 5` for five rounds, `5 busy-rooms` for one part.
+# Measures all that `docs/performance.md` shows, and writes its tables; `just bench-figures 5` for five rounds, `5 busy-rooms` for one part.
 bench-figures *ARGUMENTS: && figures
     cluster-tests/scripts/measure-figures.sh "$@"
 
-# Writes the tables of measurements and the charts from the records in `docs/figures`; needs Python 3.11.
+# Writes the tables of measurements from the records in `docs/figures`; needs Python 3.11.
 figures:
     python3 docs/figures/tables.py
-    cluster-tests/scripts/prepare.sh venv chart-tools --no-deps --requirement docs/figures/requirements.txt
-    target/chart-tools/bin/python docs/figures/draw.py
 
 # Writes the tables of metrics in `docs/reference.md` from the help texts of a running server.
 metrics:

@@ -9,11 +9,6 @@ from typing import Any, NamedTuple
 
 FOLDER = Path(__file__).parent
 REDIS_SYSTEMS = ("redis", "redis-sharded")
-CLUSTER_SIZES = (3, 12, 24)
-CLUSTERS = ("Node.js", "Rust")
-CLUSTER_CLIENTS = 720
-PACED_CONNECT = "paced connect: CPU time per client (µs)"
-PACED_MESSAGE = "paced message to a user: CPU time per delivery (µs)"
 
 
 class Quantity(NamedTuple):
@@ -34,9 +29,7 @@ class Quantity(NamedTuple):
         return "roomcast-sticky" if self.benchmark in ("busy-rooms", "many-clients", "cluster-size") else "roomcast"
 
     def applies_to(self, system: str) -> bool:
-        """Only Node.js has the sharded adapter, and Rust has no workers that share a port."""
-        if system == "redis-sharded":
-            return self.case.startswith("Node.js")
+        """Rust has no workers that share a port."""
         return system != "roomcast-shared" or not self.case.startswith("Rust")
 
     def rounds(self, system: str) -> list[float]:
@@ -57,14 +50,6 @@ class Quantity(NamedTuple):
 
     def _records(self, system: str) -> list[dict[str, Any]]:
         return [record for record in _read(self.benchmark) if (record["case"], record["system"]) == (self.case, system)]
-
-
-def busy_room(case: str, benchmark: str = "busy-rooms") -> Quantity:
-    return Quantity(benchmark, case, "saturation: rate (messages/s)")
-
-
-def cluster_size(language: str, servers: int, result: str) -> Quantity:
-    return Quantity("cluster-size", f"{language}, {servers} servers with {CLUSTER_CLIENTS // servers} clients each", result)
 
 
 def conditions(benchmark: str) -> dict[str, str]:

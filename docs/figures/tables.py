@@ -4,20 +4,7 @@ import argparse
 import re
 from statistics import median
 
-from records import (
-    CLUSTER_SIZES,
-    CLUSTERS,
-    FOLDER,
-    PACED_CONNECT,
-    PACED_MESSAGE,
-    REDIS_SYSTEMS,
-    Quantity,
-    busy_room,
-    cluster_size,
-    conditions,
-    rounded,
-    summary,
-)
+from records import FOLDER, Quantity, conditions, rounded, summary
 
 PAGES = [FOLDER.parent / "performance.md", FOLDER.parent.parent / "README.md"]
 TABLE = re.compile(r"^(<!-- just figures: (.+) -->\n\n)(?:\|.*\n)*", re.MULTILINE)
@@ -27,42 +14,27 @@ Rows = dict[str, Quantity]
 # The first row is the header.
 Table = list[list[str]]
 
-SECTIONS = {
-    "busy-rooms": "busy rooms",
-    "busy-variants": "other busy rooms",
-    "many-clients": "many clients",
-    "cluster-size": "cluster size",
-    "clients": "small rooms",
-    "server-to-server": "server to server",
-}
+SECTIONS = {"busy-rooms": "busy rooms", "many-clients": "many clients", "cluster-size": "cluster size", "clients": "small rooms"}
 BUSY_ROOMS = {
-    "Node.js, one room of 900": busy_room("Node.js, one room of 900, plain"),
-    "Python with uvicorn, one room of 300": busy_room("Python, uvicorn, one room of 300, plain"),
-    "Rust, one room of 900": busy_room("Rust, one room of 900, plain"),
-}
-BUSY_VARIANTS = {
-    "Node.js, one room of 900, with replay": "Node.js, one room of 900, replay clients",
-    "Node.js, one room of 900, with a stalled client": "Node.js, one room of 900, one stalled client",
-    "Node.js, 30 rooms of 30": "Node.js, 30 rooms of 30, plain",
-    "Python with uvicorn, one room of 300, with replay": "Python, uvicorn, one room of 300, replay clients",
-    "Python with gevent, one room of 300": "Python, gunicorn with gevent, one room of 300, plain",
-    "Rust, one room of 900, with replay": "Rust, one room of 900, replay clients",
+    "Node.js, 900 members": "Node.js, one room of 900",
+    "Python, 300 members": "Python, uvicorn, one room of 300",
+    "Rust, 900 members": "Rust, one room of 900",
 }
 MANY_CLIENTS = {
     "Node.js": "Node.js, 2000 clients per server",
-    "Python with uvicorn": "Python, uvicorn, 500 clients per server",
+    "Python": "Python, uvicorn, 500 clients per server",
     "Rust": "Rust, 2000 clients per server",
 }
-# The case, the prefix of its results, its low rate, and what it counts.
 SMALL_ROOMS = {
-    "Node.js": ("Node.js, WebSocket", "members on all servers, ", 300, "delivery"),
-    "Node.js, long-polling": ("Node.js, long-polling", "members on all servers, ", 200, "delivery"),
-    "Python with uvicorn": ("Python, uvicorn, WebSocket", "members on all workers, ", 100, "delivery"),
-    "Rust, members on 2 of 10 servers": ("Rust, 10 servers, members on 2, WebSocket", "", 700, "publish"),
-    "Rust, members on all 10 servers": ("Rust, 10 servers, members on 10, WebSocket", "", 700, "publish"),
+    "Node.js, 3 servers": ("Node.js, WebSocket", "members on all servers, 300 messages/s: CPU time per delivery (µs)"),
+    "Python, 4 servers": ("Python, uvicorn, WebSocket", "members on all workers, 100 messages/s: CPU time per delivery (µs)"),
+    "Rust, members on 2 of 10 servers": ("Rust, 10 servers, members on 2, WebSocket", "700 messages/s: CPU time per publish (µs)"),
+    "Rust, members on all 10 servers": ("Rust, 10 servers, members on 10, WebSocket", "700 messages/s: CPU time per publish (µs)"),
 }
-FORWARDING = {"roomcast, all forwarded": "roomcast-detour"}
-NOT_STICKY = {"roomcast, shared port": "roomcast-shared", "roomcast, forwarded": "roomcast"}
+CLUSTER_CLIENTS = 720
+PACED_CONNECT = "paced connect: CPU time per client (µs)"
+PACED_MESSAGE = "paced message to a user: CPU time per delivery (µs)"
+NOT_STICKY = {"shared port": "roomcast-shared", "forwarded": "roomcast"}
 
 
 def main() -> None:
@@ -82,45 +54,37 @@ def main() -> None:
 
 
 def tables() -> dict[str, Table]:
-    connects = many_clients("connect: CPU time per client (µs)")
-    memory = many_clients("retained memory per client (KiB)")
-    resident_memory = many_clients("resident memory per client (KiB)")
-    to_a_user = many_clients(PACED_MESSAGE)
-    to_a_user_latency = many_clients("paced message to a user: median latency (ms)")
-    quiet_broadcast = many_clients("quiet broadcast: CPU time per delivery (µs)")
-    to_users = many_clients("message to a user: throughput (deliveries/s)")
-    to_all = many_clients("broadcast: time until the last client has it (ms)")
-    low_rate = small_rooms("{rate} messages/s: CPU time per {unit} (µs)")
+    plain = busy_rooms("plain", "")
+    cpu_time = {
+        **many_clients("message to one user", PACED_MESSAGE),
+        **many_clients("broadcast, for each client", "quiet broadcast: CPU time per delivery (µs)"),
+        **many_clients("connect", "connect: CPU time per client (µs)"),
+    }
+    memory = {**many_clients("retained", "retained memory per client (KiB)"), **many_clients("resident", "resident memory per client (KiB)")}
+    by_size = {
+        f"{language}, {cost}, {servers} servers": cluster_size(language, servers, result)
+        for language in ["Node.js", "Rust"]
+        for cost, result in {"connect": PACED_CONNECT, "message to one user": PACED_MESSAGE}.items()
+        for servers in [3, 24]
+    }
+    small_rooms = {label: Quantity("clients", case, result) for label, (case, result) in SMALL_ROOMS.items()}
     overview = {
-        "Node.js, a busy room of 900 (messages/s)": BUSY_ROOMS["Node.js, one room of 900"],
-        "Node.js, CPU time for a message to one user (µs)": to_a_user["Node.js"],
-        "Python, CPU time for a message to one user (µs)": to_a_user["Python with uvicorn"],
-        "Node.js, CPU time for a connect with 3 servers (µs)": cluster_size("Node.js", 3, PACED_CONNECT),
-        "Node.js, the same with 24 servers (µs)": cluster_size("Node.js", 24, PACED_CONNECT),
-        "Node.js, retained memory for each client (KiB)": memory["Node.js"],
-        "Node.js, resident memory for each client (KiB)": resident_memory["Node.js"],
+        "a busy room of 900 (messages/s)": plain["Node.js, 900 members"],
+        "CPU time for a message to one user (µs)": cpu_time["Node.js, message to one user"],
+        "CPU time for a delivery in a quiet room (µs)": small_rooms["Node.js, 3 servers"],
+        "CPU time for a connect, 3 servers (µs)": by_size["Node.js, connect, 3 servers"],
+        "the same with 24 servers (µs)": by_size["Node.js, connect, 24 servers"],
+        "resident memory for each client (KiB)": memory["Node.js, resident"],
     }
     return {
-        "overview": medians(overview),
+        "overview": medians("Node.js", overview),
         "conditions": conditions_by_section(),
-        "busy rooms": against_redis("messages/s", BUSY_ROOMS, NOT_STICKY),
-        "latency": latencies(BUSY_ROOMS),
-        "busy variants": against_redis("messages/s", {label: busy_room(case, "busy-variants") for label, case in BUSY_VARIANTS.items()}),
-        "to a user": against_redis("CPU time for a message to one user (µs)", to_a_user, NOT_STICKY),
-        "to a user latency": against_redis("its median latency (ms)", to_a_user_latency, NOT_STICKY),
-        "to users": against_redis("messages/s to single users", to_users, NOT_STICKY),
-        "quiet broadcast": against_redis("CPU time for a quiet broadcast, for each client (µs)", quiet_broadcast, NOT_STICKY),
-        "to all": against_redis("time until all clients have a broadcast (ms)", to_all, NOT_STICKY),
-        "connects": against_redis("CPU time for a connect (µs)", connects, NOT_STICKY),
-        "connects by size": by_cluster_size("CPU time for a connect (µs)", PACED_CONNECT),
-        "messages by size": by_cluster_size("CPU time for a message to one user (µs)", PACED_MESSAGE),
-        "memory": against_redis("retained memory for each client (KiB)", memory, NOT_STICKY),
-        "resident memory": against_redis("resident memory for each client (KiB)", resident_memory, NOT_STICKY),
-        "full load": against_redis("CPU time at full load (µs)", small_rooms("full load: CPU time per {unit} (µs)"), FORWARDING),
-        "low rate": against_redis("CPU time at a low rate (µs)", low_rate, FORWARDING),
-        "low rate latency": against_redis("median latency (ms)", small_rooms("{rate} messages/s: median latency (ms)"), FORWARDING),
-        "servers": against_redis("one server", servers()),
-        "server to server": server_to_server(),
+        "busy rooms": against_redis("messages/s", plain | busy_rooms("replay clients", ", with replay"), NOT_STICKY),
+        "latency": latencies(plain),
+        "many clients": against_redis("CPU time (µs)", cpu_time, NOT_STICKY),
+        "small rooms": against_redis("CPU time (µs)", small_rooms),
+        "memory": against_redis("KiB for each client", memory),
+        "cluster size": against_redis("CPU time (µs)", by_size),
     }
 
 
@@ -133,49 +97,31 @@ def conditions_by_section() -> Table:
     return [["sections", *(", ".join(sections) for sections in columns.values())], *rows]
 
 
-def many_clients(result: str) -> Rows:
-    return {label: Quantity("many-clients", case, result) for label, case in MANY_CLIENTS.items()}
+def busy_rooms(variant: str, suffix: str) -> Rows:
+    rate = "saturation: rate (messages/s)"
+    return {label + suffix: Quantity("busy-rooms", f"{room}, {variant}", rate) for label, room in BUSY_ROOMS.items()}
 
 
-def small_rooms(result: str) -> Rows:
-    return {
-        label: Quantity("clients", case, prefix + result.format(rate=rate, unit=unit))
-        for label, (case, prefix, rate, unit) in SMALL_ROOMS.items()
-    }
+def many_clients(label: str, result: str) -> Rows:
+    return {f"{language}, {label}": Quantity("many-clients", case, result) for language, case in MANY_CLIENTS.items()}
 
 
-def servers() -> Rows:
-    memory = "resident memory of a server (MiB)"
-    rust = "Rust, 10 servers, members on 10, WebSocket"
-    return {
-        "Node.js: memory (MiB)": Quantity("clients", "Node.js, WebSocket", memory),
-        "Python with uvicorn: memory (MiB)": Quantity("clients", "Python, uvicorn, WebSocket", memory),
-        "Rust: memory (MiB)": Quantity("clients", rust, memory),
-        "Rust: idle CPU use, with ten servers (% of a core)": Quantity("clients", rust, "CPU use of an idle server (% of a core)"),
-    }
+def cluster_size(language: str, servers: int, result: str) -> Quantity:
+    return Quantity("cluster-size", f"{language}, {servers} servers with {CLUSTER_CLIENTS // servers} clients each", result)
 
 
 def against_redis(title: str, rows: Rows, more_systems: dict[str, str] | None = None) -> Table:
     more = more_systems or {}
     table = [[title, "roomcast", "Redis", "better", *more]]
     for label, quantity in rows.items():
-        roomcast, redis, *others = (cell(quantity, system) for system in [quantity.main_system, quantity.best_redis(), *more.values()])
+        roomcast, redis = cell(quantity, quantity.main_system), cell(quantity, quantity.best_redis())
+        others = [rounded(median(quantity.rounds(system))) if quantity.applies_to(system) else "" for system in more.values()]
         table.append([label, roomcast, redis, winner(quantity), *others])
     return table
 
 
-def by_cluster_size(title: str, result: str) -> Table:
-    table = [[title, "roomcast", "Redis", "sharded Redis", "better"]]
-    for language in CLUSTERS:
-        for size in CLUSTER_SIZES:
-            quantity = cluster_size(language, size, result)
-            cells = [cell(quantity, system) for system in [quantity.main_system, *REDIS_SYSTEMS]]
-            table.append([f"{language}, {size} servers", *cells, winner(quantity)])
-    return table
-
-
-def medians(rows: Rows) -> Table:
-    table = [["", "roomcast", "Redis", "better"]]
+def medians(title: str, rows: Rows) -> Table:
+    table = [[title, "roomcast", "Redis", "better"]]
     for label, quantity in rows.items():
         values = [rounded(median(quantity.rounds(system))) for system in [quantity.main_system, quantity.best_redis()]]
         table.append([label, *values, winner(quantity)])
@@ -192,18 +138,7 @@ def latencies(rooms: Rows) -> Table:
     return [["median and 99th percentile (ms)", "roomcast", "Redis"], *rows]
 
 
-def server_to_server() -> Table:
-    systems = {"roomcast": "roomcast", "Redis": "redis", "Redis with TLS": "redis-tls", "NATS": "nats", "NATS with TLS": "nats-tls"}
-    table = [["", *systems]]
-    for size in ["256 bytes", "64 KiB"]:
-        for result in ["messages/s", "median round trip (µs)"]:
-            table.append([f"{size}: {result}", *(cell(Quantity("server-to-server", size, result), it) for it in systems.values())])
-    return table
-
-
 def cell(quantity: Quantity, system: str) -> str:
-    if not quantity.applies_to(system):
-        return "n/a"
     return summary(quantity.rounds(system)) + (", with lost deliveries" if quantity.has_loss(system) else "")
 
 
