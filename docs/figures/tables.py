@@ -60,7 +60,10 @@ def tables() -> dict[str, Table]:
         **many_clients("broadcast, for each client", "quiet broadcast: CPU time per delivery (µs)"),
         **many_clients("connect", "connect: CPU time per client (µs)"),
     }
-    memory = {**many_clients("retained", "retained memory per client (KiB)"), **many_clients("resident", "resident memory per client (KiB)")}
+    memory = {
+        **many_clients("retained", "retained memory per client (KiB)"),
+        **many_clients("resident", "resident memory per client (KiB)"),
+    }
     by_size = {
         f"{language}, {cost}, {servers} servers": cluster_size(language, servers, result)
         for language in ["Node.js", "Rust"]
