@@ -20,7 +20,7 @@ cp docs/site/zensical.yml target
 cp docs/site/style.css "$modules/@mermaid-js/tiny/dist/mermaid.tiny.js" "$pages/assets"
 
 # Pages and linked files keep their paths, so relative links hold. Zensical checks only links to pages and images; git checks the others.
-for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md docs/*.md docs/design/*.md; do
+for page in README.md CHANGELOG.md src/README.md src/{nodejs,python}/README.md cluster-tests/{,contract/}README.md docs/*.md docs/design/*.md; do
     cp --parents "$page" "$pages"
     while read -r link; do
         file=$(realpath -m --relative-to=. "$(dirname "$page")/$link")

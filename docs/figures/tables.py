@@ -58,23 +58,22 @@ def tables() -> dict[str, Table]:
     cpu_time = {
         **many_clients("message to one user", PACED_MESSAGE),
         **many_clients("broadcast, for each client", "quiet broadcast: CPU time per delivery (µs)"),
-        **many_clients("connect", "connect: CPU time per client (µs)"),
+        **many_clients("connect in a burst", "connect: CPU time per client (µs)"),
     }
     memory = {
         **many_clients("retained", "retained memory per client (KiB)"),
         **many_clients("resident", "resident memory per client (KiB)"),
     }
+    costs = [("connect", PACED_CONNECT, 3), ("connect", PACED_CONNECT, 24), ("message to one user", PACED_MESSAGE, 24)]
     by_size = {
         f"{language}, {cost}, {servers} servers": cluster_size(language, servers, result)
         for language in ["Node.js", "Rust"]
-        for cost, result in {"connect": PACED_CONNECT, "message to one user": PACED_MESSAGE}.items()
-        for servers in [3, 24]
+        for cost, result, servers in costs
     }
     small_rooms = {label: Quantity("clients", case, result) for label, (case, result) in SMALL_ROOMS.items()}
     overview = {
         "a busy room of 900 (messages/s)": plain["Node.js, 900 members"],
         "CPU time for a message to one user (µs)": cpu_time["Node.js, message to one user"],
-        "CPU time for a delivery in a quiet room (µs)": small_rooms["Node.js, 3 servers"],
         "CPU time for a connect, 3 servers (µs)": by_size["Node.js, connect, 3 servers"],
         "the same with 24 servers (µs)": by_size["Node.js, connect, 24 servers"],
         "resident memory for each client (KiB)": memory["Node.js, resident"],

@@ -125,4 +125,6 @@ nav:
       - Protocol: docs/protocol.md
       - Client protocol: docs/client-protocol.md
       - Contributing: docs/CONTRIBUTING.md
+      - Test folders: cluster-tests/README.md
+      - Contract suite: cluster-tests/contract/README.md
       - Releasing: docs/releasing.md
