@@ -138,7 +138,7 @@ impl Page {
             ["batched", "single"].map(|path| ([path], report.counter(&format!("client_deliveries_{path}"))));
         self.add(
             "client_deliveries_total",
-            "Broadcasts that have gone to clients, in Rust under `serve` only; long-polling and quiet rooms may not be batched, and a forwarded client of Node.js or Python counts by its last hop",
+            "Broadcasts that have gone to clients, in Rust only with roomcast::serve; long-polling and quiet rooms may not be batched, and a forwarded client of Node.js or Python counts by its last hop",
             ["path"],
             paths,
         );
