@@ -336,6 +336,19 @@ fn an_emitter_reports_a_loss_when_a_server_returns_that_it_took_for_crashed() {
     });
 }
 
+/// Delays the packets of server 4, and kills it this long after server 2 has linked to it.
+async fn kill_after_link(world: &mut World<'_>, after_ms: u64) {
+    for other in 0..3 {
+        world.cluster.disturb(4, other, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() }).await;
+    }
+    while world.cluster.on(2, async |node| node.members().iter().filter(|it| it.linked).count()).await < 4 {
+        world.run(SECOND / 100).await;
+    }
+    world.run(Duration::from_millis(after_ms)).await;
+    world.kill(4).await;
+    world.run(GIVEN_UP).await;
+}
+
 /// At one of these moments, the other servers have asked for its rooms, and have no response yet.
 #[test]
 #[ignore = "slow"]
@@ -348,23 +361,46 @@ fn a_server_that_returns_may_crash_before_it_has_listed_its_rooms() {
             post(world, 4).await;
             world.run(GIVEN_UP).await;
             world.resume(silence).await;
-            for other in 0..3 {
-                world
-                    .cluster
-                    .disturb(4, other, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() })
-                    .await;
-            }
-            while world.cluster.on(2, async |node| node.members().iter().filter(|it| it.linked).count()).await
-                < 4
-            {
-                world.run(SECOND / 100).await;
-            }
-            world.run(Duration::from_millis(after_ms)).await;
-            world.kill(4).await;
-            world.run(GIVEN_UP).await;
+            kill_after_link(world, after_ms).await;
             assert_verdicts(world, &["lost"]).await;
         });
     }
+}
+
+/// If server 4 dials, it is killed before the response arrives, and so before its first request.
+async fn kill_in_handshake(world: &mut World<'_>, silence: usize) {
+    world.resume(silence).await;
+    for other in 0..3 {
+        world.cluster.disturb(other, 4, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() }).await;
+    }
+    kill_after_link(world, 0).await;
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_returns_may_crash_before_it_has_said_that_it_was_apart() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        reconnect(world, 0).await;
+        let silence = start_alone(world).await;
+        post(world, 4).await;
+        world.run(GIVEN_UP).await;
+        kill_in_handshake(world, silence).await;
+        assert_verdicts(world, &["lost"]).await;
+    });
+}
+
+/// As in a crash loop.
+#[test]
+#[ignore = "slow"]
+fn a_new_server_that_crashes_as_it_links_reloads_no_connected_client() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        reconnect(world, 0).await;
+        let silence = start_alone(world).await;
+        kill_in_handshake(world, silence).await;
+        assert_verdicts(world, &[]).await;
+    });
 }
 
 #[test]

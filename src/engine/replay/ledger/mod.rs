@@ -101,6 +101,8 @@ struct Instance {
     /// Whether it has not responded since that return.
     is_returning: bool,
     pending_room_list: Option<PendingRoomList>,
+    /// See [`Ledger::set_may_owe_room_list`].
+    may_owe_room_list: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     /// Whether the ledger has applied the start of a link, and not yet its end.

@@ -1,9 +1,10 @@
 //! The room lists that this server awaits after a partition (pure). A server from the other side lists the rooms to which it has emitted,
 //! which limits the possible loss to their members.
 //!
-//! Invariant: no round gets the response of such a server before its list. If it ends or is given up first, all clients are told.
+//! Invariant: no round gets the response of such a server before its list. If it ends or is given up first, all clients are told. They are
+//! also told if a server that may be from the other side fails before its first request, which would have said so.
 
-use super::{Cause, Instance, Ledger, Status};
+use super::{Cause, Instance, Ledger, LogFate, Status};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
@@ -43,8 +44,20 @@ impl Ledger {
             .is_some_and(|it| it.pending_room_list.take_if(|open| *open == pending).is_some())
     }
 
+    /// Notes whether a linked instance has yet to say if it was active on the other side of a partition.
+    pub(crate) fn set_may_owe_room_list(&mut self, id: InstanceId, may_owe: bool) {
+        if let Some(instance) = self.instances.get_mut(&id) {
+            instance.may_owe_room_list = may_owe;
+        }
+    }
+
     pub(super) fn abandon_room_list(&mut self, id: InstanceId, now: Stamp) {
-        if self.instance(id).pending_room_list.take().is_some() {
+        let instance = self.instance(id);
+        // A server sends no request if it has no log, or has handed it over. A rollout has such links.
+        let may_owe = std::mem::take(&mut instance.may_owe_room_list)
+            && !matches!(instance.reported, Some((LogFate::HandedOver { .. }, _)))
+            && instance.has_replay != Some(false);
+        if instance.pending_room_list.take().is_some() || may_owe {
             self.record(Cause::Split, &[id], now);
             self.record(Cause::Omitted, &[id], now);
         }

@@ -65,6 +65,22 @@ fn a_possible_loss_concerns_all_clients_if_its_server_ends_before_it_has_listed_
 }
 
 #[test]
+fn the_crash_of_a_server_that_may_owe_a_room_list_concerns_all_clients() {
+    for (has_replay, fate, until) in [
+        (None, LogFate::Crashed, 10),
+        (Some(true), LogFate::Crashed, 10),
+        (Some(false), LogFate::Crashed, 0),
+        (Some(true), handover(9), 0),
+    ] {
+        let mut ledger = Ledger::default();
+        ledger.set_linked(A, true, Stamp(1));
+        ledger.describe(A, has_replay, None);
+        ledger.set_may_owe_room_list(A, true);
+        assert_eq!([end(&mut ledger, A, fate, 10), ledger.missed_until().0], [until; 2]);
+    }
+}
+
+#[test]
 fn a_handover_is_no_earlier_end_for_the_servers_that_it_covers_up_to_the_limit() {
     for (others, lost_until) in [(255, 0), (256, 10)] {
         let mut ledger = ledger();

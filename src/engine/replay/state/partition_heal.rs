@@ -15,6 +15,8 @@ use crate::quic::wire::extensions::Extension;
 const UNSENT_US: u64 = 5_000_000;
 /// Within this time after it has joined, in microseconds, a new server knows of all others.
 const MEETING_US: u64 = 1_000_000;
+/// Within this time after its start, in microseconds, even a slow server has found the cluster, unless a partition has hidden it.
+const STARTING_US: u64 = 5_000_000;
 
 impl ReplayState {
     /// Messages of a server were lost on its link.
@@ -26,6 +28,16 @@ impl ReplayState {
         } else {
             self.report_gap();
         }
+    }
+
+    /// Whether the first request of a peer is outstanding, and may report a [split](Self::on_split). A peer that has just started does not
+    /// count, because each crash of a crash loop would otherwise reload all clients.
+    pub(super) fn may_have_split_from(&self, peer: &PeerView<'_>, now: Stamp) -> bool {
+        let found = now.minus_us(self.time.us.saturating_sub(peer.added_us));
+        peer.knows(Extension::Replay)
+            && !self.contacts.get(&peer.id).is_some_and(|contact| contact.has_requested)
+            && self.was_apart_from(peer)
+            && found.us_since(peer.started) > STARTING_US
     }
 
     /// This server and a peer were both active before they knew of each other.
