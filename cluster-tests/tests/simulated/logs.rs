@@ -1,7 +1,10 @@
-//! Captures what simulated servers log.
+//! Prints and captures what simulated servers log.
 
 use std::cell::RefCell;
 use std::io::Write;
+
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, registry};
 
 thread_local! {
     /// The log output of the servers that are simulated on this thread.
@@ -20,9 +23,22 @@ impl Write for Log {
     }
 }
 
-/// This works once in a process, so a test calls it in a [seeded](crate::seeded) play.
+/// Prints the lines that `RUST_LOG` selects. This works once in a process.
+pub(crate) fn print() {
+    if let Some(printer) = printer() {
+        registry().with(printer).init();
+    }
+}
+
+/// Also keeps the lines that `filter` selects, for the rest of a [seeded](crate::seeded) play.
 pub(crate) fn capture(filter: &str) {
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(|| Log).init();
+    let keeper = fmt::layer().with_ansi(false).with_writer(|| Log).with_filter(EnvFilter::new(filter));
+    std::mem::forget(registry().with(printer()).with(keeper).set_default());
+}
+
+fn printer() -> Option<impl Layer<Registry>> {
+    let filter = EnvFilter::try_from_default_env().ok()?;
+    Some(fmt::layer().with_writer(std::io::stderr).without_time().with_filter(filter))
 }
 
 /// The lines since the last call.

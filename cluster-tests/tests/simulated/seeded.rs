@@ -12,7 +12,6 @@ use std::{env, iter, thread};
 
 use parking_lot::Mutex;
 use roomcast_testing::simulation::{entropy, trace};
-use tracing_subscriber::EnvFilter;
 
 roomcast_testing::seeded_getrandom!();
 
@@ -134,13 +133,7 @@ fn to_spawn(seeds: impl IntoIterator<Item = u64>, play: impl Fn(u64) + Sync) -> 
         (_, Some(0)) => panic!("{SEEDS}=0 plays nothing"),
         (first, Some(count)) => Some((first.unwrap_or(1)..).take(count as usize).collect()),
         (Some(seed), None) => {
-            if let Ok(filter) = EnvFilter::try_from_default_env() {
-                tracing_subscriber::fmt()
-                    .with_env_filter(filter)
-                    .with_writer(std::io::stderr)
-                    .without_time()
-                    .init();
-            }
+            crate::logs::print();
             entropy::with_seed(seed, || play(seed));
             None
         }
