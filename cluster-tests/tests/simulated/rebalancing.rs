@@ -40,13 +40,29 @@ fn a_scale_up_levels_out() {
         assert!(pool.notes().await.contains("on s0 and s1, rebalancing in the pool web is moving clients"));
         pool.wait(120).await;
         pool.assert_level();
-        // The last trial can wait this long for its result.
-        pool.wait(16).await;
-        assert!(pool.moves() <= CLIENTS && pool.moves() as u64 == pool.closed().await);
+        // A run can still close its last few clients, and then waits up to 15 s for the result of that trial.
+        let mut closed = 0;
+        while closed < pool.closed().await {
+            closed = pool.closed().await;
+            assert!(closed <= CLIENTS as u64);
+            pool.wait(16).await;
+        }
+        assert_eq!(pool.moves() as u64, closed);
         let notes = pool.notes().await;
         assert!(!notes.contains("rebalancing"), "{notes}");
         let log = logs::take();
         assert_eq!([STARTED, "rebalancing has ended", FUTILE].map(|it| log.matches(it).count()), [2, 2, 0]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_seed_repeats_the_history_of_forwarded_clients() {
+    seeded::play_twice(1, |seed| {
+        play_seed(seed, Policy::Random, 2, &async |pool| {
+            pool.start(2).await;
+            pool.wait(3 * SETTLE).await;
+        });
     });
 }
 
@@ -190,7 +206,16 @@ fn an_idle_pool_sends_no_additional_packets() {
         let packets = ["false", "web"].map(|name| {
             let mut packets = 0;
             Cluster::simulate(Setup { seed, servers: SERVERS, ..Setup::default() }, async |cluster| {
-                let pool = Pool::new(cluster, name, Policy::Random, SERVERS, 0).await;
+                let mut pool = Pool::new(cluster, name, Policy::Random, SERVERS, 0).await;
+                // A packet that closely follows another one carries its QUIC acknowledgement, which saves up to a tenth of the packets.
+                // Heartbeats leave on whole seconds, and gossip keeps the phase of its server's start. So each server gets its own phase.
+                for server in 0..SERVERS {
+                    pool.cluster.shut_down(server).await;
+                    let past_second = Duration::from_nanos(pool.cluster.now().subsec_nanos().into());
+                    let phase = Duration::from_millis(200 * (server as u64 + 1));
+                    pool.cluster.sleep(Duration::from_secs(1) - past_second + phase).await;
+                    pool.start(server).await;
+                }
                 pool.cluster.sleep(Duration::from_secs(60)).await;
                 let before = pool.cluster.simulation().traffic().sent;
                 pool.cluster.sleep(Duration::from_secs(300)).await;
@@ -199,8 +224,7 @@ fn an_idle_pool_sends_no_additional_packets() {
             });
             packets
         });
-        // Gossip chooses its partners at random.
-        assert!(packets[1] as f64 <= 1.05 * packets[0] as f64, "{packets:?}");
+        assert!(packets[1] as f64 <= 1.01 * packets[0] as f64, "{packets:?}");
     });
 }
 

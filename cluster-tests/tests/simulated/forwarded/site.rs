@@ -7,6 +7,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::http::HeaderValue;
+use axum::http::header::DATE;
+use axum::middleware::map_response;
+use axum::response::Response;
 use axum::serve::Listener;
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -86,7 +90,8 @@ impl Site {
         let (port, connections) = mpsc::unbounded_channel();
         self.0.lock().ports.insert(server, port);
         node.ignore_signals();
-        let serving = roomcast::serve(&node, Port(connections), Router::new().layer(layer));
+        let app = Router::new().layer(layer).layer(map_response(with_fixed_date));
+        let serving = roomcast::serve(&node, Port(connections), app);
         let report = async move {
             self.0.lock().emptied = Some(server);
             pending().await
@@ -108,6 +113,12 @@ impl Site {
     pub(crate) fn sessions_of(&self, client: usize) -> usize {
         self.0.lock().sessions.values().filter(|(_, other)| *other == client).count()
     }
+}
+
+/// hyper would add the real time. A trunk sends equal responses only once, so the packets would then differ between two runs of a seed.
+async fn with_fixed_date(mut response: Response) -> Response {
+    response.headers_mut().insert(DATE, HeaderValue::from_static("Tue, 14 Nov 2023 22:13:20 GMT"));
+    response
 }
 
 impl Route for Balancer {
