@@ -79,6 +79,8 @@ impl Replay {
             link_ms,
             liveness: peer.liveness(),
             added_us: peer.added_us,
+            age_when_added_us: (self.router.incarnation.0.saturating_add(peer.added_us))
+                .saturating_sub(peer.incarnation.0),
             legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),
             observation: Observation {
                 place: peer.place(),

@@ -336,14 +336,25 @@ fn an_emitter_reports_a_loss_when_a_server_returns_that_it_took_for_crashed() {
     });
 }
 
+fn slow() -> Rule {
+    Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() }
+}
+
+/// Waits until a server has links to all three others.
+async fn link_all(world: &mut World<'_>, server: usize) {
+    while world.cluster.on(server, async |node| node.members().iter().filter(|it| it.linked).count()).await
+        < 4
+    {
+        world.run(SECOND / 100).await;
+    }
+}
+
 /// Delays the packets of server 4, and kills it this long after server 2 has linked to it.
 async fn kill_after_link(world: &mut World<'_>, after_ms: u64) {
     for other in 0..3 {
-        world.cluster.disturb(4, other, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() }).await;
+        world.cluster.disturb(4, other, slow()).await;
     }
-    while world.cluster.on(2, async |node| node.members().iter().filter(|it| it.linked).count()).await < 4 {
-        world.run(SECOND / 100).await;
-    }
+    link_all(world, 2).await;
     world.run(Duration::from_millis(after_ms)).await;
     world.kill(4).await;
     world.run(GIVEN_UP).await;
@@ -371,7 +382,7 @@ fn a_server_that_returns_may_crash_before_it_has_listed_its_rooms() {
 async fn kill_in_handshake(world: &mut World<'_>, silence: usize) {
     world.resume(silence).await;
     for other in 0..3 {
-        world.cluster.disturb(other, 4, Rule { delay: SECOND / 10..SECOND / 9, ..Rule::default() }).await;
+        world.cluster.disturb(other, 4, slow()).await;
     }
     kill_after_link(world, 0).await;
 }
@@ -379,26 +390,51 @@ async fn kill_in_handshake(world: &mut World<'_>, silence: usize) {
 #[test]
 #[ignore = "slow"]
 fn a_server_that_returns_may_crash_before_it_has_said_that_it_was_apart() {
-    directed(NODES, async |world| {
+    directed(&[], async |world| {
         prepare(world).await;
         reconnect(world, 0).await;
         let silence = start_alone(world).await;
+        // It stops waiting for its silent seeds.
+        world.run(125 * SECOND).await;
         post(world, 4).await;
-        world.run(GIVEN_UP).await;
+        assert!(world.history.said.last().unwrap().flushed.is_some());
         kill_in_handshake(world, silence).await;
         assert_verdicts(world, &["lost"]).await;
     });
 }
 
-/// As in a crash loop.
+/// As in a crash loop. An earlier server has moved the stamps ahead of the wall clocks, which must not make this one look old.
 #[test]
 #[ignore = "slow"]
 fn a_new_server_that_crashes_as_it_links_reloads_no_connected_client() {
     directed(NODES, async |world| {
+        world.rate = 0;
+        world.start(3, 10_000).await;
+        world.run(2 * SECOND).await;
+        world.drain(3);
+        world.drained().await;
         prepare(world).await;
         reconnect(world, 0).await;
+        world.run(30 * SECOND).await;
         let silence = start_alone(world).await;
         kill_in_handshake(world, silence).await;
+        assert_verdicts(world, &[]).await;
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_server_that_crashes_as_a_new_one_links_to_it_is_a_single_crash() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        let silence = start_alone(world).await;
+        world.say(4, Some("empty"), Source::Adapter);
+        world.run(SECOND / 10).await;
+        world.resume(silence).await;
+        world.cluster.disturb(4, 0, slow()).await;
+        link_all(world, 4).await;
+        world.kill(0).await;
+        world.run(5 * SECOND).await;
         assert_verdicts(world, &[]).await;
     });
 }

@@ -30,14 +30,13 @@ impl ReplayState {
         }
     }
 
-    /// Whether the first request of a peer is outstanding, and may report a [split](Self::on_split). A peer that has just started does not
-    /// count, because each crash of a crash loop would otherwise reload all clients.
-    pub(super) fn may_have_split_from(&self, peer: &PeerView<'_>, now: Stamp) -> bool {
-        let found = now.minus_us(self.time.us.saturating_sub(peer.added_us));
-        peer.knows(Extension::Replay)
+    /// Whether the first request of a peer is outstanding, and may report a [split](Self::on_split) that concerns this server's clients. A
+    /// peer that has just started does not count, because each crash of a crash loop would otherwise reload all clients.
+    pub(super) fn may_have_split_from(&self, peer: &PeerView<'_>) -> bool {
+        peer.age_when_added_us > STARTING_US
+            && peer.knows(Extension::Replay)
+            && self.serving_since_us.is_some_and(|since_us| since_us < peer.added_us)
             && !self.contacts.get(&peer.id).is_some_and(|contact| contact.has_requested)
-            && self.was_apart_from(peer)
-            && found.us_since(peer.started) > STARTING_US
     }
 
     /// This server and a peer were both active before they knew of each other.

@@ -23,7 +23,7 @@ impl ReplayState {
         for peer in linked.values() {
             self.ledger.set_linked(peer.id, true, now);
             self.adapt_to_version(peer);
-            self.ledger.set_may_owe_room_list(peer.id, self.may_have_split_from(peer, now));
+            self.ledger.set_may_owe_room_list(peer.id, self.may_have_split_from(peer));
         }
         for peer in peers.iter().filter(|peer| peer.extensions.is_some() && peer.state != LinkState::Gone) {
             self.ledger.observe(peer.id, peer.observation);
