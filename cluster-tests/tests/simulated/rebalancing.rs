@@ -40,14 +40,9 @@ fn a_scale_up_levels_out() {
         assert!(pool.notes().await.contains("on s0 and s1, rebalancing in the pool web is moving clients"));
         pool.wait(120).await;
         pool.assert_level();
-        // A run can still close its last few clients, and then waits up to 15 s for the result of that trial.
-        let mut closed = 0;
-        while closed < pool.closed().await {
-            closed = pool.closed().await;
-            assert!(closed <= CLIENTS as u64);
-            pool.wait(16).await;
-        }
-        assert_eq!(pool.moves() as u64, closed);
+        // The last trial can wait this long for its result.
+        pool.wait(16).await;
+        assert!(pool.moves() <= CLIENTS && pool.moves() as u64 == pool.closed().await);
         let notes = pool.notes().await;
         assert!(!notes.contains("rebalancing"), "{notes}");
         let log = logs::take();
