@@ -122,6 +122,7 @@ fn response_parts_match_the_released_bytes() {
             host: None,
             site: None,
             covered: Vec::new(),
+            late_meeting: None,
         }),
     );
     for (name, end) in [("crashed server", LogFate::Crashed), ("drained server", HANDED_OVER)] {
@@ -137,6 +138,7 @@ fn response_parts_match_the_released_bytes() {
                 host: None,
                 site: None,
                 covered: Vec::new(),
+                late_meeting: None,
             }),
         );
     }
@@ -187,6 +189,13 @@ fn retention_matches_the_released_bytes() {
         let control = Control { position: Some(OFFSET), emitters, ..Control::default() };
         recording.check_bytes(&format!("control in {parser}"), flushed(control, Version::Current, kind));
     }
+}
+
+#[test]
+fn a_late_meeting_matches_the_released_bytes() {
+    let mut recording = Recording::of("replay meeting");
+    recording.check_bytes("extension", [crate::quic::wire::extensions::Extension::LateMeeting as u8]);
+    recording.check_body("part", &vec![Part::LateMeeting(Stamp(STAMP))]);
 }
 
 #[test]

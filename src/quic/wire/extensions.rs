@@ -57,6 +57,8 @@ pub(crate) enum Extension {
     OrderedVolatile = 21,
     /// The server reads the [load report](super::load) of a heartbeat.
     Load = 22,
+    /// The server reads from a backfill that a third server was found long after its start, as at the end of a partition.
+    LateMeeting = 23,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -114,6 +116,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::ScopedLosses, b""),
         (Extension::OrderedVolatile, b""),
         (Extension::Load, b""),
+        (Extension::LateMeeting, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

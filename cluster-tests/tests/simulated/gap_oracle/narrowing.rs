@@ -342,9 +342,10 @@ fn slow() -> Rule {
 
 /// Waits until a server has links to all three others.
 async fn link_all(world: &mut World<'_>, server: usize) {
-    while world.cluster.on(server, async |node| node.members().iter().filter(|it| it.linked).count()).await
-        < 4
-    {
+    let end = world.now() + 30 * SECOND;
+    let linked = async |node: roomcast::Node| node.members().iter().filter(|it| it.linked).count();
+    while world.cluster.on(server, linked).await < 4 {
+        assert!(world.now() < end, "server {server} does not link");
         world.run(SECOND / 100).await;
     }
 }
@@ -387,20 +388,52 @@ async fn kill_in_handshake(world: &mut World<'_>, silence: usize) {
     kill_after_link(world, 0).await;
 }
 
+/// Client 0 is connected, and misses messages that server 4 flushes alone. Returns the silence.
+async fn flush_alone(world: &mut World<'_>) -> usize {
+    prepare(world).await;
+    reconnect(world, 0).await;
+    let silence = start_alone(world).await;
+    // Server 4 stops waiting for its silent seeds.
+    world.run(125 * SECOND).await;
+    post(world, 4).await;
+    assert!(world.history.said.last().unwrap().flushed.is_some());
+    silence
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_server_that_returns_may_crash_before_it_has_said_that_it_was_apart() {
     directed(&[], async |world| {
-        prepare(world).await;
-        reconnect(world, 0).await;
-        let silence = start_alone(world).await;
-        // It stops waiting for its silent seeds.
-        world.run(125 * SECOND).await;
-        post(world, 4).await;
-        assert!(world.history.said.last().unwrap().flushed.is_some());
+        let silence = flush_alone(world).await;
         kill_in_handshake(world, silence).await;
         assert_verdicts(world, &["lost"]).await;
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_returns_may_end_before_it_has_linked_to_the_server_of_a_client() {
+    for (is_drained, after_ms) in [(false, 0), (false, 500), (true, 0), (true, 500)] {
+        directed(&[], async |world| {
+            let silence = flush_alone(world).await;
+            world.resume(silence).await;
+            world.cluster.partition([4], [2]).await;
+            link_all(world, 0).await;
+            world.run(Duration::from_millis(after_ms)).await;
+            if is_drained {
+                world.drain(4);
+                world.drained().await;
+            } else {
+                world.kill(4).await;
+            }
+            world.cluster.heal().await;
+            world.run(GIVEN_UP).await;
+            assert_verdicts(world, &["lost"]).await;
+            // A server that starts afterwards is not concerned.
+            start(world, 5).await;
+            assert!(is_complete_on(world, 1, 5).await);
+        });
+    }
 }
 
 /// As in a crash loop. An earlier server has moved the stamps ahead of the wall clocks, which must not make this one look old.

@@ -123,6 +123,9 @@ pub(crate) enum Part {
     /// The servers that the handover of the preceding [`Server`](Self::Server) has covered. It needs
     /// [`Extension::ScopedLosses`](crate::quic::wire::extensions::Extension::ScopedLosses).
     Covered(Vec<InstanceId>),
+    /// When the preceding [`Server`](Self::Server) was met late. It needs
+    /// [`Extension::LateMeeting`](crate::quic::wire::extensions::Extension::LateMeeting).
+    LateMeeting(Stamp),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -63,6 +63,9 @@ impl Response {
                     record.covered = servers;
                 }
             }
+            Part::LateMeeting(at) => {
+                self.records.last_mut().into_iter().for_each(|it| it.late_meeting = Some(at));
+            }
             Part::Accepted => self.is_accepted = true,
             Part::TakenOver(_) | Part::BackedUp(_) => {}
         }
@@ -144,7 +147,9 @@ impl ReplayState {
         self.ledger.confirm_lost(from);
         // The rule for crashes depends on the order of the ends.
         records.sort_by_key(|record| record.ended.map(|(_, stamp)| stamp));
-        for record in records.into_iter().filter(|record| record.id != self.own) {
+        for mut record in records.into_iter().filter(|record| record.id != self.own) {
+            // No client of this server has missed the messages of a partition that ended before its start.
+            record.late_meeting.take_if(|at| *at < self.clock.epoch);
             self.ledger.unseen_ends += is_unseen(&self.ledger, record.id, record.ended.map(|_| record.gone));
             self.ledger.merge_from(from, record, now);
         }

@@ -149,7 +149,9 @@ impl Replay {
                 Outgoing::Part(Part::Server(mut record)) => {
                     let (host, site, covered) =
                         (record.host, record.site, std::mem::take(&mut record.covered));
+                    let late_meeting = record.late_meeting.filter(|_| to.knows(Extension::LateMeeting));
                     batch.push(Part::Server(record));
+                    batch.extend(late_meeting.map(Part::LateMeeting));
                     if !covered.is_empty() && to.knows(Extension::ScopedLosses) {
                         bytes += size_of_val(&covered[..]);
                         batch.push(Part::Covered(covered));

@@ -183,6 +183,7 @@ impl Ledger {
     }
 
     fn lose(&mut self, id: InstanceId, at: Stamp) {
+        self.abandon_room_list(id, at);
         let instance = self.instance(id);
         instance.status = Status::Lost(at);
         instance.backup = None;

@@ -101,8 +101,10 @@ struct Instance {
     /// Whether it has not responded since that return.
     is_returning: bool,
     pending_room_list: Option<PendingRoomList>,
-    /// See [`Ledger::set_may_owe_room_list`].
-    may_owe_room_list: bool,
+    /// See [`Ledger::note_late_meeting`].
+    late_meeting: Option<Stamp>,
+    /// Whether a request of it has arrived, or the clients have been told that none did.
+    is_meeting_resolved: bool,
     /// See [`Ledger::diverge`].
     has_diverged: bool,
     /// Whether the ledger has applied the start of a link, and not yet its end.
@@ -165,6 +167,9 @@ pub(crate) struct Record {
     /// See [`Ledger::note_covered`]. It has a part of its own too.
     #[serde(skip)]
     pub(crate) covered: Vec<InstanceId>,
+    /// See [`Ledger::note_late_meeting`]. It has a part of its own too.
+    #[serde(skip)]
+    pub(crate) late_meeting: Option<Stamp>,
 }
 
 impl Record {
@@ -179,6 +184,7 @@ impl Record {
             host: None,
             site: None,
             covered: Vec::new(),
+            late_meeting: None,
         }
     }
 
@@ -399,7 +405,7 @@ impl Ledger {
 
     /// Merges a record from another server's ledger. That server's horizon already reflects ends that this one has not seen.
     pub(crate) fn merge(&mut self, record: Record, now: Stamp) {
-        let Record { id, ended, gone, has_replay, epoch, host, site, covered } = record;
+        let Record { id, ended, gone, has_replay, epoch, host, site, covered, late_meeting } = record;
         let known = self.instances.get(&id);
         let (is_new, epoch) = (known.is_none(), known.and_then(|known| known.epoch).or(epoch));
         if is_new && !self.make_room() {
@@ -425,6 +431,12 @@ impl Ledger {
             }
             Some(end) => self.report(id, end, now),
             None => {}
+        }
+        if let Some(at) = late_meeting {
+            self.note_late_meeting(id, at);
+            if !self.instances[&id].may_run() {
+                self.abandon_room_list(id, now);
+            }
         }
     }
 
@@ -459,6 +471,7 @@ impl Ledger {
                     host: instance.host.filter(|_| !instance.is_linked),
                     site: instance.shared_site(),
                     covered: instance.covered.clone(),
+                    late_meeting: instance.late_meeting,
                 })
             },
         )

@@ -2,9 +2,9 @@
 //! which limits the possible loss to their members.
 //!
 //! Invariant: no round gets the response of such a server before its list. If it ends or is given up first, all clients are told. They are
-//! also told if a server that may be from the other side fails before its first request, which would have said so.
+//! also told if a server ends after a [late meeting](Ledger::note_late_meeting), and before its first request to this one.
 
-use super::{Cause, Instance, Ledger, LogFate, Status};
+use super::{Cause, Instance, Ledger, Status};
 use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::Stamp;
 
@@ -44,22 +44,32 @@ impl Ledger {
             .is_some_and(|it| it.pending_room_list.take_if(|open| *open == pending).is_some())
     }
 
-    /// Notes whether a linked instance has yet to say if it was active on the other side of a partition.
-    pub(crate) fn set_may_owe_room_list(&mut self, id: InstanceId, may_owe: bool) {
+    /// Notes that an instance and some server had both run for a while when they first linked, at this stamp. The ledger's record passes
+    /// that on, because the instance may end before it has linked to the other servers.
+    pub(crate) fn note_late_meeting(&mut self, id: InstanceId, at: Stamp) {
+        if let Some(instance) = self.instances.get_mut(&id).filter(|it| it.late_meeting.is_none()) {
+            instance.late_meeting = Some(at);
+            self.touch(id);
+        }
+    }
+
+    /// A request of an instance has arrived, which says whether the instance was apart.
+    pub(crate) fn note_request(&mut self, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id) {
-            instance.may_owe_room_list = may_owe;
+            instance.is_meeting_resolved = true;
         }
     }
 
     pub(super) fn abandon_room_list(&mut self, id: InstanceId, now: Stamp) {
         let instance = self.instance(id);
-        // A server sends no request if it has no log, or has handed it over. A rollout has such links.
-        let may_owe = std::mem::take(&mut instance.may_owe_room_list)
-            && !matches!(instance.reported, Some((LogFate::HandedOver { .. }, _)))
-            && instance.has_replay != Some(false);
-        if instance.pending_room_list.take().is_some() || may_owe {
-            self.record(Cause::Split, &[id], now);
-            self.record(Cause::Omitted, &[id], now);
+        // Every round after the meeting has learned of the instance, so only earlier positions have passed its messages. A server without a
+        // log sends no request.
+        let meeting = instance.late_meeting.filter(|_| {
+            instance.has_replay != Some(false) && !std::mem::replace(&mut instance.is_meeting_resolved, true)
+        });
+        if let Some(until) = instance.pending_room_list.take().map(|_| now).or(meeting) {
+            self.record(Cause::Split, &[id], until);
+            self.record(Cause::Omitted, &[id], until);
         }
     }
 

@@ -65,19 +65,37 @@ fn a_possible_loss_concerns_all_clients_if_its_server_ends_before_it_has_listed_
 }
 
 #[test]
-fn the_crash_of_a_server_that_may_owe_a_room_list_concerns_all_clients() {
-    for (has_replay, fate, until) in [
-        (None, LogFate::Crashed, 10),
-        (Some(true), LogFate::Crashed, 10),
-        (Some(false), LogFate::Crashed, 0),
-        (Some(true), handover(9), 0),
-    ] {
+fn an_end_after_a_late_meeting_concerns_all_clients_unless_a_request_has_arrived() {
+    for (has_replay, has_requested, until) in
+        [(None, false, 5), (Some(true), false, 5), (Some(false), false, 0), (Some(true), true, 0)]
+    {
         let mut ledger = Ledger::default();
         ledger.set_linked(A, true, Stamp(1));
         ledger.describe(A, has_replay, None);
-        ledger.set_may_owe_room_list(A, true);
-        assert_eq!([end(&mut ledger, A, fate, 10), ledger.missed_until().0], [until; 2]);
+        ledger.note_late_meeting(A, Stamp(5));
+        if has_requested {
+            ledger.note_request(A);
+        }
+        let lost_until = end(&mut ledger, A, LogFate::Crashed, 10);
+        assert_eq!(
+            [lost_until, ledger.missed_until().0],
+            [if has_replay.is_none() { 10 } else { until }, until]
+        );
     }
+}
+
+#[test]
+fn a_late_meeting_concerns_the_clients_of_a_server_without_a_link_once() {
+    let mut linked = ledger();
+    linked.note_late_meeting(A, Stamp(5));
+    linked.note_request(A);
+    end(&mut linked, A, handover(9), 10);
+    let mut unlinked = Ledger::default();
+    for now in [11, 12] {
+        linked.records(0).for_each(|record| unlinked.merge(record, Stamp(now)));
+    }
+    assert_eq!([linked.missed_until().0, unlinked.missed_until().0], [0, 5]);
+    assert_eq!(unlinked.take_possible_losses().iter().filter(|it| it.cause == Cause::Split).count(), 1);
 }
 
 #[test]
@@ -191,6 +209,7 @@ fn a_missed_handover_notice_is_no_crash_if_another_server_received_it() {
             host: None,
             site: None,
             covered: Vec::new(),
+            late_meeting: None,
         },
         Stamp(30),
     );
@@ -281,6 +300,7 @@ fn the_oldest_ends_are_forgotten_at_the_limit() {
                 host: None,
                 site: None,
                 covered: Vec::new(),
+                late_meeting: None,
             },
             Stamp(0),
         );
@@ -470,6 +490,7 @@ fn a_new_server_adopts_two_crashes_only_from_a_server_that_counts_both() {
                     host,
                     site: None,
                     covered: Vec::new(),
+                    late_meeting: None,
                 };
                 ledger.merge_from(from, record, Stamp(20));
             }

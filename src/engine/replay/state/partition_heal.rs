@@ -18,6 +18,14 @@ const MEETING_US: u64 = 1_000_000;
 /// Within this time after its start, in microseconds, even a slow server has found the cluster, unless a partition has hidden it.
 const STARTING_US: u64 = 5_000_000;
 
+impl PeerView<'_> {
+    /// Whether both servers were past their start when this one found the peer, as at the end of a partition. The crash of a new server
+    /// must not count as a possible split, or a crash loop would reload all clients. A server of 0.2.0 never sends a request.
+    pub(super) fn was_met_late(&self) -> bool {
+        self.added_us.min(self.age_when_added_us) > STARTING_US && self.knows(Extension::Replay)
+    }
+}
+
 impl ReplayState {
     /// Messages of a server were lost on its link.
     pub(crate) fn on_link_gap(&mut self, from: &PeerView<'_>) {
@@ -28,15 +36,6 @@ impl ReplayState {
         } else {
             self.report_gap();
         }
-    }
-
-    /// Whether the first request of a peer is outstanding, and may report a [split](Self::on_split) that concerns this server's clients. A
-    /// peer that has just started does not count, because each crash of a crash loop would otherwise reload all clients.
-    pub(super) fn may_have_split_from(&self, peer: &PeerView<'_>) -> bool {
-        peer.age_when_added_us > STARTING_US
-            && peer.knows(Extension::Replay)
-            && self.serving_since_us.is_some_and(|since_us| since_us < peer.added_us)
-            && !self.contacts.get(&peer.id).is_some_and(|contact| contact.has_requested)
     }
 
     /// This server and a peer were both active before they knew of each other.

@@ -23,7 +23,9 @@ impl ReplayState {
         for peer in linked.values() {
             self.ledger.set_linked(peer.id, true, now);
             self.adapt_to_version(peer);
-            self.ledger.set_may_owe_room_list(peer.id, self.may_have_split_from(peer));
+            if peer.was_met_late() {
+                self.ledger.note_late_meeting(peer.id, now);
+            }
         }
         for peer in peers.iter().filter(|peer| peer.extensions.is_some() && peer.state != LinkState::Gone) {
             self.ledger.observe(peer.id, peer.observation);
@@ -70,7 +72,7 @@ impl ReplayState {
         self.ledger.describe(id, Some(request.has_replay), None);
         self.ledger.merge_horizon(id, request.horizon);
         let is_first = !std::mem::replace(&mut self.contacts.entry(id).or_default().has_requested, true);
-        self.ledger.set_may_owe_room_list(id, false);
+        self.ledger.note_request(id);
         if request.was_apart && is_first {
             self.log.whole_after = now;
         }
