@@ -7,12 +7,15 @@
 //!
 //! let connections = Connections::of(&node);
 //! let listener = connections.listener(tokio::net::TcpListener::bind("0.0.0.0:3000").await?);
+//! // Around Socket.IO's layer, this forwards long-polling requests to the server of their session.
+//! let app = app.layer(roomcast::any_server(&node));
 //! tokio::spawn(async move { axum::serve(listener, app).await });
-//! // Later, when the process has to end:
-//! node.leave();
+//!
+//! tokio::signal::ctrl_c().await?;
+//! node.leave(); // The server is no longer ready.
 //! connections.stop_accepting();
-//! connections.close_in_slices(&node).await;
-//! node.drain().await;
+//! connections.close_in_slices(&node).await; // The clients reconnect to other servers, a few at a time.
+//! node.drain().await; // The other servers get what is queued.
 //! # Ok(())
 //! # }
 //! ```
