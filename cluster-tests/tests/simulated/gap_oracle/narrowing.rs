@@ -132,6 +132,40 @@ fn a_drain_passes_on_its_copies_of_a_silent_servers_messages() {
 }
 
 #[test]
+fn a_server_that_has_copied_nothing_for_a_drain_stays_idle() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        post(world, 0).await;
+        let silence = world.stall(0).await;
+        start(world, 3).await;
+        start(world, 4).await;
+        world.drain(3);
+        world.drained().await;
+        stop(world, 4).await;
+        world.run(SECOND).await;
+        world.resume(silence).await;
+        assert_verdicts(world, &[]).await;
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_has_copied_messages_for_a_drain_is_not_idle() {
+    directed(NODES, async |world| {
+        prepare(world).await;
+        start(world, 4).await;
+        post(world, 0).await;
+        world.power_off("a").await;
+        start(world, 5).await;
+        world.drain(4);
+        world.drained().await;
+        stop(world, 5).await;
+        world.run(GIVEN_UP).await;
+        assert_verdicts(world, &["lost"]).await;
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_drain_does_not_cover_a_server_that_it_has_heard_again() {
     directed(NODES, async |world| {

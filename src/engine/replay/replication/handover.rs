@@ -39,8 +39,8 @@ pub(crate) struct Handover {
     pub(crate) is_draining: bool,
     /// The servers whose log this one has taken over, directly or through another one.
     predecessors: Vec<InstanceId>,
-    /// Whether this server has copied the messages of a silent server for a draining one.
-    pub(super) has_third_copies: bool,
+    /// How often a draining server has asked this one to copy the messages of silent servers. An empty copy stops counting at its end.
+    pub(super) third_copies: usize,
     pub(super) successor: Option<InstanceId>,
     pub(super) covered: Vec<super::cover::Covered>,
 }
@@ -89,10 +89,10 @@ impl Replay {
     /// Whether this server has had no broadcast and no client, and no server that has left relies on its log.
     pub(crate) fn is_idle(&self) -> bool {
         let is_idle = |state: &ReplayState| {
-            let Handover { predecessors, has_third_copies, .. } = &state.handover;
+            let Handover { predecessors, third_copies, .. } = &state.handover;
             state.active_since_us.is_none()
                 && predecessors.is_empty()
-                && !has_third_copies
+                && *third_copies == 0
                 && (state.emitters.is_empty() || state.ledger.has_older_copies(state.clock.epoch))
         };
         !self.router.config.is_emitter

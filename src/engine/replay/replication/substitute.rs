@@ -86,8 +86,12 @@ impl Replay {
         reply: Reply,
     ) {
         let own = instance_of(&from).origins();
-        self.lock().handover.has_third_copies |= range.origins.iter().any(|origin| !own.contains(origin));
+        let is_third_copy = range.origins.iter().any(|origin| !own.contains(origin));
+        self.lock().handover.third_copies += usize::from(is_third_copy);
         let Some(response) = self.response_to(&from, Kind::FetchRange(range)).await else { return };
+        if is_third_copy && response.messages.is_empty() && response.losses.is_empty() {
+            self.lock().handover.third_copies -= 1;
+        }
         self.add_losses(&response.losses).await;
         self.absorb(response.messages, Selection::Rooms(instance_of(&from))).await;
         if !self.lock().handover.is_draining {
