@@ -13,7 +13,7 @@ COMMITS=("${PYTHON_RELEASES[@]#*=}")
 SUPPORT=$ROOT/cluster-tests/released-suites
 # The tests, and the programs and vectors that they run. Nothing else comes from a release, so its packages cannot be loaded by mistake.
 FROM_RELEASE=(src/nodejs/tests src/python/tests README.md src/nodejs/README.md src/python/README.md docs examples/docker examples/python)
-FROM_RELEASE+=(cluster-tests/contract)
+FROM_RELEASE+=(cluster-tests/contract examples/hello.rs examples/tutorial)
 FROM_RELEASE+=(cluster-tests/presence-vectors.json cluster-tests/replay-vectors.json cluster-tests/command-vectors.json cluster-tests/vectors)
 
 # Prints today's patches as the Markdown table that the READMEs of releases have.
