@@ -155,12 +155,14 @@ fn a_server_that_has_copied_messages_for_a_drain_is_not_idle() {
         prepare(world).await;
         start(world, 4).await;
         post(world, 0).await;
-        world.power_off("a").await;
+        let silence = world.stall(0).await;
         start(world, 5).await;
         world.drain(4);
         world.drained().await;
         stop(world, 5).await;
-        world.run(GIVEN_UP).await;
+        world.run(SECOND).await;
+        // A crash of server 0 would be another cause of the verdict.
+        world.resume(silence).await;
         assert_verdicts(world, &["lost"]).await;
     });
 }
