@@ -34,6 +34,10 @@ SMALL_ROOMS = {
 CLUSTER_CLIENTS = 720
 PACED_CONNECT = "paced connect: CPU time per client (µs)"
 PACED_MESSAGE = "paced message to a user: CPU time per delivery (µs)"
+CALLS = {
+    "`fetchSockets()`": "paced fetchSockets: CPU time per call (µs)",
+    "acknowledged emit": "paced acknowledged emit: CPU time per call (µs)",
+}
 NOT_STICKY = {"shared port": "roomcast-shared", "forwarded": "roomcast"}
 
 
@@ -70,10 +74,17 @@ def tables() -> dict[str, Table]:
         for language in ["Node.js", "Rust"]
         for cost, result, servers in costs
     }
+    calls = {
+        f"Node.js, {call}, {servers} servers": cluster_size("Node.js", servers, result)
+        for call, result in CALLS.items()
+        for servers in [3, 24]
+    }
     small_rooms = {label: Quantity("clients", case, result) for label, (case, result) in SMALL_ROOMS.items()}
     overview = {
         "a busy room of 900 (messages/s)": plain["Node.js, 900 members"],
         "CPU time for a message to one user (µs)": cpu_time["Node.js, message to one user"],
+        "CPU time for `fetchSockets()` (µs)": calls["Node.js, `fetchSockets()`, 3 servers"],
+        "CPU time for an acknowledged emit (µs)": calls["Node.js, acknowledged emit, 3 servers"],
         "CPU time for a connect, 3 servers (µs)": by_size["Node.js, connect, 3 servers"],
         "the same with 24 servers (µs)": by_size["Node.js, connect, 24 servers"],
         "resident memory for each client (KiB)": memory["Node.js, resident"],
@@ -86,7 +97,7 @@ def tables() -> dict[str, Table]:
         "many clients": against_redis("CPU time (µs)", cpu_time, NOT_STICKY),
         "small rooms": against_redis("CPU time (µs)", small_rooms),
         "memory": against_redis("KiB for each client", memory),
-        "cluster size": against_redis("CPU time (µs)", by_size),
+        "cluster size": against_redis("CPU time (µs)", by_size | calls),
     }
 
 
