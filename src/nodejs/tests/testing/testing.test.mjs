@@ -68,6 +68,10 @@ test("messages with acknowledgements reach a server that seemed dead, in order",
       const [client, { io }] = [await cluster.client(1), cluster.server(0)];
       const events = [];
       cluster.server(1).io.on("asked", (text, ack) => ack(events.push(text)));
+      // A call awaits an absent server only for the rooms that it has reported. A later namespace is reported after the lobby.
+      await cluster.eventually(() => cluster.server(1).io.of("/").adapter.rooms.has("lobby"));
+      cluster.server(1).io.of("/later");
+      await cluster.eventually(async () => (await io.of("/later").adapter.serverCount()) === 2);
       await cluster.partition([0], [1]);
       await cluster.eventually(() => stateOf(cluster, 0, "s1") === "dead");
       const answers = io.to("lobby").timeout(60_000).emitWithAck("said", "first");
