@@ -66,7 +66,7 @@ pub(super) fn own_table(report: &Report, cluster: Option<&ClusterReport>) -> Str
     }
     for seed in &report.seeds {
         if let Some(error) = &seed.last_error {
-            lines.extend([String::new(), format!("the seed {} is not found: {error}", seed.source)]);
+            lines.extend([String::new(), format!("the last lookup of {} failed: {error}", seed.source)]);
         }
     }
     printable(&lines)

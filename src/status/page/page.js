@@ -47,7 +47,7 @@ function show(report) {
 }
 
 function notices({ seeds }) {
-  const list = seeds.filter(seed => seed.last_error).map(seed => `the seed ${seed.source} is not found: ${seed.last_error}`);
+  const list = seeds.filter(seed => seed.last_error).map(seed => `the last lookup of ${seed.source} failed: ${seed.last_error}`);
   if (list.join("\n") === notices.shown) return;
   notices.shown = list.join("\n");
   $("notices").replaceChildren(...list.map(text => element("p", { className: "notice" }, text)));
