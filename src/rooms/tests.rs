@@ -474,7 +474,7 @@ fn a_peer_is_counted_once_it_has_reported_its_rooms() {
     let routes =
         Routes::new(RoutesConfig { max_rooms_per_peer: limit, recent_bytes: 1 << 20, silent_us: 1_000_000 });
     routes.add(peer);
-    let count = || (routes.lookup(NAMESPACE, &[]).len(), routes.peers_with(NAMESPACE));
+    let count = || (routes.lookup(NAMESPACE, &[]).len(), routes.peers_with(NAMESPACE).len());
     assert_eq!(count(), (1, 0), "it gets everything, and perhaps it has nothing");
     let send_snapshot = |opened| {
         let update = Update { opened, ..Update::default() };

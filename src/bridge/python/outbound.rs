@@ -127,7 +127,7 @@ impl Clients {
             .is_some_and(|members| members.values().all(|client| *client.sink.id == room.name));
         event.is_local
             || (is_socket
-                && self.table.router().rooms.routes.peers_with(self.table.ns().room(&room.name)) == 0)
+                && self.table.router().rooms.routes.peers_with(self.table.ns().room(&room.name)).is_empty())
     }
 
     fn event_header<'a>(&'a self, event: &'a Event) -> BroadcastHeader<'a> {

@@ -147,14 +147,17 @@ impl AdapterHandle {
         self.engine.router.rooms.adjust(servers().room(id), if is_local { 1 } else { -1 }, None);
     }
 
-    /// The number of Socket.IO servers with the namespace that other nodes have reported. A Node.js node may have several.
+    /// The number of Socket.IO servers with the namespace that other nodes have reported, unless they have ended. A Node.js node may have
+    /// several.
     pub(crate) fn servers_elsewhere(&self) -> usize {
-        let routes = &self.engine.router.rooms.routes;
-        let with = |count| routes.peers_with(self.node_with(count));
+        let router = &self.engine.router;
+        let may_run = |slot: &_| router.peer(*slot).is_some_and(|peer| !peer.has_ended());
+        let nodes_in = |room| router.rooms.routes.peers_with(room).iter().filter(may_run).count();
+        let with = |count| nodes_in(self.node_with(count));
         // Nodes that have too many rooms to list them match every lookup.
         let unknown = with(0);
         let more = (2..).map(|count| with(count).saturating_sub(unknown)).take_while(|nodes| *nodes > 0);
-        routes.peers_with(self.ns.everyone()) + more.sum::<usize>()
+        nodes_in(self.ns.everyone()) + more.sum::<usize>()
     }
 
     /// The room of all nodes with at least `count` Socket.IO servers with the namespace. No client can join it.

@@ -133,7 +133,7 @@ impl Membership {
     fn may_any_server_recover(&self) -> bool {
         let [_, no_recovery, _] = ROOMS;
         let [_, lacks_recovery, _] = self.in_rooms;
-        let without_recovery = self.router().rooms.routes.peers_with(servers().room(no_recovery));
+        let without_recovery = self.router().rooms.routes.peers_with(servers().room(no_recovery)).len();
         self.deps.gossip.is_none() || !lacks_recovery || without_recovery < self.router().peers().len().max(1)
     }
 

@@ -10,6 +10,7 @@ import { metrics, startConnecting, until } from "./cluster.mjs";
 const program = fileURLToPath(new URL("rolling-server.mjs", import.meta.url));
 const servers = [];
 const clients = [];
+let status;
 
 before(async () => {
   for (const id of ["killed", "frozen", "sender"]) {
@@ -66,13 +67,19 @@ test("clients of a killed server go on at another one", { timeout: 250_000 }, as
   const [killed, frozen] = servers;
   const moved = await connect(killed, frozen);
   const ids = moved.map(({ id }) => id);
+  await until("all servers are counted", async () => (await ask(servers[2], "servers")) === 3);
   killed.child.kill("SIGKILL");
   await until("they notice", () => moved.every(({ connected }) => !connected));
   await check(moved, ids, "killed");
 });
 
+test("serverCount() leaves out a killed server while its messages are still kept", { timeout: 250_000 }, async () => {
+  status = await ask(servers[2], "status");
+  await until("it is not counted", async () => (await ask(servers[2], "servers")) === 2);
+  assert.match(await metrics(status), /peer="killed"/);
+});
+
 test("what clients got elsewhere does not count as lost", { timeout: 250_000 }, async () => {
-  const status = await ask(servers[2], "status");
   await until("the killed server is given up", async () => !(await metrics(status)).includes('peer="killed"'));
   assert.match(await metrics(status), /^roomcast_gap_frames_total{direction="sent"} 0$/m);
 });

@@ -37,6 +37,8 @@ process.on("message", async (message) => {
     process.send([...sources.values()].flatMap(({ replicas }) => [...replicas.keys()]));
   } else if (message === "sockets") {
     process.send((await io.fetchSockets()).length);
+  } else if (message === "servers") {
+    process.send(await io.of("/").adapter.serverCount());
   } else if (message === "status") {
     process.send(node.serveStatus("127.0.0.1:0"));
   }

@@ -146,13 +146,16 @@ impl Routes {
         targets
     }
 
-    /// The number of peers that have reported members in a room. Peers over the room limit count for every room.
-    pub(crate) fn peers_with(&self, room: RoomKey) -> usize {
+    /// The peers that have reported members in a room. Peers over the room limit count for every room.
+    pub(crate) fn peers_with(&self, room: RoomKey) -> PeerSet {
         let (peers, shards) = (self.peers.lock(), self.lock(&[room]));
-        let is_in_room = |(slot, peer): &(&PeerSlot, &PeerRooms)| {
-            peer.is_over_limit || shards.shard(room).has(room, **slot)
-        };
-        peers.iter().filter(is_in_room).count()
+        let mut found = PeerSet::default();
+        for (&slot, peer) in peers.iter() {
+            if peer.is_over_limit || shards.shard(room).has(room, slot) {
+                found.insert(slot);
+            }
+        }
+        found
     }
 
     /// Whether any peer has reported members in a room.
