@@ -162,7 +162,8 @@ def winner(quantity: Quantity) -> str:
     if max(low) >= min(high):
         return "unclear"
     name = "roomcast" if (high is roomcast) == quantity.is_rate else "Redis"
-    return f"{name}, {rounded(median(high) / median(low), 2)} times"
+    ratio = rounded(median(high) / median(low), 2)
+    return "level" if ratio == "1.0" else f"{name}, {ratio} times"
 
 
 def markdown(table: Table) -> str:
