@@ -81,20 +81,20 @@ for (const language of values.language) {
       killedAt,
       mayBeLost,
       faults: sceneFaults = [],
+      warnings: sceneWarnings = [],
     } = (await play(site, { ...options, round, audience, judgeSoFar })) ?? {};
     const [{ faults, figures }, health] = await Promise.all([
       audience.judge(killedAt, mayBeLost),
       loop?.finish(),
     ]);
     faults.push(...sceneFaults, ...(health?.faults ?? []));
-    expected.push(
-      ...[...warnings, ...(killedAt ? CRASH : []), ...(mayBeLost ? [/replays can be incomplete/] : [])].map(
-        (pattern) => ({
-          pattern,
-          until: Date.now() + 20_000,
-        }),
-      ),
-    );
+    const patterns = [
+      ...warnings,
+      ...sceneWarnings,
+      ...(killedAt ? CRASH : []),
+      ...(mayBeLost ? [/replays can be incomplete/] : []),
+    ];
+    expected.push(...patterns.map((pattern) => ({ pattern, until: Date.now() + 20_000 })));
     const isExpected = (line) =>
       expected.some(({ pattern, until }) => pattern.test(line) && Date.parse(line.split(" ")[1]) < until);
     const restarts = (await site.pods()).reduce(

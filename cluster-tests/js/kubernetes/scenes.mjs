@@ -1,4 +1,4 @@
-// The scenes that the pods go through, in order. A scene may return `{ note, faults, killedAt, mayBeLost }`, and lists the warnings that it
+// The scenes that the pods go through, in order. A scene may return `{ note, faults, warnings, killedAt, mayBeLost }`, and lists the warnings that it
 // expects. With `killedAt`, those of a crash are expected too. During a scene with `isOrderly`, the health check must never fail.
 
 import assert from "node:assert/strict";
@@ -104,7 +104,8 @@ async function deleteByForce(site) {
   if (!killedAt) return {};
   // The pod's address goes with it, so the other servers may see only silence, as from a failed machine.
   await sleep(SILENCE_MS);
-  return { killedAt, mayBeLost: true, note: "killed while it drained" };
+  const warnings = [/another server has gone silent during its shutdown/];
+  return { killedAt, mayBeLost: true, warnings, note: "killed while it drained" };
 }
 
 /**
