@@ -134,7 +134,7 @@ async fn get(url: &str) -> Result<Option<Bytes>, Box<dyn Error>> {
     let response = async move {
         let response = sender.send_request(request).await?;
         let is_found = response.status() != StatusCode::NOT_FOUND;
-        Ok(Some(to_bytes(Body::new(response.into_body()), MAX_BYTES).await?).filter(|_| is_found))
+        Ok(is_found.then_some(to_bytes(Body::new(response.into_body()), MAX_BYTES).await?))
     };
     // The connection closes after the response, because `sender` is dropped.
     tokio::join!(response, connection).0

@@ -43,7 +43,7 @@ pub(super) fn own_table(report: &Report, cluster: Option<&ClusterReport>) -> Str
         let is_of_member =
             |link: &&LinkReport| (&link.peer, link.incarnation) == (&member.id, member.incarnation);
         let link = report.links.iter().find(is_of_member);
-        let own = Some(&report.version).filter(|_| member.id == report.node);
+        let own = (member.id == report.node).then_some(&report.version);
         let version = own.or_else(|| link?.version.as_ref());
         let of_link = |get: fn(&LinkReport) -> u64| link.map_or("-".to_owned(), |link| get(link).to_string());
         let server = surveyed(&member.id);

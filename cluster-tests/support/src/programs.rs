@@ -60,9 +60,12 @@ pub fn library() -> &'static Path {
 pub fn rustc(file: &Path, to: &Path, options: &[&str]) {
     let mut rustc = Command::new("rustc");
     rustc.arg(file).arg("-o").arg(to).args(["--edition=2024", "--cap-lints=allow"]).args(options);
-    for Artifact { name, file: library, .. } in libraries().iter().filter(|it| it.is_library) {
-        rustc.arg("-L").arg(library.parent().unwrap());
-        rustc.arg(format!("--extern={}={}", name.replace('-', "_"), library.display()));
+    for Artifact { name, is_library, file } in libraries() {
+        // Each crate has its own folder, and the libraries need their procedural macros too.
+        rustc.arg("-L").arg(file.parent().unwrap());
+        if *is_library {
+            rustc.arg(format!("--extern={}={}", name.replace('-', "_"), file.display()));
+        }
     }
     let output = rustc.output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -109,7 +109,7 @@ async fn start_joins(cluster: &mut Cluster, server: usize, every: Duration) -> t
 
 async fn join_rooms(node: Node, every: Duration) {
     let client = node.namespace("/joins").unwrap().connect_with_ack(|_, _| {});
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         client.join(format!("{} {number}", node.id())).unwrap();
         tokio::time::sleep(every).await;
     }

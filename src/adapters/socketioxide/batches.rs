@@ -153,7 +153,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let mut between = vec![SEPARATOR, b'4', b'2'];
         if **path != *"/" {
             between.extend(
-                if path.starts_with('/') { "" } else { "/" }.bytes().chain(path.bytes()).chain([b',']),
+                if path.starts_with('/') { "" } else { "/" }.bytes().chain(path.bytes()).chain(*b","),
             );
         }
         let payloads: Vec<&[u8]> = batch.iter().map(|(_, payload)| &payload[..]).collect();

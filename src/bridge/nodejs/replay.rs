@@ -254,7 +254,7 @@ impl ReplaySession {
     /// Returns flow control credit: this many bytes of direct records have reached the transport.
     pub fn written(&self, bytes: usize) {
         let rest = |unwritten: usize| Some(unwritten.saturating_sub(bytes));
-        let _ = self.target.unwritten.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let _ = self.target.unwritten.try_update(Ordering::Relaxed, Ordering::Relaxed, rest);
     }
 
     /// Ends the session, because the socket has disconnected.

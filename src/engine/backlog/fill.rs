@@ -43,9 +43,8 @@ impl Fill {
     }
 
     pub(crate) fn take(&self, bytes: usize) {
-        let _ = self
-            .bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it.saturating_sub(bytes)));
+        let _ =
+            self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it.saturating_sub(bytes)));
     }
 
     /// The transport has found the queue empty.

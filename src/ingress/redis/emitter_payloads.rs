@@ -92,8 +92,8 @@ pub(in crate::ingress) fn decode_publish(
 /// Decodes a stream entry (`XADD`). `fields` holds alternating names and values.
 pub(in crate::ingress) fn decode_stream_entry(fields: &[Bytes]) -> Result<Command> {
     let field = |name: &str| {
-        let found = fields.chunks_exact(2).find(|field| field[0] == name);
-        found.map(|field| &field[1][..]).ok_or_else(|| format!("the field {name:?} is missing"))
+        let found = fields.as_chunks().0.iter().find(|[key, _]| key == name);
+        found.map(|[_, value]| &value[..]).ok_or_else(|| format!("the field {name:?} is missing"))
     };
     let namespace = String::from_utf8_lossy(field("nsp")?).into_owned();
     let data = field("data")?;

@@ -423,7 +423,7 @@ impl Peer {
             LinkState::New | LinkState::Down | LinkState::Unreachable | LinkState::Dead => Some(new as u8),
             LinkState::Syncing | LinkState::Up | LinkState::Gone => None,
         };
-        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok()
+        self.state.try_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok()
     }
 
     /// Records that the peer's rooms are known. Returns whether the state changed.

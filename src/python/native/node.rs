@@ -200,8 +200,11 @@ impl Node {
             payloads.push(PyBytes::new(py, payload));
         }
         headers.push(b']');
-        Some((String::from_utf8(headers).ok()?, payloads, self.queue.pieces_left() == 0))
-            .filter(|_| !batch.is_empty())
+        (!batch.is_empty()).then_some((
+            String::from_utf8(headers).ok()?,
+            payloads,
+            self.queue.pieces_left() == 0,
+        ))
     }
 
     fn open(&self, path: &str, server: &str, receiver: u32, is_binary: bool) -> PyResult<Namespace> {

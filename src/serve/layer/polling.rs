@@ -165,7 +165,7 @@ impl PollingSession {
         };
         let (mut head, mut payload) = match self.read(response).await {
             Ok(parts) => parts,
-            Err(response) => return response,
+            Err(response) => return *response,
         };
         if let Some((request, next)) = ahead.filter(|_| !payload.is_empty())
             && let Some(more) = self.look_ahead(request, next).await
@@ -208,7 +208,7 @@ impl PollingSession {
             let (head, payload) = match self.read(response).await {
                 Ok((_, payload)) if payload.is_empty() && !joined.is_empty() => break,
                 Ok(parts) => parts,
-                Err(response) if joined.is_empty() => return response,
+                Err(response) if joined.is_empty() => return *response,
                 // The next poll gets the error.
                 Err(_) => break,
             };
@@ -270,15 +270,15 @@ impl PollingSession {
     }
 
     /// Takes the payload of a response, and credits it to the backlog. Returns other responses as errors.
-    async fn read(&self, response: Response) -> Result<(axum::http::response::Parts, Bytes), Response> {
+    async fn read(&self, response: Response) -> Result<(axum::http::response::Parts, Bytes), Box<Response>> {
         let bytes = response.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         self.state.lock().last_response_bytes = bytes.unwrap_or(usize::MAX);
         if response.status() != StatusCode::OK {
-            return Err(response);
+            return Err(response.into());
         }
         if response.headers().contains_key(CONTENT_ENCODING) {
             self.backlog.set_observed(false);
-            return Err(response);
+            return Err(response.into());
         }
         let (head, body) = response.into_parts();
         // engineioxide has the whole body in memory, so this neither copies nor fails.

@@ -77,8 +77,7 @@ struct User {
 
 impl User {
     fn apply(&mut self, changes: HashMap<ClientKey, Change>, gone: Option<ServerKey>) {
-        let (changes, newcomers) =
-            self.groups.apply(changes, |key| Some(node(key)).filter(|_| gone != Some(key)));
+        let (changes, newcomers) = self.groups.apply(changes, |key| (gone != Some(key)).then(|| node(key)));
         self.newcomers.extend(newcomers.into_iter().map(|client| (client.node, client.id)));
         for change in changes {
             match change {
@@ -158,7 +157,7 @@ impl World {
                     if !is_here {
                         self.joined.insert(name.clone());
                         // Until the next snapshot, the user cannot see whether a client of the last one has left and rejoined.
-                        self.expected.extend(Some(name).filter(|_| self.servers[server].is_snapshot_sent));
+                        self.expected.extend(self.servers[server].is_snapshot_sent.then_some(name));
                     }
                 }
             }
