@@ -17,7 +17,7 @@ fmt:
 
 # Checks the formatting, runs ESLint on new JavaScript and TypeScript, and type-checks the npm package and the dashboard.
 lint:
-    cargo fmt --all --check && node cluster-tests/js/format.mjs --check && cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && for project in src/nodejs cluster-tests/js; do src/nodejs/node_modules/.bin/tsc --noEmit --project $project || exit; done
+    cargo fmt --all --check && node cluster-tests/js/format.mjs --check && cluster-tests/js/node_modules/.bin/eslint --config cluster-tests/js/eslint.config.mjs . && for project in src/nodejs src/nodejs/tsconfig.client.json cluster-tests/js; do src/nodejs/node_modules/.bin/tsc --noEmit --project $project || exit; done
 
 # Runs ruff on all Python, and mypy in strict mode on the package.
 lint-python:

@@ -45,11 +45,10 @@ replace() {
     mv "$2.$$" "$2"
 }
 
-# Compiles the package in the current folder without checking the types, which is the job of `just lint` and takes three times as long.
-# The run is so short that it is faster without the optimiser of Node.js.
+# Compiles the package in the current folder without checking the types, which is the job of `just lint`.
 compile_typescript() {
     rm -rf dist
-    node --no-opt node_modules/typescript/bin/tsc --noCheck "$@"
+    node_modules/.bin/tsc --noCheck "$@"
 }
 
 part_programs() {
@@ -70,7 +69,7 @@ part_integration() {
 }
 
 part_packages() {
-    command -v node >/dev/null || needs "Node.js 20" "install it"
+    command -v node >/dev/null || needs "Node.js 26" "install it"
     local installed=$1/node_modules/.package-lock.json
     [ -e "$installed" ] && [ -z "$(find "$1/package-lock.json" -newer "$installed")" ] && return
     command -v npm >/dev/null || needs "packages from npm" "install npm"
@@ -154,7 +153,8 @@ part_release() {
     cd src/nodejs
     if [ ! -e roomcast.node ]; then
         ln -sfn "$ROOT/src/nodejs/node_modules" node_modules
-        compile_typescript --declaration false
+        # Releases up to 0.10.0 name a module resolution that TypeScript 7 has removed.
+        compile_typescript --declaration false --module nodenext --moduleResolution nodenext
     fi
     wait $!
     replace "$BUILT/examples/libnodejs_$1.$LIBRARY" roomcast.node

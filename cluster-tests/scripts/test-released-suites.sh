@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # `test-released-suites.sh [COMMIT|newest|all [node|python [FILE]...]]` runs a release's own tests against today's packages, with the slow
 # ones. The default is the newest release, both languages, and all files. `released-suites/left-out.txt` lists the tests that do not run.
-# The tests are unchanged, except that `released-suites/moved.sed` updates the paths of private modules.
+# The tests are unchanged, except that `released-suites/moved.sed` updates the paths of private modules, and `libraries.sed` the calls of
+# other libraries.
 # For Python, the FILE `web` stands for the tests of the web servers, and `others` for the rest without the mixed clusters.
 # Only `TEST_NIGHTLY=1` plays all seeds of the release, and its mixed clusters with still older ones.
 set -euo pipefail
@@ -49,6 +50,12 @@ make_tree() {
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
     find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \
         -o -name sizes.json \) -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
+    find "$2/src/nodejs/tests" -name '*.test.mjs' -exec sed -i -E -f "$SUPPORT/libraries.sed" {} +
+    # The tests of releases up to 0.10.0 import the API of TypeScript 5. The package itself is still built with today's compiler.
+    if grep -rqE 'from "typescript";' "$2/src/nodejs/tests"; then
+        mkdir "$2/src/nodejs/tests/node_modules"
+        ln -s "$ROOT/cluster-tests/frameworks/node_modules/typescript5" "$2/src/nodejs/tests/node_modules/typescript"
+    fi
     cp src/python/tests/report.py "$2/src/python/tests"
     for folder in target cluster-tests/{js,frameworks}/node_modules; do
         ln -s "$ROOT/$folder" "$2/$folder"

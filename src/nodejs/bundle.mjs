@@ -1,58 +1,42 @@
 // Builds `roomcast/client` for browsers, as two self-contained files: the ES module `client.mjs`, and `client.global.js`, which defines the
 // global `roomcast` from a script tag. `npm run build` runs it; `node bundle.mjs FOLDER` writes to another folder than `dist`.
 
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { fileURLToPath } from "node:url";
-import ts from "typescript";
+import { readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { build } from "esbuild";
 
-/** In dependency order. They end up in one scope, so their top-level names must differ, and imports cannot be renamed. */
-const SOURCES = [
-  "client/cursor.ts",
-  "client/handshake.ts",
-  "client/state.ts",
-  "client/decoder.ts",
-  "client/hooks.ts",
-  "client.ts",
-];
 const EXPORTS = "{ isMark, keepUp, listPresence }";
+const folder = resolve(process.argv[2] ?? join(import.meta.dirname, "dist"));
 
-const here = fileURLToPath(new URL(".", import.meta.url));
-const folder = process.argv[2] ?? join(here, "dist");
-const code = SOURCES.map(compile).join("");
-mkdirSync(folder, { recursive: true });
+/** Removes the statement of `client.ts` that only works in CommonJS. */
+const withoutCommonJs = {
+  name: "without-commonjs",
+  setup: ({ onLoad }) =>
+    onLoad({ filter: /[\\/]client\.ts$/ }, ({ path }) => ({
+      contents: readFileSync(path, "utf8").replace(/^Object\.defineProperty\(exports, "default".*/m, ""),
+      loader: "ts",
+    })),
+};
+
+await bundle("client.global.js", "iife", `globalThis.roomcast = ${EXPORTS};`);
 // The default export is what bundlers and Node.js offer for the CommonJS file.
-writeFileSync(join(folder, "client.mjs"), `${code}export ${EXPORTS};\nexport default ${EXPORTS};\n`);
-writeFileSync(
-  join(folder, "client.global.js"),
-  `(() => {\n"use strict";\n${code}globalThis.roomcast = ${EXPORTS};\n})();\n`,
-);
+await bundle("client.mjs", "esm", `export ${EXPORTS}; export default ${EXPORTS};`);
 
 /**
- * Compiles a source file to JavaScript without imports and exports.
- *
- * @param {string} source
- * @returns {string}
+ * @param {string} file
+ * @param {import("esbuild").Format} format
+ * @param {string} ending - the code that makes the exports available
  */
-function compile(source) {
-  const compilerOptions = {
-    target: ts.ScriptTarget.ES2020,
-    module: ts.ModuleKind.ES2020,
-    removeComments: true,
-    newLine: ts.NewLineKind.LineFeed,
-  };
-  const { outputText } = ts.transpileModule(readFileSync(join(here, "lib", source), "utf8"), {
-    compilerOptions,
+function bundle(file, format, ending) {
+  return build({
+    stdin: { contents: `import ${EXPORTS} from "./lib/client"; ${ending}`, resolveDir: import.meta.dirname },
+    // The output names the sources by their paths from this folder.
+    absWorkingDir: import.meta.dirname,
+    outfile: join(folder, file),
+    bundle: true,
+    format,
+    target: "es2020",
+    tsconfigRaw: { compilerOptions: { alwaysStrict: true, useDefineForClassFields: false } },
+    plugins: [withoutCommonJs],
   });
-  const script = outputText
-    .replace(/^(import|export) \{[\w, ]*\} from "\.[^"]*";\n/gm, "")
-    .replace(/^Object\.defineProperty\(exports, "default".*\n/m, "")
-    .replace(/^export (?=const|class|function)/gm, "");
-  const unsupported = /^(import|export)\b.*/m.exec(script);
-  if (unsupported) {
-    throw new Error(
-      `${source}: expected only named imports of client files and exported declarations, found ${unsupported[0]}`,
-    );
-  }
-  return script;
 }

@@ -26,12 +26,12 @@ export type InspectionName = keyof typeof INSPECTIONS;
 /** The oldest and the newest version in the tests. */
 export const VERSIONS = {
   ...TESTED,
-  ws: ["8.2.3", "8.23.3"],
+  ws: ["8.2.3", "8.23.4"],
   "@socket.io/admin-ui": ["0.5.1"],
   "@socket.io/redis-streams-adapter": ["0.3.1"],
   "@socket.io/sticky": ["2.0.1"],
-  pm2: ["7.0.4"],
-  "Node.js": ["20"],
+  pm2: ["7.1.5"],
+  "Node.js": ["26"],
 };
 
 const UNCHECKED = "its private members are not checked";

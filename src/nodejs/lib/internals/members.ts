@@ -5,8 +5,7 @@
 //   `httpServer.closeIdleConnections`, the option `allowRequest`, and a transport's `write` or `doClose`.
 // - Running handlers: `run` and `emitReserved` of a namespace and a socket, and `socket.onevent`. Their listeners are replaced until the first one runs.
 // - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.
-// - `anyServer`: the engine's `handleRequest`, `handleUpgrade`, `onWebSocket` and `close`, and `close` of a moved connection's handle. The session id
-//   in the handshake gets a suffix.
+// - `anyServer`: the engine's `handleRequest`, `handleUpgrade`, `onWebSocket` and `close`. The session id in the handshake gets a suffix.
 // - `batchWrites`: `close` of the connection and its transport, the WebSocket's `close` and `terminate`, and the methods that change a room's set or
 //   `adapter.sids`. With `perMessageDeflate`, also `_canSendPreEncodedFrame` and `_sender.sendFrame`.
 // - `keepMissed`: `namespace.run`, the socket's `packet`, `disconnect` and `_onclose`, and `send` of uWebSockets.js.
@@ -32,7 +31,7 @@ export type Owner = keyof Private;
 /** The oldest and the newest version in the tests. */
 export const TESTED = {
   "socket.io": ["4.4.0", "4.8.4"],
-  "engine.io": ["6.1.3", "6.6.13"],
+  "engine.io": ["6.1.3", "6.6.14"],
   "socket.io-adapter": ["2.5.9"],
   "socket.io-parser": ["4.2.8"],
 };

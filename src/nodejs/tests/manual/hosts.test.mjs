@@ -6,7 +6,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { runInNewContext } from "node:vm";
-import ts from "typescript";
+import { transformSync } from "esbuild";
 
 const ROOT = new URL("../../../../", import.meta.url);
 const PAGE = read("docs/hosts.md");
@@ -118,14 +118,12 @@ function parseUnit(text) {
 
 /** Runs a Railway file with stand-ins for the functions of `railway/iac`. */
 function evaluateRailway(text) {
-  const options = { compilerOptions: { module: ts.ModuleKind.CommonJS }, reportDiagnostics: true };
-  const { outputText, diagnostics } = ts.transpileModule(text, options);
-  assert.equal(diagnostics.length, 0);
+  const { code } = transformSync(text, { loader: "ts", format: "cjs" });
   const settings = (_name, config) => config;
   const iac = { defineRailway: (define) => define({ shared: {} }), project: settings, service: settings };
-  const exports = {};
-  runInNewContext(outputText, { exports, require: () => iac });
-  return exports.default;
+  const module = {};
+  runInNewContext(code, { module, require: () => iac });
+  return module.exports.default;
 }
 
 function parseToml(text) {

@@ -5,12 +5,12 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { compileFunction } from "node:vm";
+import { transformSync } from "esbuild";
 import { io as connect } from "socket.io-client";
 import { listen, startCluster, until } from "../cluster.mjs";
 import { Page, startReplayCluster } from "../support/page.mjs";
 
 const require = createRequire(import.meta.url);
-const ts = require("typescript");
 const PAGE = readFileSync(new URL("../../../../docs/recipes.md", import.meta.url), "utf8");
 const OPTIONS = { timeout: 120_000 };
 const CLIENT = { forceNew: true, reconnection: false, timeout: 60_000 };
@@ -19,10 +19,10 @@ const CLIENT = { forceNew: true, reconnection: false, timeout: 60_000 };
 function recipe(name, io) {
   const blocks = [...PAGE.matchAll(/^```ts\n(.*?)^```/gms)].map(([, code]) => code);
   const printed = blocks.find((code) => code.includes(`function ${name}(`));
-  const code = ts.transpile(printed, { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022 });
-  const exports = {};
-  compileFunction(code, ["exports", "require", "io"])(exports, require, io);
-  return exports[name];
+  const { code } = transformSync(printed, { loader: "ts", format: "cjs" });
+  const module = {};
+  compileFunction(code, ["module", "require", "io"])(module, require, io);
+  return module.exports[name];
 }
 
 function authenticate(socket, next) {

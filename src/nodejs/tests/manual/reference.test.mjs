@@ -9,7 +9,8 @@ import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { runInNewContext } from "node:vm";
-import ts from "typescript";
+import { isBindingElement, isConstructorDeclaration } from "typescript/ast";
+import { API } from "typescript/sync";
 import { Node } from "../../dist/index.js";
 import { SECRET, metrics, until } from "../cluster.mjs";
 
@@ -37,11 +38,13 @@ const API_OPTIONS = [
 /** Labels whose values come from the configuration. */
 const FREE_LABELS = ["version", "cluster", "node", "peer", "source"];
 
-const program = ts.createProgram(
+const compiler = new API();
+after(() => compiler.close());
+const program = compiler.createProgram(
   ["dist/index.d.ts", "dist/client.d.ts", "dist/testing/index.d.ts"].map((file) => join(PACKAGE, file)),
   { types: [], lib: ["lib.es5.d.ts"] },
 );
-const checker = program.getTypeChecker();
+const { checker } = program.getProject();
 
 let first, second, status;
 
@@ -65,7 +68,7 @@ test("the reference lists exactly the declared options", () => {
   const declared = OPTIONS.flatMap(([prefix, type]) =>
     names(checker.getTypeAtLocation(declaration(type))).map((name) => prefix + name),
   );
-  const [parameter] = declaration("Emitter").members.find(ts.isConstructorDeclaration).parameters;
+  const [parameter] = declaration("Emitter").members.find(isConstructorDeclaration).parameters;
   const ofEmitter = names(checker.getTypeAtLocation(parameter)).filter((name) => !declared.includes(name));
   assertSame([...options().keys()], [...declared, ...ofEmitter.map((name) => `Emitter.${name}`)]);
 });
@@ -75,7 +78,7 @@ test("the remaining options have doc comments, with the defaults of the code", (
   for (const type of API_OPTIONS) {
     for (const property of properties(type)) {
       assert.notEqual(
-        ts.displayPartsToString(property.getDocumentationComment(checker)),
+        property.getDocumentationComment(checker),
         "",
         `the doc comment of ${type}.${property.name}`,
       );
@@ -85,7 +88,7 @@ test("the remaining options have doc comments, with the defaults of the code", (
   for (const property of properties("ClusterOptions")) {
     const tag = property.getJsDocTags(checker).find(({ name }) => name === "default");
     assert.equal(
-      ts.displayPartsToString(tag?.text),
+      tag?.text ?? "",
       String(defaults.get(property.name) ?? ""),
       `the default of ${property.name}`,
     );
@@ -139,7 +142,8 @@ test("the reference lists exactly the events and their arguments", () => {
     for (const method of declaration(type ?? source).members.filter(({ name }) => name?.text === "on")) {
       const [event, listener] = method.parameters.map((parameter) => checker.getTypeAtLocation(parameter));
       const { value } = checker.getBaseConstraintOfType(event) ?? event;
-      for (const { parameters } of listener.getCallSignatures()) {
+      for (const signature of listener.getCallSignatures()) {
+        const parameters = signature.getParameters();
         actual.push(`${source} ${value}(${parameters.map(({ name }) => name).join(", ")})`);
       }
     }
@@ -290,8 +294,8 @@ function parseValue(cell) {
 /** The declaration of a class or an interface in the type definitions of the package. */
 function declaration(name) {
   const statements = program
-    .getSourceFiles()
-    .flatMap((file) => (/node_modules/.test(file.fileName) ? [] : file.statements));
+    .getSourceFileNames()
+    .flatMap((file) => (/node_modules/.test(file) ? [] : [...program.getSourceFile(file).statements]));
   const found = statements.find((statement) => statement.name?.text === name);
   assert.ok(found, `the package does not declare ${name}`);
   return found;
@@ -301,13 +305,14 @@ function declaration(name) {
 function constantDefaults(file) {
   const defaults = [];
   const visit = (node) => {
-    const text = ts.isBindingElement(node) ? node.initializer?.getText() : undefined;
+    const text = isBindingElement(node) ? node.initializer?.getText() : undefined;
     if (text && /^(true|false|[\d_ <*]+)$/.test(text)) {
       defaults.push([(node.propertyName ?? node.name).getText(), runInNewContext(text)]);
     }
-    ts.forEachChild(node, visit);
+    node.forEachChild(visit);
   };
-  visit(ts.createSourceFile(file, read(file), ts.ScriptTarget.Latest, true));
+  using parsed = compiler.createSourceFileFromFile(join(PACKAGE, file));
+  visit(parsed.sourceFile);
   return defaults;
 }
 

@@ -189,7 +189,7 @@ function buildNest(files, type) {
     "package.json": JSON.stringify({ type }),
     "tsconfig.json": JSON.stringify({ compilerOptions }),
   });
-  run(process.execPath, ["--no-opt", join(PACKAGE, "node_modules/typescript/bin/tsc")], application);
+  run(process.execPath, [join(PACKAGE, "node_modules/typescript/bin/tsc")], application);
   return deploy(application, ".", ["dist", "package.json", "node_modules"]);
 }
 

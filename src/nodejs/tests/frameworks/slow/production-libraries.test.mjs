@@ -20,16 +20,20 @@ const PACKAGES = [
   "socket.io",
   "@socket.io/admin-ui",
   "@sentry/node",
-  "@opentelemetry/sdk-trace-node",
+  "@opentelemetry/sdk-trace",
+  "@opentelemetry/context-async-hooks",
   "@opentelemetry/instrumentation-http",
   "@opentelemetry/instrumentation-socket.io",
 ];
 
 /** Both libraries report to the standard output. */
 const TRACING = `
-const { NodeTracerProvider, SimpleSpanProcessor } = require("@opentelemetry/sdk-trace-node");
+const { context, propagation, trace } = require("@opentelemetry/api");
+const { TracerProvider, SimpleSpanProcessor } = require("@opentelemetry/sdk-trace");
 const exporter = { export: ([span], done) => (console.log(span.instrumentationScope.name), done({ code: 0 })), shutdown: async () => {} };
-new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
+trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }));
+context.setGlobalContextManager(new (require("@opentelemetry/context-async-hooks").AsyncLocalStorageContextManager)().enable());
+propagation.setGlobalPropagator(new (require("@opentelemetry/core").W3CTraceContextPropagator)());
 new (require("@opentelemetry/instrumentation-http").HttpInstrumentation)();
 new (require("@opentelemetry/instrumentation-socket.io").SocketIoInstrumentation)();
 const transport = () => ({ send: async () => (console.log("@sentry/node"), {}), flush: async () => true });

@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
-import ts from "typescript";
+import * as ts from "typescript/ast";
+import { API, TypeFlags } from "typescript/sync";
 import { MEMBERS } from "../../../dist/internals/members.js";
 
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url)).replaceAll("\\", "/");
@@ -19,7 +20,7 @@ const HOMONYMS = [
 function* walk(node) {
   yield node;
   const children = [];
-  ts.forEachChild(node, (child) => void children.push(child));
+  node.forEachChild((child) => void children.push(child));
   for (const child of children) yield* walk(child);
 }
 
@@ -47,26 +48,25 @@ function accessOf(node) {
 }
 
 test("lib uses no private member that the table lacks", () => {
-  const { options } = ts.parseJsonConfigFileContent(
-    ts.readConfigFile(path("../../../tsconfig.json"), ts.sys.readFile).config,
-    ts.sys,
-    path("../../.."),
-  );
-  const program = ts.createProgram(
+  using compiler = new API();
+  const program = compiler.createProgram(
     [path("../../../lib/index.ts"), path("../../../node_modules/socket.io/dist/index.d.ts")],
-    options,
+    compiler.parseConfigFile(path("../../../tsconfig.json")).options,
   );
-  const checker = program.getTypeChecker();
-  const names = privateNames(program.getSourceFiles().filter(({ fileName }) => LIBRARIES.test(fileName)));
+  const { checker } = program.getProject();
+  const sources = (isWanted) =>
+    program
+      .getSourceFileNames()
+      .filter(isWanted)
+      .map((file) => program.getSourceFile(file));
+  const names = privateNames(sources((file) => LIBRARIES.test(file)));
   const used = new Set();
-  for (const file of program
-    .getSourceFiles()
-    .filter(({ fileName }) => fileName.startsWith(path("../../../lib/")))) {
+  for (const file of sources((file) => file.startsWith(path("../../../lib/")))) {
     for (const node of walk(file)) {
       const [object, name] = accessOf(node);
       if (
         names.has(name) &&
-        (ts.isElementAccessExpression(node) || checker.getTypeAtLocation(object).flags & ts.TypeFlags.Any)
+        (ts.isElementAccessExpression(node) || checker.getTypeAtLocation(object).flags & TypeFlags.Any)
       ) {
         used.add(`${file.fileName.slice(path("../../../lib/").length)}: ${name}`);
       }

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import ts from "typescript";
+import { API, ModuleKind, ModuleResolutionKind, ScriptTarget, formatDiagnostics } from "typescript/sync";
 import { PACKAGE, REPOSITORY, install, makeProject, pack, run } from "../../support/project.mjs";
 
 const PAGES = [
@@ -29,10 +29,8 @@ const AROUND = `
   declare function redisAdapter(pubClient: any, subClient: any): (nsp: any) => any;
   declare const socket: { on(event: string, listener: (...data: any[]) => void): void; emit(event: string): void };
 `;
-const { ModuleKind, ModuleResolutionKind } = ts;
 /** Common compiler settings. `skipLibCheck` stays off, because it would only remove checks. */
 const SETTINGS = [
-  { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Node10 },
   {
     module: ModuleKind.Node16,
     moduleResolution: ModuleResolutionKind.Node16,
@@ -41,7 +39,7 @@ const SETTINGS = [
   { module: ModuleKind.ESNext, moduleResolution: ModuleResolutionKind.Bundler },
 ].map((options) => ({
   ...options,
-  target: ts.ScriptTarget.ES2022,
+  target: ScriptTarget.ES2022,
   lib: ["lib.es2022.d.ts"],
   types: ["node"],
   strict: true,
@@ -88,17 +86,19 @@ test(
     });
 
     const files = readdirSync(folder).map((name) => join(folder, name));
+    using compiler = new API({ cwd: project });
     for (const options of SETTINGS) {
-      const host = ts.createCompilerHost(options);
-      host.getCurrentDirectory = () => project;
-      const program = ts.createProgram(files, options, host);
+      const program = compiler.createProgram(files, options);
       // The declarations of other packages take most of the time, and no change here can break them.
-      const own = program
-        .getSourceFiles()
-        .filter(({ fileName }) => !/node_modules\/(?!roomcast\/)/.test(fileName));
-      assert.ok(own.some(({ fileName }) => fileName.endsWith("roomcast/dist/index.d.ts")));
-      const errors = own.flatMap((file) => ts.getPreEmitDiagnostics(program, file));
-      assert.equal(ts.formatDiagnostics(errors, host), "", JSON.stringify(options));
+      const own = program.getSourceFileNames().filter((file) => !/node_modules\/(?!roomcast\/)/.test(file));
+      assert.ok(own.some((file) => file.endsWith("roomcast/dist/index.d.ts")));
+      const errors = [
+        ...program.getProgramDiagnostics(),
+        ...program.getGlobalDiagnostics(),
+        ...program.getSyntacticDiagnostics(own),
+        ...program.getSemanticDiagnostics(own),
+      ];
+      assert.equal(formatDiagnostics(errors, program), "", JSON.stringify(options));
     }
   },
 );

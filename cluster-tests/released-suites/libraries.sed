@@ -1,0 +1,11 @@
+# Calls of other libraries that have changed since a release. `test-released-suites.sh` applies these rules, with `sed -E`, to its copy of
+# the release's Node.js tests.
+
+# OpenTelemetry's `sdk-trace` replaces `sdk-trace-node`.
+s#^  ("@opentelemetry/)sdk-trace-node",#  \1sdk-trace", \1context-async-hooks",#
+s#NodeTracerProvider(, .*/sdk-trace)-node#TracerProvider\1#
+/^new NodeTracerProvider\(.*\.register\(\);$/c\
+const { context, propagation, trace } = require("@opentelemetry/api");\
+trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }));\
+context.setGlobalContextManager(new (require("@opentelemetry/context-async-hooks").AsyncLocalStorageContextManager)().enable());\
+propagation.setGlobalPropagator(new (require("@opentelemetry/core").W3CTraceContextPropagator)());
