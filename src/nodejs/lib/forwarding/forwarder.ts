@@ -5,13 +5,12 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { Socket } from "node:net";
 import { CONFIRM_MS } from "../shutdown/hang-up";
 import type { NodeSocket, SocketHandle } from "../internals/types";
-import { wrap } from "../internals/wrap";
 import type { NativeDetour, NativeKeyRoute, NativeNode } from "../native";
 import { inThisContext } from "./context";
 import type { Connection } from "./engine-io";
 import { type Pipes, platform } from "./pipes";
 import { headersWithState } from "./request-state";
-import { clearTimeout, performance, setImmediate, setTimeout } from "../timers";
+import { clearTimeout, performance, setTimeout } from "../timers";
 
 /** How long a client may stall on the remaining data after its WebSocket has ended, in milliseconds. */
 const LINGER_MS = 5000;
@@ -271,22 +270,9 @@ function handOver(socket: Connection, handle: SocketHandle, connect: () => void,
     // This process has too many open files. The engine reports the request as failed.
     return;
   }
-  deferClose(handle);
   handle.close();
   // Node.js calls `_final` when the application ends the socket.
   Object.assign(socket, { _handle: null, _final: leave });
-}
-
-/**
- * Prepares the handle of a connection that has a second descriptor: its `close` stops reading at once, and takes effect after the event loop's
- * poll phase. During that phase, libuv 1.45 to 1.48 with io_uring closes a descriptor before removing it from epoll (libuv#4323). The second
- * descriptor then keeps the entry alive, and its events go to the next socket with the same number.
- */
-export function deferClose(handle: SocketHandle): void {
-  wrap(handle, "close", (close) => (onClosed) => {
-    handle.readStop?.();
-    setImmediate(() => close(onClosed));
-  });
 }
 
 /** Ends the connection of a client once it has stopped reading. */

@@ -9,7 +9,7 @@ import { recognizer } from "../internals/recognize";
 import type { NodeRequest, NodeSocket } from "../internals/types";
 import type { NativePassing } from "../native";
 import type { Connection } from "./engine-io";
-import { deferClose, findHandle } from "./forwarder";
+import { findHandle } from "./forwarder";
 import { headersWithConnection, headersWithState, setRemote } from "./request-state";
 
 /** The listener with which an HTTP server begins to parse a connection. */
@@ -66,7 +66,6 @@ export class Passing {
     if (!this.native.pass(id, port, handle.fd, JSON.stringify(request))) {
       return false;
     }
-    deferClose(handle);
     // Unlike `end`, this only closes the descriptor of this process.
     socket.destroy();
     return true;

@@ -6,12 +6,12 @@
 
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
+import { type Duplex, duplexPair } from "node:stream";
 import { WebSocket } from "ws";
 import { endWebSocket } from "../shutdown/hang-up";
 import type { AcceptedWebSocket } from "../internals/types";
 import { Warnings } from "../warnings";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
-import { MemorySocket } from "./memory-socket";
 import { headersWithState } from "./request-state";
 
 /** Tells the owner that its batches do not reach the client as such. */
@@ -44,7 +44,7 @@ export function relayWebSocket(
   id: string,
   onEnd: () => void,
 ): Forward {
-  const [near, far] = MemorySocket.pair();
+  const [near, far] = connectInMemory();
   let upgrade: Forward | undefined;
   let isEnding = false;
   // The URL is not used. The owner is trusted, so its messages have no size limit.
@@ -72,7 +72,6 @@ export function relayWebSocket(
       request.end();
     },
   });
-  near.once("close", () => far.destroy());
   relay(client, owner, () => owner.close());
   relay(owner, client, () => void endWebSocket(client, () => client.close()));
   let openSides = 2;
@@ -99,6 +98,16 @@ export function relayWebSocket(
       upgrade?.destroy();
     },
   };
+}
+
+/** When `far` is destroyed, `near` reads its remaining data and closes. A bare pair would wait for ever to write to the destroyed end. */
+function connectInMemory(): [near: Duplex, far: Duplex] {
+  const [near, far] = duplexPair();
+  near.once("end", () => near.destroy()).once("close", () => far.destroy());
+  // Deno does not pass this on by itself.
+  far.once("close", () => near.push(null));
+  // Only the network connection can tell a slow client from a stalled one, so this one never times out.
+  return [near, Object.assign(far, { setTimeout() {} })];
 }
 
 function upgradeRequest(req: IncomingMessage, key: string): UpgradeRequest {

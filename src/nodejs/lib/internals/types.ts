@@ -309,8 +309,7 @@ export interface HttpServer extends NodeHttpServer {
 /** The handle of a plain connection that has a descriptor. */
 export interface SocketHandle {
   fd: number;
-  readStop?(): void;
-  close(onClosed?: () => void): void;
+  close(): void;
 }
 
 interface Handle {

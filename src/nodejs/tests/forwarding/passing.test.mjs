@@ -116,7 +116,7 @@ describe("workers that share a port", { skip: process.platform !== "linux" && "n
   }
 
   for (const way of ["passed", "forwarded"]) {
-    // The variable has an effect with libuv 1.45 to 1.48, as in Node.js 20.
+    // With a second descriptor, closing the first one does not remove it from epoll.
     test(`the event loop of a sender stops polling a ${way} connection`, async (t) => {
       const env = { UV_USE_IO_URING: "1", ROOMCAST_PASS_WEBSOCKETS: String(way === "passed") };
       const site = await startWorkers(t, env);
