@@ -18,7 +18,7 @@ if (leavesOut("*")) process.exit();
 if (entries.size > 0) {
   beforeEach((t) => {
     if (!leavesOut(t.fullName)) return;
-    // Node.js 20 has no `--test-skip-pattern`. A hook that throws keeps the test from running, and the failure of a TODO does not count.
+    // `--test-skip-pattern` would not report which entries match. A hook that throws keeps the test from running, and the failure of a TODO does not count.
     t.todo();
     throw new Error("left out");
   });

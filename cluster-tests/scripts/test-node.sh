@@ -63,9 +63,9 @@ for name in "${names[@]:-tests/}"; do
     add_named "$name"
 done
 
-# From version 24 on, the timeout ends only the test, and its servers would keep the file running. Before, this option can lose failures.
-# With the option, version 26 never ends a file that has a hook but no test, so a file without quick tests belongs in a folder `slow`.
-[ "$(node -p 'parseInt(process.versions.node)')" -lt 24 ] || options+=(--test-force-exit)
+# The timeout ends only the test, and its servers would keep the file running. With this option, a file that has a hook but no test never
+# ends, so a file without quick tests belongs in a folder `slow`.
+options+=(--test-force-exit)
 
 # With extra certificates, Node.js takes four times as long to start.
 unset ROOMCAST_SECRET NODE_EXTRA_CA_CERTS

@@ -128,9 +128,6 @@ test("what npm installs from the repository is the same package", ofSource, () =
   for (const path of ["package.json", ".gitignore", "src/nodejs/from-source.cjs"]) {
     cpSync(join(REPOSITORY, path), join(clone, path));
   }
-  // npm 10 runs `prepare` all the same when it packs a folder.
-  const { scripts: _, ...manifest } = whole;
-  writeFileSync(join(clone, "package.json"), JSON.stringify(manifest));
   // As with --ignore-scripts.
   install(project, pack(clone, project));
   const program = `import { ${Object.keys(library)} } from "roomcast"`;

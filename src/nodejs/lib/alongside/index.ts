@@ -474,9 +474,8 @@ export class AlongsideAdapter extends RoomcastAdapter {
     const args = packet.slice(0, -1);
     const others = this.others();
     type Outcome = [error: RoomcastResult["error"], responses: unknown[]];
-    let settle!: (...response: Outcome) => void;
-    const roomcast = new Promise<Outcome>((resolve) => (settle = (...response) => resolve(response)));
-    super.serverSideEmit([...args, settle], except);
+    const { promise: roomcast, resolve } = Promise.withResolvers<Outcome>();
+    super.serverSideEmit([...args, (...response: Outcome) => resolve(response)], except);
     void Promise.all([roomcast, this.legacy.emitWithAck(args, stamp)]).then(
       ([[error, responses], legacy]) => {
         callUser(() =>

@@ -54,13 +54,11 @@ export function closeInOrder(io: Server, node: Node): void {
     }
     // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<Namespace>(io._nsps.values());
-    let end = () => {};
-    const ended = new Promise<void>((resolve) => (end = resolve));
+    const { promise: ended, resolve: end } = Promise.withResolvers<void>();
     if (io.httpServer) {
       freePort(io.httpServer, ended, quiet);
     }
-    let onAdaptersClosed = () => {};
-    const adapters = new Promise<void>((resolve) => (onAdaptersClosed = resolve));
+    const { promise: adapters, resolve: onAdaptersClosed } = Promise.withResolvers<void>();
     // The HTTP server does not know the WebSockets that other servers forward.
     const confirmations = adapters.then(() => awaitConfirmations(io.engine));
     const latest = performance.now() + node.departure.timeoutMs;
@@ -101,8 +99,8 @@ export function prepareClose(httpServer: HttpServer): (nodes: Node[]) => Promise
   const quiet = new QuietConnections();
   quiet.watch(httpServer, undefined);
   return async (nodes) => {
-    let end = () => {};
-    freePort(httpServer, new Promise((resolve) => (end = resolve)), quiet);
+    const { promise: ended, resolve: end } = Promise.withResolvers<void>();
+    freePort(httpServer, ended, quiet);
     // `freePort` expects the call that Socket.IO makes.
     httpServer.close();
     const requests = finishRequests(httpServer);

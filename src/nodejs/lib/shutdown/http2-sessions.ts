@@ -1,4 +1,4 @@
-// Tracks the HTTP/2 sessions of a server, and closes them gracefully. Before version 24, Node.js keeps serving them after the server has closed.
+// Tracks the HTTP/2 sessions of a server, and closes them gracefully.
 //
 // Node.js has no public list of sessions, so those from before Socket.IO was attached are not tracked.
 

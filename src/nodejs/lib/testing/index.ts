@@ -423,11 +423,9 @@ export class Cluster<T extends Served = Served> {
 
   private async wait(condition: () => unknown, describe: () => string): Promise<void> {
     const end = performance.now() + this.timeoutMs;
-    let timer: NodeJS.Timeout | undefined;
     // The condition may return a promise that never settles.
-    const late = new Promise<false>(
-      (resolve) => (timer = setTimeout(resolve, this.timeoutMs + POLL_MS, false)),
-    );
+    const { promise: late, resolve } = Promise.withResolvers<false>();
+    const timer = setTimeout(resolve, this.timeoutMs + POLL_MS, false);
     try {
       for (; !(await Promise.race([condition(), late])); await sleep(POLL_MS)) {
         if (performance.now() > end || this.closing) {

@@ -34,7 +34,7 @@ export default async function* report(events) {
     } else if (type === "test:complete") {
       file.running.delete(data.name);
       file.last = data.name;
-    } else if (type === "test:pass" && data.skip && !isFiltered(data)) {
+    } else if (type === "test:pass" && data.skip) {
       yield `SKIPPED ${path} > ${data.name}: ${data.skip}\n`;
       if (process.env.ROOMCAST_REQUIRE_ALL === "1") {
         file.failures.push(`${data.name}: skipped, because it needs ${data.skip}`);
@@ -69,9 +69,4 @@ function keepOutput(path, output) {
 function position({ running, last }) {
   if (running.size > 0) return `in or after ${[...running].join(" > ")}`;
   return last ? `after ${last}` : "before its first test had ended";
-}
-
-/** Node.js 20 reports the tests that `--test-name-pattern` leaves out as skipped. */
-function isFiltered({ skip }) {
-  return skip === "test name does not match pattern";
 }

@@ -27,11 +27,9 @@ import { PACKAGE, REPOSITORY, pack, readJson, run } from "../../support/project.
 // `just set-repository` changes the length of this line.
 // prettier-ignore
 const REPOSITORY_URL = "<URL of this repository>";
-/** The npm of Node.js 18.0.0, the oldest that `engines` allows. */
-const OLDEST = "8.6.0";
+/** Older than the npm 11.13.0 of Node.js 26.1, to cover all that `engines` allows. */
+const OLDEST = "11.12.1";
 const NEWEST = "12.2.3";
-/** The newest npm does not run on Node.js 20. The package `node` would fetch this one in an install script, which npm 12 blocks. */
-const NEWEST_NODE = `node-${process.platform === "darwin" && process.arch === "arm64" ? "bin-" : ""}${process.platform}-${process.arch}@26.15.1`;
 
 const folder = mkdtempSync(join(tmpdir(), "roomcast-install-"));
 after(() => rm(folder, { recursive: true }));
@@ -172,11 +170,9 @@ async function startRegistry(t) {
   return url;
 }
 
-/** Returns a folder for `PATH` with this version of npm, and a Node.js that runs it. */
+/** Returns a folder for `PATH` with this version of npm. */
 async function getNpm(version) {
   const bin = makeFolder({});
-  const node = version === NEWEST ? join(await download(NEWEST_NODE), "bin/node") : process.execPath;
-  symlinkSync(node, join(bin, "node"));
   symlinkSync(join(await download(`npm@${version}`), "bin/npm-cli.js"), join(bin, "npm"));
   return bin;
 }
