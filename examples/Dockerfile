@@ -4,7 +4,7 @@
 #   docker build -f examples/Dockerfile -t roomcast-chat .
 
 # Both stages use the same Debian, because the program uses its C library.
-FROM rust:slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 WORKDIR /src
 COPY . .
 # The caches outlive a build, so dependencies are fetched and built once. They are not part of the image.

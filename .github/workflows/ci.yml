@@ -24,7 +24,7 @@ defaults:
 
 env:
   # A newer Clippy has new lints, which would fail a commit that has not changed.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.0"
 
 jobs:
   parts:
@@ -56,7 +56,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
@@ -94,7 +94,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"

@@ -30,7 +30,7 @@ concurrency:
 
 env:
   # As in `ci.yml`. A job that is repeated later uses the same compiler.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.0"
 
 jobs:
   check-tag:
@@ -61,12 +61,12 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target ${{ matrix.target }}
-      - run: pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
+      - run: pip install cargo-zigbuild==0.25.1 ziglang==0.17.1
       - run: cluster-tests/scripts/build-binaries.sh target/binaries ${{ matrix.platform }}
       - uses: actions/upload-artifact@v7
         with:
@@ -89,7 +89,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -118,7 +118,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -166,7 +166,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 22
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.10"
@@ -178,7 +178,7 @@ jobs:
         run: sh -ec "$TRY"
       - if: matrix.libc == 'musl'
         run: |
-          docker run --rm --init --env GITHUB_EVENT_NAME --volume "$PWD:/roomcast" --workdir /roomcast node:22-alpine \
+          docker run --rm --init --env GITHUB_EVENT_NAME --volume "$PWD:/roomcast" --workdir /roomcast node:26-alpine \
             sh -ec "apk add bash curl python3; $TRY"
 
   attach:
@@ -260,8 +260,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          # Trusted publishing needs npm 11.5.1, and Node.js 22 comes with npm 10.
-          node-version: 24
+          node-version: 26
           registry-url: https://registry.npmjs.org
       - uses: actions/download-artifact@v8
         with:

@@ -20,7 +20,7 @@ defaults:
 
 env:
   # As in `ci.yml`: a newer rustdoc has new lints.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.0"
 
 jobs:
   build:
@@ -37,7 +37,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -4,7 +4,7 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
-"$SCRIPTS/prepare.sh" venv zig cargo-zigbuild==0.24.1 ziglang==0.17.1
+"$SCRIPTS/prepare.sh" venv zig cargo-zigbuild==0.25.1 ziglang==0.17.1
 export PATH=$ROOT/target/zig/bin:$PATH
 
 # For Windows with the GNU toolchain, napi's build script looks for this library, although a check links nothing.

@@ -5,8 +5,8 @@
 
 # Both stages use the same Debian, because the extension module uses its C library.
 FROM python:3.13-trixie AS build
-COPY --from=rust:slim-trixie /usr/local/cargo /usr/local/cargo
-COPY --from=rust:slim-trixie /usr/local/rustup /usr/local/rustup
+COPY --from=rust:1.100-slim-trixie /usr/local/cargo /usr/local/cargo
+COPY --from=rust:1.100-slim-trixie /usr/local/rustup /usr/local/rustup
 ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 COPY . /src
 RUN python -m venv /venv && /venv/bin/pip install --requirement /src/examples/python/requirements.txt /src/src/python
