@@ -84,6 +84,12 @@ async fn acknowledged_posts_survive_between_servers_of_0_9_0_and_today() {
     posts_survive_beside(Release::of("0.9.0")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn acknowledged_posts_survive_between_servers_of_0_10_0_and_today() {
+    posts_survive_beside(Release::of("0.10.0")).await;
+}
+
 /// From 0.5.0 on, the release's server can flush, and takes posts too.
 async fn posts_survive_beside(release: Release) {
     let Some(released) = release.build() else { return };

@@ -163,6 +163,12 @@ async fn a_rolling_update_from_0_9_0_loses_nothing() {
     rolling_update(Release::of("0.9.0")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn a_rolling_update_from_0_10_0_loses_nothing() {
+    rolling_update(Release::of("0.10.0")).await;
+}
+
 /// Updates a release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
 async fn rolling_update(release: Release) {
     let Some(released) = release.build() else { return };

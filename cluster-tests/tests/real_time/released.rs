@@ -25,8 +25,8 @@ const SERVER_JS: &str = "tests/versions-server.mjs";
 /// With a shared library, the mixed-version tests would compare today's code with itself.
 #[test]
 #[ignore = "builds a release"]
-fn the_library_of_0_9_0_is_not_todays() {
-    assert!(Release::newest() == Release::of("0.9.0"), "the newest release needs tests with its version");
+fn the_library_of_0_10_0_is_not_todays() {
+    assert!(Release::newest() == Release::of("0.10.0"), "the newest release needs tests with its version");
     let Some(released) = Release::newest().build() else { return };
     assert_ne!(released.library, support::programs::library());
 }
@@ -99,6 +99,13 @@ async fn servers_of_0_8_0_and_today_are_one_cluster_in_both_languages() {
 #[ignore = "builds a release"]
 async fn servers_of_0_9_0_and_today_are_one_cluster_in_both_languages() {
     are_one_cluster(Release::of("0.9.0")).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_0_10_0_and_today_are_one_cluster_in_both_languages() {
+    are_one_cluster(Release::of("0.10.0")).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
@@ -224,6 +231,12 @@ async fn presence_lists_clients_of_a_0_9_0_server_until_they_leave() {
     are_in_the_list_until_they_leave(Release::of("0.9.0")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn presence_lists_clients_of_a_0_10_0_server_until_they_leave() {
+    are_in_the_list_until_they_leave(Release::of("0.10.0")).await;
+}
+
 async fn are_in_the_list_until_they_leave(release: Release) {
     let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
@@ -292,6 +305,12 @@ async fn clients_that_move_to_a_server_of_0_8_0_get_nothing_twice() {
 #[ignore = "builds a release"]
 async fn clients_that_move_to_a_server_of_0_9_0_get_nothing_twice() {
     moved_clients_get_nothing_twice(Release::of("0.9.0")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn clients_that_move_to_a_server_of_0_10_0_get_nothing_twice() {
+    moved_clients_get_nothing_twice(Release::of("0.10.0")).await;
 }
 
 async fn moved_clients_get_nothing_twice(release: Release) {
@@ -376,6 +395,12 @@ async fn an_idle_server_is_not_suspected_by_0_8_0() {
 #[ignore = "builds a release"]
 async fn an_idle_server_is_not_suspected_by_0_9_0() {
     an_idle_server_is_not_suspected(Release::of("0.9.0"), "0.9.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn an_idle_server_is_not_suspected_by_0_10_0() {
+    an_idle_server_is_not_suspected(Release::of("0.10.0"), "0.10.0").await;
 }
 
 async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
@@ -468,6 +493,13 @@ fn node_js_servers_are_updated_from_0_9_0_and_back() {
     node_js_servers_are_updated(Release::of("0.9.0"));
 }
 
+#[cfg(unix)]
+#[test]
+#[ignore = "builds a release"]
+fn node_js_servers_are_updated_from_0_10_0_and_back() {
+    node_js_servers_are_updated(Release::of("0.10.0"));
+}
+
 /// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
 #[cfg(unix)]
 fn node_js_servers_are_updated(release: Release) {
@@ -536,6 +568,13 @@ fn node_js_workers_without_settings_are_reloaded_from_0_8_0_and_back() {
 #[ignore = "builds a release"]
 fn node_js_workers_without_settings_are_reloaded_from_0_9_0_and_back() {
     node_js_workers_are_reloaded(Release::of("0.9.0"));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "builds a release"]
+fn node_js_workers_without_settings_are_reloaded_from_0_10_0_and_back() {
+    node_js_workers_are_reloaded(Release::of("0.10.0"));
 }
 
 #[cfg(target_os = "linux")]

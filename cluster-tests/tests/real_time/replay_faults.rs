@@ -486,6 +486,13 @@ async fn pages_of_0_9_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
     rolling_update(Release::of("0.9.0"), "with 0.9.0").await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn pages_of_0_10_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
+    rolling_update(Release::of("0.10.0"), "with 0.10.0").await;
+}
+
 /// Half of the pages have the release's `keepUp`. They move in both directions between today's server and the release's servers in Rust and
 /// Node.js. Then these are replaced. For 0.3.0 and newer, which can take over a replay log, all servers are also rolled back.
 #[cfg(unix)]

@@ -96,6 +96,13 @@ async fn servers_of_0_9_0_and_today_forward_to_each_other_in_both_languages() {
     forward_to_each_other(Release::of("0.9.0"), "0.9.0").await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_0_10_0_and_today_forward_to_each_other_in_both_languages() {
+    forward_to_each_other(Release::of("0.10.0"), "0.10.0").await;
+}
+
 /// The last server is the one that drains, so each version takes that place once.
 #[cfg(unix)]
 async fn forward_to_each_other(release: Release, version: &str) {
@@ -158,6 +165,13 @@ async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_8_0_and_back(
 #[ignore = "builds a release"]
 async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_9_0_and_back() {
     forwarded_clients_lose_nothing(Release::of("0.9.0")).await;
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_10_0_and_back() {
+    forwarded_clients_lose_nothing(Release::of("0.10.0")).await;
 }
 
 #[cfg(unix)]

@@ -191,6 +191,13 @@ async fn servers_and_command_lines_of_0_9_0_and_today_survey_and_watch_each_othe
 }
 
 #[cfg(unix)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_and_command_lines_of_0_10_0_and_today_survey_and_watch_each_other() {
+    survey_and_watch_each_other(Release::of("0.10.0"), "0.10.0").await;
+}
+
+#[cfg(unix)]
 async fn survey_and_watch_each_other(release: Release, version: &str) {
     let Some(released) = release.build() else { return };
     let Some(mut clients) = Clients::start() else { return };
