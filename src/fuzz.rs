@@ -139,7 +139,6 @@ fn trunk(bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
 
     use super::*;
     use crate::base::ids::InstanceId;
@@ -155,11 +154,11 @@ mod tests {
             ns: "/chat",
             kind: PayloadKind::SocketIoText,
             flags: 2,
-            rooms: smallvec!["lobby", "hall"],
-            except: smallvec!["quiet"],
+            rooms: ["lobby", "hall"].into(),
+            except: ["quiet"].into(),
             server: None,
             socket: Some("AA9AAAAAAAAAAAAB"),
-            attachments: smallvec![1, 2],
+            attachments: [1, 2].into(),
             trace: None,
         };
         let request = RequestHeader {
@@ -168,7 +167,7 @@ mod tests {
             timeout_ms: 9,
             credit: 1,
             at_us: 3,
-            names: smallvec!["room"],
+            names: ["room"].into(),
             to: to.clone(),
         };
         let hello = Hello {

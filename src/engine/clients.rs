@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::presence::{PresenceSource, SnapshotSink};
 use super::room_names::RoomNames;
@@ -86,7 +86,7 @@ impl<S: Identity + ?Sized> ClientTable<S> {
             let locals = self.locals.read();
             let members_of = |rooms: &[&str]| {
                 // For the usual single room, pushing takes half the time of `collect`.
-                let mut sets = SmallVec::<[ClientSet<S>; 4]>::new();
+                let mut sets = SmallVec::<ClientSet<S>, 4>::new();
                 let found = rooms.iter().filter_map(|room| locals.rooms.get(*room));
                 found.for_each(|members| sets.push(Arc::clone(members)));
                 sets
@@ -94,11 +94,10 @@ impl<S: Identity + ?Sized> ClientTable<S> {
             let selected = match filter.only {
                 Some(client) => {
                     let client = locals.everyone.get_key_value(&client);
-                    smallvec![Arc::new(
-                        client.map(|(id, client)| (*id, Arc::clone(client))).into_iter().collect()
-                    )]
+                    [Arc::new(client.map(|(id, client)| (*id, Arc::clone(client))).into_iter().collect())]
+                        .into()
                 }
-                None if filter.rooms.is_empty() => smallvec![Arc::clone(&locals.everyone)],
+                None if filter.rooms.is_empty() => [Arc::clone(&locals.everyone)].into(),
                 None => members_of(filter.rooms),
             };
             (selected, members_of(filter.except))

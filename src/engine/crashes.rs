@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::smallvec;
 use tokio::time::timeout;
 
 use super::rpc::{OutgoingRequest, Reply, Rpc, Targets, everyone, servers};
@@ -69,7 +68,7 @@ fn question(rpc: &Arc<Rpc>, suspect: &Arc<Peer>, since_ms: u64, witnesses: &[&Ar
         let to = everyone(ns.path(), PayloadKind::Native);
         let targets = Targets::Instance(witness);
         let request =
-            OutgoingRequest { op: Op::ServerEvent, names: smallvec![REQUEST], to, targets, here: false };
+            OutgoingRequest { op: Op::ServerEvent, names: [REQUEST].into(), to, targets, here: false };
         rpc.request(request, Some(REQUEST_TIME), &payload).ok()
     };
     let requests: Vec<_> = witnesses.iter().filter_map(ask).collect();

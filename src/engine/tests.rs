@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::presence::SnapshotSink;
 use super::rpc::CREDIT;
@@ -183,7 +183,7 @@ impl Clients {
     }
 
     fn emit_with_ack(&self, room: &str, timeout_ms: u64) -> ResponseStream {
-        let to = BroadcastHeader { rooms: smallvec![room], ..everyone("/chat", PayloadKind::Native) };
+        let to = BroadcastHeader { rooms: [room].into(), ..everyone("/chat", PayloadKind::Native) };
         let outgoing = OutgoingRequest {
             op: Op::Deliver,
             names: SmallVec::new(),
@@ -301,7 +301,7 @@ async fn messages_with_acknowledgements_reach_a_server_that_returns() {
         let request = |op, name, flags| {
             let to = BroadcastHeader { flags, ..everyone("/chat", PayloadKind::Native) };
             let outgoing =
-                OutgoingRequest { op, names: smallvec![name], to, targets: Targets::All, here: false };
+                OutgoingRequest { op, names: [name].into(), to, targets: Targets::All, here: false };
             a.handle.engine.rpc.request(outgoing, None, &Bytes::new()).unwrap()
         };
         let _calls = [request(Op::Deliver, "", 0), request(Op::ServerEvent, "own", 0)];
@@ -345,14 +345,9 @@ async fn an_acknowledged_emit_waits_only_for_a_silent_server_with_selected_clien
 async fn clients_that_a_command_has_joined_are_selected_before_their_server_reports_them() {
     let (_wire, a, _b) = two_with_rooms();
     for (selected, joined, owing) in [("empty", "first", 0), ("full", "second", 1)] {
-        let to = BroadcastHeader { rooms: smallvec![selected], ..everyone("/chat", PayloadKind::Native) };
-        let join = OutgoingRequest {
-            op: Op::Join,
-            names: smallvec![joined],
-            to,
-            targets: Targets::All,
-            here: false,
-        };
+        let to = BroadcastHeader { rooms: [selected].into(), ..everyone("/chat", PayloadKind::Native) };
+        let join =
+            OutgoingRequest { op: Op::Join, names: [joined].into(), to, targets: Targets::All, here: false };
         a.handle.engine.rpc.command(join, &Bytes::new());
         assert_eq!(collect_responses(a.emit_with_ack(joined, 5_000)).await.1.len(), owing);
     }
@@ -552,7 +547,7 @@ fn a_command_that_a_server_does_not_get_is_counted() {
     let (a, b) = (server("a", 8, 8), server("b", 8, 8));
     let wire = Wire::new(&a, &b);
     wire.peers[0].end_queue();
-    let (targets, names) = (Targets::All, smallvec![]);
+    let (targets, names) = (Targets::All, SmallVec::new());
     let outgoing = OutgoingRequest {
         op: Op::Disconnect,
         names,
@@ -577,18 +572,13 @@ fn servers_of_an_older_version_get_no_old_broadcasts() {
         }
         wire.sync_rooms(1);
         let (engine, ns) = (&clients.handle.engine, NamespaceId::new("/chat").unwrap());
-        let to = || BroadcastHeader { rooms: smallvec!["room"], ..everyone("/chat", PayloadKind::Native) };
+        let to = || BroadcastHeader { rooms: ["room"].into(), ..everyone("/chat", PayloadKind::Native) };
         let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());
         assert_eq!(emit().targeted, 0);
         let late = usize::from(!is_older);
         for op in [Op::Leave, Op::Join] {
-            let outgoing = OutgoingRequest {
-                op,
-                names: smallvec!["other"],
-                to: to(),
-                targets: Targets::All,
-                here: false,
-            };
+            let outgoing =
+                OutgoingRequest { op, names: ["other"].into(), to: to(), targets: Targets::All, here: false };
             engine.rpc.command(outgoing, &Bytes::new());
             assert_eq!(wire.carry(0), if op == Op::Leave { 1 + late } else { 1 });
         }

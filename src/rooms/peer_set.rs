@@ -8,12 +8,12 @@ use crate::base::ids::PeerSlot;
 
 /// A bit set of peers. It does not allocate for slots below 128.
 #[derive(Default)]
-pub(crate) struct PeerSet(SmallVec<[u64; 2]>);
+pub(crate) struct PeerSet(SmallVec<u64, 2>);
 
 impl Clone for PeerSet {
     /// Several times as fast as the derived implementation. Every broadcast clones a set, unless it goes to all peers.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
+        Self(SmallVec::from(&self.0[..]))
     }
 }
 

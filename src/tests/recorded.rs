@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use chitchat::Serializable;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use socketioxide_core::{Sid, Str, Value};
 
 use crate::base::domain::{Domain, ReplicationMode};
@@ -30,11 +30,11 @@ fn broadcast() -> BroadcastHeader<'static> {
         ns: "/chat",
         kind: PayloadKind::SocketIoText,
         flags: 6,
-        rooms: smallvec!["lobby", "grün"],
-        except: smallvec!["quiet"],
+        rooms: ["lobby", "grün"].into(),
+        except: ["quiet"].into(),
         server: Some("AAAAAAAAAAAAAAAA"),
         socket: Some("BBBBBBBBBBBBBBBB"),
-        attachments: smallvec![1, 2],
+        attachments: [1, 2].into(),
         trace: TraceContext::new([1; 16], [2; 8], 1).ok(),
     }
 }
@@ -77,7 +77,7 @@ fn frames() -> Vec<(String, Header<'static>, Vec<u8>)> {
     }
     add("broadcast", Header::Broadcast(broadcast()), b"hello");
     for kind in [PayloadKind::Native, PayloadKind::SocketIoBytes] {
-        let (rooms, except) = (smallvec![], smallvec![]);
+        let (rooms, except) = (SmallVec::new(), SmallVec::new());
         let header =
             BroadcastHeader { kind, rooms, except, server: None, socket: None, trace: None, ..broadcast() };
         add(&format!("broadcast {kind:?}"), Header::Broadcast(header), b"hello");
@@ -94,7 +94,7 @@ fn frames() -> Vec<(String, Header<'static>, Vec<u8>)> {
         Op::ServerEvent,
         Op::WatchRooms,
     ] {
-        let (names, to) = (smallvec!["attic"], broadcast());
+        let (names, to) = (["attic"].into(), broadcast());
         let header =
             RequestHeader { id: 1 << 20, op, timeout_ms: 5_000, credit: 256, at_us: 1 << 33, names, to };
         add(&format!("request {op:?}"), Header::Request(header), b"hello");

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{ClientId, Filter, Inner};
 use crate::base::ids::{IdError, NodeId, RoomKey};
@@ -122,8 +122,8 @@ pub struct Selection<'a> {
     /// The only selected client, and its server.
     pub(super) only: Option<(NodeId, ClientId)>,
     pub(super) everyone: bool,
-    pub(super) rooms: SmallVec<[Cow<'a, str>; 2]>,
-    pub(super) except: SmallVec<[Cow<'a, str>; 1]>,
+    pub(super) rooms: SmallVec<Cow<'a, str>, 2>,
+    pub(super) except: SmallVec<Cow<'a, str>, 1>,
     pub(super) local: bool,
     volatile: bool,
     #[cfg(feature = "events")]
@@ -140,8 +140,8 @@ impl<'a> Selection<'a> {
             sender,
             only: None,
             everyone: true,
-            rooms: smallvec![],
-            except: smallvec![],
+            rooms: SmallVec::new(),
+            except: SmallVec::new(),
             local: false,
             volatile: false,
             #[cfg(feature = "events")]
@@ -288,7 +288,7 @@ impl<'a> Selection<'a> {
         if self.local {
             return Ok(Receipt::default());
         }
-        let (ns, mut rooms) = (self.inner.ns(), SmallVec::<[RoomKey; 4]>::new());
+        let (ns, mut rooms) = (self.inner.ns(), SmallVec::<RoomKey, 4>::new());
         self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));
         self.inner.engine().router.taps.copy(None, &header, message);
         Ok(self.inner.router().emit(ns, &rooms, header, message))
@@ -333,7 +333,7 @@ impl<'a> Selection<'a> {
         rooms: impl Rooms<'a>,
         payload: &Bytes,
     ) -> Result<Receipt, EmitError> {
-        let names: SmallVec<[Cow<'a, str>; 4]> = rooms.names().collect();
+        let names: SmallVec<Cow<'a, str>, 4> = rooms.names().collect();
         if op == Op::Join {
             names.iter().try_for_each(|room| self.inner.router().check_room(room))?;
         }

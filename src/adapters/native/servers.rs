@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use smallvec::smallvec;
 
 use super::requests::send_request;
 use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler};
@@ -88,13 +87,7 @@ impl<'a> Servers<'a> {
 
     pub(crate) fn event<'e>(&'e self, name: &'e str) -> OutgoingRequest<'e> {
         let to = everyone(self.inner.ns().path(), PayloadKind::Native);
-        OutgoingRequest {
-            op: Op::ServerEvent,
-            names: smallvec![name],
-            to,
-            targets: self.targets,
-            here: false,
-        }
+        OutgoingRequest { op: Op::ServerEvent, names: [name].into(), to, targets: self.targets, here: false }
     }
 
     pub(crate) fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {

@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use socketioxide_core::Sid;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
 use socketioxide_core::packet::Packet;
@@ -300,10 +300,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let engine = &self.ctr.engine;
         let elsewhere = engine.adapters.all().into_iter().filter(|(ns, _)| **ns != *self.ns.path());
         for ((ns, _), sid) in elsewhere.flat_map(|other| sids.iter().map(move |sid| (other.clone(), sid))) {
-            let to = BroadcastHeader { rooms: smallvec![sid.as_str()], ..everyone_in(&ns, self.kind) };
+            let to = BroadcastHeader { rooms: [sid.as_str()].into(), ..everyone_in(&ns, self.kind) };
             let targets = Targets::Servers(&[]);
             engine.rpc.command(
-                OutgoingRequest { op: Op::Disconnect, names: smallvec![], to, targets, here: true },
+                OutgoingRequest { op: Op::Disconnect, names: SmallVec::new(), to, targets, here: true },
                 &Bytes::new(),
             );
         }

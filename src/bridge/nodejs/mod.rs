@@ -238,7 +238,7 @@ impl Namespace {
     }
 
     fn check_header(&self, names: &[String], to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
-        let names: SmallVec<[&str; 1]> = names.iter().map(String::as_str).collect();
+        let names: SmallVec<&str, 1> = names.iter().map(String::as_str).collect();
         let checked = self.handle.engine.router.check(to, &names, payload_len);
         Ok(checked.map_err(EmitError::from)?)
     }
@@ -362,7 +362,7 @@ impl Namespace {
 
     fn header<'a>(&'a self, to: &'a Selector) -> BroadcastHeader<'a> {
         let names = |names: &'a [String]| names.iter().map(String::as_str).collect();
-        let attachments = SmallVec::from_slice(&to.attachments);
+        let attachments = SmallVec::from(&to.attachments[..]);
         BroadcastHeader {
             kind: to.kind,
             flags: to.flags,

@@ -134,7 +134,7 @@ impl Clients {
         let except = event.except.iter().map(String::as_str).collect();
         BroadcastHeader {
             except,
-            attachments: SmallVec::from_slice(&event.attachments),
+            attachments: SmallVec::from(&event.attachments[..]),
             ..self.header(&event.rooms)
         }
     }

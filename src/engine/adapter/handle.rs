@@ -44,7 +44,7 @@ impl AdapterHandle {
     }
 
     /// The other adapters of the namespace on this server.
-    pub(crate) fn others(&self) -> SmallVec<[Arc<dyn Adapter>; 1]> {
+    pub(crate) fn others(&self) -> SmallVec<Arc<dyn Adapter>, 1> {
         self.engine.adapters.except(self.ns.path(), self.id)
     }
 

@@ -41,7 +41,7 @@ impl Occupancy {
 }
 
 /// The adapters of a namespace, with their ids.
-type Registered = SmallVec<[(u64, Weak<dyn Adapter>); 1]>;
+type Registered = SmallVec<(u64, Weak<dyn Adapter>), 1>;
 
 #[derive(Default)]
 struct Namespaces {
@@ -64,12 +64,12 @@ impl AdapterTable {
     }
 
     /// The adapters of a namespace.
-    pub(crate) fn of(&self, path: &str) -> SmallVec<[Arc<dyn Adapter>; 1]> {
+    pub(crate) fn of(&self, path: &str) -> SmallVec<Arc<dyn Adapter>, 1> {
         self.except(path, 0)
     }
 
     /// The adapters of a namespace, except the one with this id.
-    pub(super) fn except(&self, path: &str, id: u64) -> SmallVec<[Arc<dyn Adapter>; 1]> {
+    pub(super) fn except(&self, path: &str, id: u64) -> SmallVec<Arc<dyn Adapter>, 1> {
         // For the usual single adapter, pushing takes three quarters of the instructions of `collect` (callgrind with `bench-worker`).
         let mut adapters = SmallVec::new();
         for (other, adapter) in self.namespaces.read().adapters.get(path).into_iter().flatten() {
@@ -126,7 +126,7 @@ impl AdapterTable {
 }
 
 impl PresenceSources for AdapterTable {
-    fn of(&self, ns: &str) -> SmallVec<[Arc<dyn PresenceSource>; 1]> {
+    fn of(&self, ns: &str) -> SmallVec<Arc<dyn PresenceSource>, 1> {
         Self::of(self, ns).into_iter().map(|adapter| adapter as _).collect()
     }
 

@@ -12,7 +12,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use smallvec::smallvec;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -291,7 +290,7 @@ impl Flushes {
         let ns = servers();
         let request = OutgoingRequest {
             op: Op::ServerEvent,
-            names: smallvec![REQUEST],
+            names: [REQUEST].into(),
             to: everyone(ns.path(), PayloadKind::Native),
             targets: Targets::Instance(peer),
             here: false,

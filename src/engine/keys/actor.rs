@@ -8,7 +8,6 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message};
 use bytes::Bytes;
 use parking_lot::RwLock;
-use smallvec::smallvec;
 
 use super::claims::{ClaimTable, Input, Now, Output};
 use super::electorate::{Own, Sighting};
@@ -196,7 +195,7 @@ impl KeyActor {
         let ns = servers();
         let (to, targets) = (everyone(ns.path(), PayloadKind::Native), Targets::Instance(peer));
         let command =
-            OutgoingRequest { op: Op::ServerEvent, names: smallvec![KEYS_EVENT], to, targets, here: false };
+            OutgoingRequest { op: Op::ServerEvent, names: [KEYS_EVENT].into(), to, targets, here: false };
         self.rpc.command(command, &payload);
     }
 

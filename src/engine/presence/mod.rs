@@ -108,7 +108,7 @@ pub(crate) trait PresenceSource: Send + Sync {
 /// The adapters of this server.
 pub(crate) trait PresenceSources: Send + Sync {
     /// The adapters of a namespace.
-    fn of(&self, ns: &str) -> SmallVec<[Arc<dyn PresenceSource>; 1]>;
+    fn of(&self, ns: &str) -> SmallVec<Arc<dyn PresenceSource>, 1>;
 
     /// All adapters, with the paths of their namespaces.
     fn all(&self) -> Vec<(Arc<str>, Arc<dyn PresenceSource>)>;

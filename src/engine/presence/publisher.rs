@@ -38,7 +38,7 @@ pub(crate) struct Subscriptions {
 }
 
 /// The subscriptions in a namespace, by room name.
-type Rooms = HashMap<Arc<str>, SmallVec<[Arc<Subscription>; 1]>>;
+type Rooms = HashMap<Arc<str>, SmallVec<Arc<Subscription>, 1>>;
 
 /// One server's subscription to a local room.
 struct Subscription {

@@ -29,7 +29,7 @@ pub(crate) struct RoomIndex {
 
 /// The servers that have a room, each with the number of the snapshot that was current when it last reported the room. 0 before its first
 /// snapshot.
-type Servers = SmallVec<[(ServerKey, u32); 2]>;
+type Servers = SmallVec<(ServerKey, u32), 2>;
 
 impl RoomIndex {
     /// An empty table for at most `max_rooms` rooms in all namespaces together.
@@ -61,7 +61,7 @@ impl RoomIndex {
         let ns = self.namespaces.get_key_value(ns).map_or_else(|| ns.into(), |(ns, _)| Arc::clone(ns));
         let room: Arc<str> = room.into();
         let rooms = self.namespaces.entry(Arc::clone(&ns)).or_default();
-        rooms.insert(Arc::clone(&room), Servers::from_slice(&[(server, snapshot)]));
+        rooms.insert(Arc::clone(&room), Servers::from([(server, snapshot)]));
         self.rooms += 1;
         out.push(RoomEvent::RoomOpened { ns, room });
     }

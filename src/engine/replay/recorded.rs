@@ -7,7 +7,6 @@ use std::cell::Cell;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use smallvec::smallvec;
 use socketioxide_core::Value;
 
 use super::backfill::exchange::{Kind, MessageRange, Part, REQUEST, Request};
@@ -210,7 +209,7 @@ fn host_replicas_match_the_released_bytes() {
 #[test]
 fn substitutes_match_the_released_bytes() {
     let mut recording = Recording::of("replay substitute");
-    let range = MessageRange { oldest: Stamp(STAMP), newest: Stamp(STAMP + 2), origins: smallvec![A, B] };
+    let range = MessageRange { oldest: Stamp(STAMP), newest: Stamp(STAMP + 2), origins: [A, B].into() };
     for (name, kind) in [
         ("request", Kind::Substitute(range.clone())),
         ("request fetch range", Kind::FetchRange(range)),
@@ -394,8 +393,8 @@ fn message(event: Encoded<'static>) -> Message {
         offset: OFFSET,
         stamp: Stamp(STAMP + 1),
         arrival: Stamp::ZERO,
-        rooms: smallvec![ROOM, 21],
-        except: smallvec![22],
+        rooms: [ROOM, 21].into(),
+        except: [22].into(),
         sender: 23,
         kind: event.kind,
         attachments: event.attachments.into(),

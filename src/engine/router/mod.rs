@@ -234,7 +234,7 @@ impl Router {
     /// The routing keys for an event. Empty if a room may be a socket id: Rust servers do not announce their sockets, so all of them have
     /// to receive the event.
     #[cfg(feature = "events")]
-    pub(crate) fn event_rooms<T: AsRef<str>>(&self, ns: &NamespaceId, rooms: &[T]) -> SmallVec<[RoomKey; 4]> {
+    pub(crate) fn event_rooms<T: AsRef<str>>(&self, ns: &NamespaceId, rooms: &[T]) -> SmallVec<RoomKey, 4> {
         let key = |room: &T| ns.room(room.as_ref());
         let may_be_id = |room: &T| {
             room.as_ref().parse::<socketioxide_core::Sid>().is_ok() && !self.rooms.is_open(key(room))

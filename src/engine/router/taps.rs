@@ -99,7 +99,6 @@ impl Taps {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
 
     use super::*;
 
@@ -109,7 +108,7 @@ mod tests {
         let mut open: Vec<_> = (0..MAX_TAPS).map(|_| taps.add("/", "lobby").unwrap()).collect();
         assert!(taps.add("/", "lobby").is_none());
         let header =
-            |ns, room| BroadcastHeader { ns, rooms: smallvec!["other", room], ..BroadcastHeader::default() };
+            |ns, room| BroadcastHeader { ns, rooms: ["other", room].into(), ..BroadcastHeader::default() };
         taps.copy(None, &header("/admin", "lobby"), b"of another namespace");
         taps.copy(None, &header("/", "hall"), b"to other rooms");
         (0..MAX_EVENTS + 3).for_each(|_| taps.copy(None, &header("/", "lobby"), &[b'x'; 5000]));

@@ -52,14 +52,14 @@ pub(crate) struct Call {
 }
 
 struct State {
-    awaited: SmallVec<[Awaited; 4]>,
+    awaited: SmallVec<Awaited, 4>,
     /// `None` before [`Call::attach`], and at the end.
     sink: Option<Box<dyn ResponseSink>>,
     has_response: bool,
     /// The arguments of [`ResponseSink::missing`] from before there was a sink.
     early: Vec<(Missing, bool)>,
     /// The servers that may still be working on responses that are no longer wanted.
-    cancelled: SmallVec<[Option<Arc<Peer>>; 1]>,
+    cancelled: SmallVec<Option<Arc<Peer>>, 1>,
 }
 
 /// A server that has not finished responding.

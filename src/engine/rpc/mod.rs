@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 
 use self::call::Call;
@@ -297,7 +297,7 @@ impl Rpc {
         let Ok(ns) = NamespaceId::new(header.to.ns) else { return };
         // A client that is disconnected leaves all its rooms, so the broadcasts to all rooms are needed.
         let selected = if header.op == Op::Disconnect { &[][..] } else { &header.to.rooms };
-        let rooms: SmallVec<[RoomKey; 4]> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
+        let rooms: SmallVec<RoomKey, 4> = selected.iter().chain(names).map(|room| ns.room(room)).collect();
         let scope = Scope { namespace: ns.everyone(), rooms: &rooms };
         let slots = peers.iter().map(|peer| peer.slot);
         self.router.rooms.routes.catch_up(slots, scope, 0, &Pushes::new(&self.router));
@@ -368,7 +368,7 @@ impl Rpc {
         #[cfg(not(feature = "events"))]
         let mut rooms: SmallVec<_> = to.rooms.iter().map(|room| ns.room(room)).collect();
         if let Some(server) = to.server {
-            rooms = smallvec![servers().room(server)];
+            rooms = [servers().room(server)].into();
         } else if rooms.is_empty() {
             rooms.push(ns.everyone());
         }

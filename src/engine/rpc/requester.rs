@@ -146,7 +146,7 @@ impl Rpc {
             RequestHeader { id, op, timeout_ms, credit, at_us: self.router.clock.now_us(), names, to };
         // The outage may be short, so an application's message is queued like any other.
         let survives_outage = self.count_message(&header, targets);
-        let (mut absent, mut unsent) = (SmallVec::<[_; 2]>::new(), SmallVec::<[_; 2]>::new());
+        let (mut absent, mut unsent) = (SmallVec::<_, 2>::new(), SmallVec::<_, 2>::new());
         // The states are checked after the request was registered, so that `on_absence` reports all later changes. A server whose link has
         // just ended receives the request over the next link.
         peers.retain(|peer| {

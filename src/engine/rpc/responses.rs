@@ -57,7 +57,7 @@ pub(crate) struct ResponseStream {
     /// Completes at the next [review](Call::review).
     review: Option<Timer>,
     /// The number of responses consumed since the last credit grant, for each server.
-    taken: SmallVec<[(PeerSlot, u32); 4]>,
+    taken: SmallVec<(PeerSlot, u32), 4>,
     /// After this many responses from a server, it is granted as much new credit.
     grant_at: u32,
 }

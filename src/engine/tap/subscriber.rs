@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use smallvec::smallvec;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -98,13 +97,11 @@ impl ClusterSubscription for Subscriber {
         } else if !peer.knows(Extension::Tap) {
             return self.report_missing(source, Tapped::Closed(MissingReason::Unreachable)).await;
         }
-        let to = BroadcastHeader {
-            rooms: smallvec![self.room.as_str()],
-            ..everyone(&self.ns, PayloadKind::Native)
-        };
+        let to =
+            BroadcastHeader { rooms: [self.room.as_str()].into(), ..everyone(&self.ns, PayloadKind::Native) };
         let outgoing = OutgoingRequest {
             op: Op::ServerEvent,
-            names: smallvec![REQUEST],
+            names: [REQUEST].into(),
             to,
             targets: Targets::Instance(peer),
             here: false,

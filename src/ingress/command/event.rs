@@ -4,7 +4,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use rmpv::ValueRef;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::from_json::from_json;
 use super::msgpack::{Token, View};
@@ -74,7 +74,7 @@ impl Event {
         if parser == SocketIoParser::MsgPack {
             let mut packed = Vec::with_capacity(self.list.len());
             list.tokens().for_each(|token| token.write(&mut packed));
-            return Ok((PayloadKind::SocketIoBytes, (packed.into(), smallvec![])));
+            return Ok((PayloadKind::SocketIoBytes, (packed.into(), SmallVec::new())));
         }
         let mut json = self.writer(max_bytes);
         json.attachments = Some(Vec::new());

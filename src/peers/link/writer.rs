@@ -240,7 +240,7 @@ impl Writer {
         let has_mode = self.replication_mode != ReplicationMode::Independent
             && self.peer.knows(Extension::FailureDomain);
         let load = self.host.load_report().filter(|_| self.peer.knows(Extension::Load));
-        let mut payload = SmallVec::<[u8; 16]>::new();
+        let mut payload = SmallVec::<u8, 16>::new();
         if has_mode || load.is_some() {
             payload.push(self.replication_mode as u8);
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use socketioxide_core::Value;
 use socketioxide_core::packet::Str;
 use socketioxide_core::parser::Parse;
@@ -25,7 +25,7 @@ pub enum SocketIoParser {
 }
 
 /// The payload of a frame and the lengths of its attachments.
-pub(crate) type Payload = (Bytes, SmallVec<[u32; 4]>);
+pub(crate) type Payload = (Bytes, SmallVec<u32, 4>);
 
 /// Event names reserved by the official libraries (`RESERVED_EVENTS` in socket.io-client and socket.io-parser). A client that receives such
 /// an event disconnects.
@@ -84,11 +84,11 @@ pub(crate) fn encode_event<T: Serialize + ?Sized>(
 /// Converts a packet value to a payload. Text is followed by its attachments.
 pub(crate) fn encode_value(value: Value) -> Payload {
     let (text, attachments) = match value {
-        Value::Bytes(bytes) => return (bytes, smallvec![]),
+        Value::Bytes(bytes) => return (bytes, SmallVec::new()),
         Value::Str(text, attachments) => (text, attachments.unwrap_or_default()),
     };
     if attachments.is_empty() {
-        return (text.into(), smallvec![]);
+        return (text.into(), SmallVec::new());
     }
     let total = attachments.iter().map(Bytes::len).sum::<usize>();
     let mut payload = BytesMut::with_capacity(text.len() + total);

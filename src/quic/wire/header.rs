@@ -9,7 +9,7 @@ use super::list;
 use crate::base::trace::TraceContext;
 
 /// Room names. Most messages have one room. Each additional inline slot would add 16 bytes to every header.
-pub(crate) type Names<'a> = SmallVec<[&'a str; 1]>;
+pub(crate) type Names<'a> = SmallVec<&'a str, 1>;
 
 /// A frame header. The variant index is on the wire, so new variants go at the end: `Hello` is 0, and `LostCount` is 17. Existing variants
 /// cannot gain fields, because the payload starts right after the last field.
@@ -225,7 +225,7 @@ pub(crate) struct BroadcastHeader<'a> {
     pub(crate) socket: Option<&'a str>,
     /// The lengths of the binary attachments at the end of the payload.
     #[serde(deserialize_with = "list::read")]
-    pub(crate) attachments: SmallVec<[u32; 4]>,
+    pub(crate) attachments: SmallVec<u32, 4>,
     /// The trace that the message belongs to.
     pub(crate) trace: Option<TraceContext>,
 }

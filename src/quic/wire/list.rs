@@ -5,29 +5,24 @@ use std::marker::PhantomData;
 
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use smallvec::{Array, SmallVec};
+use smallvec::SmallVec;
 
 use super::MAX_ROOMS;
 
 /// Decodes a list of at most [`MAX_ROOMS`] items one by one, so that memory use is bounded by the bytes actually received. `SmallVec`'s own
-/// implementation preallocates the declared length, which would let a 5-byte frame allocate 64 GiB.
-pub(crate) fn read<'de, D, A>(deserializer: D) -> Result<SmallVec<A>, D::Error>
+/// implementation has no such limit, and would let a 5-byte frame allocate 1 MiB.
+pub(crate) fn read<'de, D, T, const N: usize>(deserializer: D) -> Result<SmallVec<T, N>, D::Error>
 where
     D: Deserializer<'de>,
-    A: Array,
-    A::Item: Deserialize<'de>,
+    T: Deserialize<'de>,
 {
     deserializer.deserialize_seq(Items(PhantomData))
 }
 
-struct Items<A>(PhantomData<A>);
+struct Items<T, const N: usize>(PhantomData<T>);
 
-impl<'de, A> Visitor<'de> for Items<A>
-where
-    A: Array,
-    A::Item: Deserialize<'de>,
-{
-    type Value = SmallVec<A>;
+impl<'de, T: Deserialize<'de>, const N: usize> Visitor<'de> for Items<T, N> {
+    type Value = SmallVec<T, N>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a list of at most {MAX_ROOMS} items")
@@ -70,13 +65,10 @@ mod tests {
 
     #[test]
     fn a_declared_length_is_not_preallocated() {
-        let list: SmallVec<[u32; 1]> = read(SeqDeserializer::<_, Error>::new(Claim(0))).unwrap();
+        let list: SmallVec<u32, 1> = read(SeqDeserializer::<_, Error>::new(Claim(0))).unwrap();
         assert_eq!(list.to_vec(), [1, 2]);
         assert!(list.capacity() < 100);
-        type Plain = SmallVec<[u32; 1]>;
-        assert!(
-            Plain::deserialize(SeqDeserializer::<_, Error>::new(Claim(0))).is_err(),
-            "no need for `read`"
-        );
+        let plain = SmallVec::<u32, 1>::deserialize(SeqDeserializer::<_, Error>::new(Claim(0))).unwrap();
+        assert!(plain.capacity() > 100_000, "no need for `read`");
     }
 }

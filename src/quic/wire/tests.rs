@@ -1,4 +1,4 @@
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 use crate::base::trace::TraceContext;
@@ -12,10 +12,10 @@ fn broadcast<'a>(rooms: Names<'a>) -> BroadcastHeader<'a> {
         kind: PayloadKind::Native,
         flags: 2,
         rooms,
-        except: smallvec!["quiet"],
+        except: ["quiet"].into(),
         server: None,
         socket: Some("abc"),
-        attachments: smallvec![],
+        attachments: SmallVec::new(),
         trace: None,
     }
 }
@@ -53,14 +53,17 @@ fn round_trip(header: &Header<'_>, payload: &[u8]) {
 
 #[test]
 fn frames_round_trip() {
-    round_trip(&Header::Broadcast(broadcast(smallvec!["lobby", "other"])), b"hello");
+    round_trip(&Header::Broadcast(broadcast(["lobby", "other"].into())), b"hello");
     let trace = TraceContext::new([1; 16], [2; 8], 1).ok();
     round_trip(
-        &Header::Broadcast(BroadcastHeader { server: Some("s"), trace, ..broadcast(smallvec![]) }),
+        &Header::Broadcast(BroadcastHeader { server: Some("s"), trace, ..broadcast(SmallVec::new()) }),
         b"",
     );
-    let attachments = smallvec![250, 251, 65_535, 65_536];
-    round_trip(&Header::Broadcast(BroadcastHeader { attachments, ..broadcast(smallvec![]) }), &[0; 200_000]);
+    let attachments = [250, 251, 65_535, 65_536].into();
+    round_trip(
+        &Header::Broadcast(BroadcastHeader { attachments, ..broadcast(SmallVec::new()) }),
+        &[0; 200_000],
+    );
     round_trip(
         &Header::Heartbeat(Heartbeat {
             applied: u64::MAX,
@@ -88,7 +91,7 @@ fn frames_round_trip() {
 
 #[test]
 fn a_broadcast_header_is_small() {
-    let header = BroadcastHeader { except: smallvec![], socket: None, ..broadcast(smallvec!["lobby"]) };
+    let header = BroadcastHeader { except: SmallVec::new(), socket: None, ..broadcast(["lobby"].into()) };
     assert!(encode(&Header::Broadcast(header), &[0; 128]).unwrap().len() <= 128 + 27);
 }
 
@@ -101,7 +104,8 @@ fn a_join_costs_the_peers_few_bytes() {
 #[test]
 fn exceeding_a_limit_is_an_error() {
     let many: Names<'_> = std::iter::repeat_n("r", MAX_ROOMS + 1).collect();
-    for header in [request(many.clone(), broadcast(smallvec![])), Header::Broadcast(broadcast(many.clone()))]
+    for header in
+        [request(many.clone(), broadcast(SmallVec::new())), Header::Broadcast(broadcast(many.clone()))]
     {
         let wire = encode(&header, b"").unwrap();
         assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::InvalidHeader(_))));
@@ -113,12 +117,14 @@ fn exceeding_a_limit_is_an_error() {
     assert_eq!(error, FrameError::TooLarge { got: (1 << 20) + 1, limit: 1 << 20 });
 
     let mut wire = b"before".to_vec();
-    assert!(encode_header(&Header::Broadcast(broadcast(smallvec![])), u32::MAX as usize, &mut wire).is_err());
+    assert!(
+        encode_header(&Header::Broadcast(broadcast(SmallVec::new())), u32::MAX as usize, &mut wire).is_err()
+    );
     assert_eq!(&wire[..], b"before");
 
     let wire = encode(&Header::Start { first: MAX_FIRST + 1 }, b"").unwrap();
     assert!(decode_header(&wire[LENGTH_BYTES..]).is_err());
-    let attached = BroadcastHeader { attachments: smallvec![u32::MAX, u32::MAX], ..broadcast(smallvec![]) };
+    let attached = BroadcastHeader { attachments: [u32::MAX, u32::MAX].into(), ..broadcast(SmallVec::new()) };
     let wire = encode(&Header::Broadcast(attached), b"abc").unwrap();
     assert!(matches!(decode_header(&wire[LENGTH_BYTES..]), Err(FrameError::Payload(_))));
 }
@@ -137,7 +143,7 @@ fn room_keys_round_trip() {
 #[test]
 fn a_frame_counts_once_for_the_budget() {
     let (budget, limits) = (Budget::new(2_500), FrameLimits { max_frame_bytes: 10_000, ..LIMITS });
-    let header = Header::Broadcast(broadcast(smallvec!["lobby"]));
+    let header = Header::Broadcast(broadcast(["lobby"].into()));
     let small = Frame::new(&header, &Bytes::from_static(&[1; 100]), &limits, &budget).unwrap();
     let shared = small.clone();
     let one = budget.used();

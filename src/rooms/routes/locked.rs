@@ -13,13 +13,13 @@ use crate::rooms::late_join::{Complete, Record};
 use crate::rooms::peer_set::PeerSet;
 
 /// Locked shards with their indices, in ascending order.
-pub(super) struct Locked<'t>(SmallVec<[(usize, MutexGuard<'t, Shard>); 1]>);
+pub(super) struct Locked<'t>(SmallVec<(usize, MutexGuard<'t, Shard>), 1>);
 
 impl<'t> Locked<'t> {
     /// Locks the shards of some rooms.
     pub(super) fn new(shards: &'t [Mutex<Shard>], rooms: &[RoomKey]) -> Self {
         if let [room] = rooms {
-            return Self(SmallVec::from_buf([(shard_of(*room), shards[shard_of(*room)].lock())]));
+            return Self(SmallVec::from([(shard_of(*room), shards[shard_of(*room)].lock())]));
         }
         let mut numbers: Vec<usize> = rooms.iter().map(|room| shard_of(*room)).collect();
         numbers.sort_unstable();

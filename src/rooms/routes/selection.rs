@@ -10,7 +10,7 @@ use crate::rooms::peer_set::PeerSet;
 /// Selects the peers that are in one of `rooms`, and not in `vacant`.
 #[derive(Debug)]
 pub(crate) struct Selector {
-    pub(crate) rooms: SmallVec<[RoomKey; 4]>,
+    pub(crate) rooms: SmallVec<RoomKey, 4>,
     /// The room of the peers without clients in the namespace. They may still hold rooms open for clients that have left.
     pub(crate) vacant: RoomKey,
 }
@@ -43,7 +43,7 @@ impl Selection {
 
 impl Routes {
     pub(crate) fn select(&self, selector: &Selector) -> Selection {
-        let keys: SmallVec<[RoomKey; 5]> = selector.rooms.iter().copied().chain([selector.vacant]).collect();
+        let keys: SmallVec<RoomKey, 5> = selector.rooms.iter().copied().chain([selector.vacant]).collect();
         let (peers, shards) = (self.peers.lock(), self.lock(&keys));
         let mut selection = Selection::default();
         for (&slot, peer) in peers.iter() {

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
 use socketioxide_core::adapter::Room;
 
 use super::*;
@@ -15,7 +14,7 @@ fn names(numbers: Range<usize>) -> Vec<Room> {
 
 fn to_all(rooms: Vec<Room>, except: Vec<Room>) -> BroadcastOptions {
     let mut opts = everyone();
-    (opts.rooms, opts.except) = (SmallVec::from_vec(rooms), SmallVec::from_vec(except));
+    (opts.rooms, opts.except) = (rooms.into(), except.into());
     opts
 }
 

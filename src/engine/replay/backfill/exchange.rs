@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
@@ -147,7 +147,7 @@ pub(crate) struct MessageRange {
     pub(crate) oldest: Stamp,
     pub(crate) newest: Stamp,
     #[serde(deserialize_with = "list::read")]
-    pub(crate) origins: SmallVec<[InstanceId; 2]>,
+    pub(crate) origins: SmallVec<InstanceId, 2>,
 }
 
 /// Decodes a request and a response, for `crate::fuzz`. Returns the number of messages.
@@ -191,7 +191,7 @@ impl Replay {
         let to = everyone(ns.path(), PayloadKind::Native);
         let outgoing = OutgoingRequest {
             op: Op::ServerEvent,
-            names: smallvec![REQUEST],
+            names: [REQUEST].into(),
             to,
             targets: Targets::Instance(peer),
             here: false,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::backfill::absorb::Selection;
@@ -54,13 +54,13 @@ pub(crate) struct LegacyMessage {
     offset: Offset,
     at_us: i64,
     #[serde(deserialize_with = "list::read")]
-    rooms: SmallVec<[u64; 1]>,
+    rooms: SmallVec<u64, 1>,
     #[serde(deserialize_with = "list::read")]
-    except: SmallVec<[u64; 1]>,
+    except: SmallVec<u64, 1>,
     sender: u64,
     kind: PayloadKind,
     #[serde(deserialize_with = "list::read")]
-    attachments: SmallVec<[u32; 4]>,
+    attachments: SmallVec<u32, 4>,
     payload: Bytes,
 }
 
@@ -166,7 +166,7 @@ impl Replay {
         ns: &NamespaceId,
         query: &Query,
     ) -> Option<ResponseStream> {
-        let (names, to) = (smallvec![LEGACY_REQUEST], everyone(ns.path(), PayloadKind::Native));
+        let (names, to) = ([LEGACY_REQUEST].into(), everyone(ns.path(), PayloadKind::Native));
         let outgoing =
             OutgoingRequest { op: Op::ServerEvent, names, to, targets: Targets::Instance(peer), here: false };
         self.rpc

@@ -48,14 +48,14 @@ pub(crate) struct Message {
     pub(crate) arrival: Stamp,
     /// The keys of the rooms, or of the namespace if the message is for all its clients. Both lists are [sorted](Self::sorted).
     #[serde(deserialize_with = "list::read")]
-    pub(crate) rooms: SmallVec<[u64; 1]>,
+    pub(crate) rooms: SmallVec<u64, 1>,
     #[serde(deserialize_with = "list::read")]
-    pub(crate) except: SmallVec<[u64; 1]>,
+    pub(crate) except: SmallVec<u64, 1>,
     /// A hash of the id of the client that has sent the message, and does not get it. 0 if there is none.
     pub(crate) sender: u64,
     pub(crate) kind: PayloadKind,
     #[serde(deserialize_with = "list::read")]
-    pub(crate) attachments: SmallVec<[u32; 4]>,
+    pub(crate) attachments: SmallVec<u32, 4>,
     /// The event without its offset, in a buffer of exactly its size.
     pub(crate) payload: Bytes,
 }
@@ -78,7 +78,7 @@ impl Message {
 
     pub(crate) fn bytes(&self) -> usize {
         let spilled =
-            |keys: &SmallVec<[u64; 1]>| if keys.spilled() { 8 * keys.capacity() + MALLOC_BYTES } else { 0 };
+            |keys: &SmallVec<u64, 1>| if keys.spilled() { 8 * keys.capacity() + MALLOC_BYTES } else { 0 };
         ENTRY_BYTES + self.payload.len() + spilled(&self.rooms) + spilled(&self.except)
     }
 
@@ -173,7 +173,7 @@ impl List {
 
 #[derive(Debug, Default)]
 struct RoomLog {
-    lists: SmallVec<[List; 1]>,
+    lists: SmallVec<List, 1>,
     /// The memory of its messages, each counted in full.
     bytes: usize,
 }

@@ -6,8 +6,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use smallvec::smallvec;
-
 use crate::base::ids::{InstanceId, Seq};
 use crate::engine::replay::backfill::exchange::MessageRange;
 use crate::engine::replay::clock::Stamp;
@@ -54,7 +52,7 @@ impl Replicas {
             self.queues.push(ReplicaQueue { replica, open: None, spans: VecDeque::new() });
             self.queues.len() - 1
         });
-        let message = MessageRange { oldest: stamp, newest: stamp, origins: smallvec![origin] };
+        let message = MessageRange { oldest: stamp, newest: stamp, origins: [origin].into() };
         match &mut self.queues[index].open {
             Some(open) => open.extend(&message),
             open => *open = Some(message),

@@ -184,7 +184,7 @@ impl SessionState {
             self.unreported += 1 + message.payload.len() / REPORT_BYTES;
         }
         // Another room of the message may still lack earlier ones of its origin, and its cursor must not pass them.
-        let keys: SmallVec<[RoomKey; 2]> = self.replaying(ready, message).map(|(key, _)| key).collect();
+        let keys: SmallVec<RoomKey, 2> = self.replaying(ready, message).map(|(key, _)| key).collect();
         for key in keys {
             if let Some(room) = self.rooms.get_mut(&key) {
                 room.proof.pass_replayed(&mut room.range, message.offset);
