@@ -69,7 +69,9 @@ test("the reference lists exactly the declared options", () => {
     names(checker.getTypeAtLocation(declaration(type))).map((name) => prefix + name),
   );
   const [parameter] = declaration("Emitter").members.find(isConstructorDeclaration).parameters;
-  const ofEmitter = names(checker.getTypeAtLocation(parameter)).filter((name) => !declared.includes(name));
+  const ofEmitter = names(checker.getTypeFromTypeNode(parameter.type)).filter(
+    (name) => !declared.includes(name),
+  );
   assertSame([...options().keys()], [...declared, ...ofEmitter.map((name) => `Emitter.${name}`)]);
 });
 
