@@ -9,3 +9,9 @@ const { context, propagation, trace } = require("@opentelemetry/api");\
 trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }));\
 context.setGlobalContextManager(new (require("@opentelemetry/context-async-hooks").AsyncLocalStorageContextManager)().enable());\
 propagation.setGlobalPropagator(new (require("@opentelemetry/core").W3CTraceContextPropagator)());
+
+# TypeScript 7 no longer infers these settings of the NestJS application.
+s#^    outDir: "dist",$#    rootDir: "src", outDir: "dist", types: ["node"],#
+
+# PM2 7.1 writes the output of a worker's children to the application's log.
+s#\["pm2/pm2\.log", "tenant\.log"\]#["npm.log", "tenant.log"]#

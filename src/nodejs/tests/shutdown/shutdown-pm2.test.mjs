@@ -112,8 +112,7 @@ if (process.env.ROOMCAST_SLOW === "1") {
       const sizes = () =>
         ["chat", "npm", "tenant"].flatMap((name) => [read(`${name}-0`), read(`${name}-1`)]).join();
       await until("only the declared instances have joined", () => sizes() === "2,2,1,1,1,1");
-      // In cluster mode, the children of npm write to the daemon's log.
-      for (const log of ["pm2/pm2.log", "tenant.log"]) {
+      for (const log of ["npm.log", "tenant.log"]) {
         await until(`${log} has the warning`, () => read(log).includes("cannot find the other instances"));
       }
       assert.equal(read("chat.log"), "");

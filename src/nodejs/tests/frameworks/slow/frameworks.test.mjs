@@ -180,7 +180,9 @@ function buildNest(files, type) {
     module: "nodenext",
     target: "es2023",
     lib: ["es2023"],
+    rootDir: "src",
     outDir: "dist",
+    types: ["node"],
     strict: true,
     skipLibCheck: true,
   };
