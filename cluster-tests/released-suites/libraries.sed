@@ -1,5 +1,5 @@
 # Calls of other libraries that have changed since a release. `test-released-suites.sh` applies these rules, with `sed -E`, to its copy of
-# the release's Node.js tests.
+# the release's tests.
 
 # OpenTelemetry's `sdk-trace` replaces `sdk-trace-node`.
 s#^  ("@opentelemetry/)sdk-trace-node",#  \1sdk-trace", \1context-async-hooks",#
@@ -15,3 +15,6 @@ s#^    outDir: "dist",$#    rootDir: "src", outDir: "dist", types: ["node"],#
 
 # PM2 7.1 writes the output of a worker's children to the application's log.
 s#\["pm2/pm2\.log", "tenant\.log"\]#["npm.log", "tenant.log"]#
+
+# Granian 3 has the names that a test gave to Granian 2.
+s#replace\("_spawn_asgi_", f#replace("_spawn_asgi_asyncio_", f#

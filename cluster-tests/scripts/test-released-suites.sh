@@ -50,7 +50,7 @@ make_tree() {
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$2"/{,src/nodejs/,src/python/}README.md "$2"/docs/*.md
     find "$2"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \
         -o -name sizes.json \) -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
-    find "$2/src/nodejs/tests" -name '*.test.mjs' -exec sed -i -E -f "$SUPPORT/libraries.sed" {} +
+    find "$2"/src/{nodejs,python}/tests \( -name '*.test.mjs' -o -name 'test_*.py' \) -exec sed -i -E -f "$SUPPORT/libraries.sed" {} +
     # The tests of releases up to 0.10.0 import the API of TypeScript 5. The package itself is still built with today's compiler.
     if grep -rqE 'from "typescript";' "$2/src/nodejs/tests"; then
         mkdir "$2/src/nodejs/tests/node_modules"

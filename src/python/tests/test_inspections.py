@@ -184,12 +184,12 @@ def test_hypercorn_with_another_name_warns_once_and_serves(name: str, tmp_path: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("interface", ["asgi", "asginl"])
-@pytest.mark.parametrize(("infix", "count"), [("asyncio", 0), ("unknown", 1)], ids=["Granian 3", "unknown"])
-def test_granian_is_recognized_by_the_names_of_version_3(interface: str, infix: str, count: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("infix", "count"), [("", 0), ("unknown_", 1)], ids=["Granian 2", "unknown"])
+def test_granian_is_recognized_by_the_names_of_version_2(interface: str, infix: str, count: int, tmp_path: Path) -> None:
     shutil.copytree(importlib.metadata.distribution("granian").locate_file("granian"), tmp_path / "granian")
     for file in tmp_path.glob("granian/server/*.py"):
-        source = file.read_text().replace("_spawn_asgi_", f"_spawn_asgi_{infix}_")
-        file.write_text(source + ("\nMPServer._spawn_wsgi_gevent_worker = print\n" if file.stem == "mp" else ""))
+        source = file.read_text().replace("_spawn_asgi_asyncio_", f"_spawn_asgi_{infix}")
+        file.write_text(source.replace("_spawn_wsgi_gevent_", "_spawn_absent_"))
     server = start("granian", "--interface", interface, workers=1, env={"PYTHONPATH": f"{tmp_path}:{APPS}:{PACKAGE.parent}"})
     server.get("/app/say/hello")
     server.signal()

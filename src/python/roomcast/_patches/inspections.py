@@ -44,7 +44,7 @@ class Inspection(NamedTuple):
     variables: tuple[str, ...]
     #: Completes "roomcast cannot inspect it, so".
     fallback: str
-    #: Replaces `functions` in a major version that the tests do not pin.
+    #: Replaces `functions` in another major version.
     renamed: tuple[str, ...] = ()
 
     @contextlib.contextmanager
@@ -109,18 +109,18 @@ GRANIAN_WORKER = Inspection(
     "granian",
     "granian.server.mp",
     (
-        "MPServer._spawn_asgi_worker",
-        "MPServer._spawn_asgi_lifespan_worker",
-        "MPServer._spawn_wsgi_worker",
-    ),
-    (),
-    _UNRECOGNIZED,
-    # Granian 3
-    renamed=(
         "MPServer._spawn_asgi_asyncio_worker",
         "MPServer._spawn_asgi_asyncio_lifespan_worker",
         "MPServer._spawn_wsgi_worker",
         "MPServer._spawn_wsgi_gevent_worker",
+    ),
+    (),
+    _UNRECOGNIZED,
+    # Granian 2
+    renamed=(
+        "MPServer._spawn_asgi_worker",
+        "MPServer._spawn_asgi_lifespan_worker",
+        "MPServer._spawn_wsgi_worker",
     ),
 )
 GUNICORN_WORKER = Inspection(
