@@ -18,3 +18,6 @@ s#\["pm2/pm2\.log", "tenant\.log"\]#["npm.log", "tenant.log"]#
 
 # Granian 3 has the names that a test gave to Granian 2.
 s#replace\("_spawn_asgi_", f#replace("_spawn_asgi_asyncio_", f#
+
+# The types of Node.js 26 need this setting for `import cluster from "node:cluster"`. The other module resolutions imply it.
+s#moduleResolution: ModuleResolutionKind\.Node10#&, allowSyntheticDefaultImports: true#
