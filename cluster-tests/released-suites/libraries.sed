@@ -21,3 +21,6 @@ s#replace\("_spawn_asgi_", f#replace("_spawn_asgi_asyncio_", f#
 
 # The types of Node.js 26 need this setting for `import cluster from "node:cluster"`. The other module resolutions imply it.
 s#moduleResolution: ModuleResolutionKind\.Node10#&, allowSyntheticDefaultImports: true#
+
+# Cargo gives each crate its own folder.
+s#"deps/libmodule\.so", "deps/libmacros-\*\.so", "build-script-build"#"libmodule.so", "libmacros*.so", "build?script?build"#

@@ -56,7 +56,8 @@ make_tree() {
         mkdir "$2/src/nodejs/tests/node_modules"
         ln -s "$ROOT/cluster-tests/frameworks/node_modules/typescript5" "$2/src/nodejs/tests/node_modules/typescript"
     fi
-    cp src/python/tests/report.py "$2/src/python/tests"
+    # A test compares the pinned versions with those that the package names.
+    cp src/python/tests/{report.py,requirements*.txt} "$2/src/python/tests"
     for folder in target cluster-tests/{js,frameworks}/node_modules; do
         ln -s "$ROOT/$folder" "$2/$folder"
     done
