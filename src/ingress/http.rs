@@ -52,7 +52,6 @@ struct Body<'a> {
     flush: bool,
 }
 
-#[expect(clippy::result_large_err, reason = "in an axum handler, the error is the response")]
 pub(crate) async fn emit(
     State(node): State<Node>,
     request: Request,
