@@ -149,9 +149,10 @@ impl NamespaceId {
     }
 }
 
+/// For logs. Clients choose the paths of dynamic namespaces, so the text is escaped.
 impl fmt::Display for NamespaceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.path)
+        f.write_str(&super::escape::escape(&self.path))
     }
 }
 
@@ -229,6 +230,12 @@ mod tests {
         assert_eq!(chat.everyone(), RoomKey(xxh3_64(b"/chat")));
         assert_ne!(chat.room("lobby"), NamespaceId::new("/").unwrap().room("lobby"));
         assert_ne!(chat.room(""), chat.everyone());
+    }
+
+    #[test]
+    fn a_namespace_stays_within_its_line_of_a_log() {
+        let ns = NamespaceId::new("/é\x1b[2J\r\n\u{2028}").unwrap();
+        assert_eq!(ns.to_string(), r"/é\u001b[2J\u000d\u000a\u2028");
     }
 
     #[test]

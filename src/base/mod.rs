@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod domain;
+pub(crate) mod escape;
 pub(crate) mod event;
 pub(crate) mod forks;
 pub(crate) mod hash;

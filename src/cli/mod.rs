@@ -12,6 +12,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
+use crate::base::escape::escape;
 use crate::base::redact::redact;
 use crate::ingress::command::{Action, Command, Event};
 use crate::{ClusterSecret, Emitter, Missing, Namespace, Node, NodeBuilder, SocketIoParser, StartError};
@@ -195,15 +196,6 @@ async fn execute(command: CliCommand) -> Result<Vec<Missing>, Box<dyn Error>> {
         CliCommand::Cluster(command) => return command.run().await,
     }
     Ok(Vec::new())
-}
-
-/// Escapes control characters, bidirectional marks and line separators, so that the text cannot manipulate the terminal.
-fn escape(text: &str) -> String {
-    let is_special = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    text.chars().map(|c| if is_special(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
 }
 
 /// Writes `text`. A broken pipe, as with `| head`, is not an error.

@@ -99,7 +99,7 @@ impl Inner {
         if catch_unwind(AssertUnwindSafe(call)).is_err() {
             count(&self.router().counters.client_drops, 1);
             let (node, ns) = (&self.router().id, self.ns());
-            tracing::error!(%node, %ns, client = %client.id, "a sink panicked: its client may have lost a message");
+            tracing::error!(%node, %ns, client = ?client.id, "a sink panicked: its client may have lost a message");
         }
     }
 }

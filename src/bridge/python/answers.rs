@@ -58,7 +58,10 @@ fn respond(reply: &Reply, ack: SocketAck) {
     match encode_ack(ack) {
         Ok(body) => reply.send(body),
         Err(error) => {
-            tracing::warn!(%error, "dropped a client's acknowledgement for another server");
+            tracing::warn!(
+                error = error.to_string(),
+                "dropped a client's acknowledgement for another server"
+            );
             reply.end_as(EndStatus::Failed);
         }
     }

@@ -285,7 +285,12 @@ impl Presence {
         let counter = &self.router.counters.clients_left_out;
         if left_out > 0 && counter.fetch_add(left_out, Ordering::Relaxed) == 0 {
             let (ns, room, limit) = (&watched.ns, &watched.room, MAX_CLIENTS);
-            tracing::warn!(%ns, %room, limit, "a room exceeds the client limit for presence lists: further clients are omitted");
+            tracing::warn!(
+                ?ns,
+                ?room,
+                limit,
+                "a room exceeds the client limit for presence lists: further clients are omitted"
+            );
         }
     }
 }

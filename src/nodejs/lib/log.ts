@@ -25,6 +25,8 @@ interface LogUser {
 
 /** How many warnings of a shutdown are repeated at the exit. The logger has had the older ones for longest. */
 const MAX_LAST_WARNINGS = 100;
+/** Control characters, line separators and bidirectional marks. */
+const SPECIAL = /[\p{Control}\p{Bidi_Control}\u2028\u2029]/gu;
 
 const users: LogUser[] = [];
 /** The newest logger of the running nodes. It stays after the last one has stopped. */
@@ -64,7 +66,8 @@ export function readLog(log = engineLog): void {
 }
 
 /** @internal Passes a warning of this package to the logger, or else emits it as a process warning. */
-export function warn(text: string, logger = current): void {
+export function warn(unescaped: string, logger = current): void {
+  const text = escape(unescaped);
   toLogger(logger, "warn", text, () => (isExiting ? toStderr(text) : process.emitWarning(text)));
 }
 
@@ -116,7 +119,13 @@ function update(): void {
   }
 }
 
-function write(level: Level, line: string): void {
+/** Clients choose names and cause errors that a line quotes. Their text must neither begin a line of its own, nor steer a terminal. */
+function escape(text: string): string {
+  return text.replace(SPECIAL, (letter) => `\\u${letter.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
+
+function write(level: Level, unescaped: string): void {
+  const line = escape(unescaped);
   const isShown = level === "error" || level === "warn" || users.some(({ isVerbose }) => isVerbose);
   const stamped = (): string =>
     `${new Date().toISOString()} ${level.toUpperCase().padStart(5)} roomcast: ${line}`;

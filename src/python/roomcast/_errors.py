@@ -1,7 +1,9 @@
 """Exceptions and the logger."""
 
+import contextlib
 import functools
 import logging
+import re
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -11,6 +13,8 @@ from ._native import Error as Error
 logger = logging.getLogger("roomcast")
 # How often a warning about emits or requests is repeated.
 REPEAT_SECONDS = 60
+# Control characters, line separators and bidirectional marks.
+_SPECIAL = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 # By text: when it was last logged, and the number of emits since.
 _emit_warnings: dict[str, tuple[float, int]] = {}
 
@@ -83,6 +87,20 @@ class IncompleteError(Error):
 
     def __str__(self) -> str:
         return f"no result from the servers {', '.join(self.missing)}"
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    """Clients choose names that a line quotes. Their text must neither begin a line of its own, nor
+    steer a terminal.
+    """
+    with contextlib.suppress(Exception):  # the handlers report it
+        text, count = _SPECIAL.subn(lambda it: f"\\u{ord(it[0]):04x}", record.getMessage())
+        if count:
+            record.msg, record.args = text, ()
+    return True
+
+
+logger.addFilter(_escape)
 
 
 @functools.cache

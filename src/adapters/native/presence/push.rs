@@ -151,7 +151,7 @@ impl Inform {
             Ok(begun) => begun,
             Err(error) => {
                 let ns = self.ns.path();
-                return tracing::warn!(%ns, %room, %error, "failed to watch a room: its clients receive no presence events");
+                return tracing::warn!(ns, room = &*room, %error, "failed to watch a room: its clients receive no presence events");
             }
         };
         let mut list = PresenceList { watch, missing, groups: super::Groups::new(presence.key) };
@@ -208,7 +208,12 @@ impl Inform {
                 adapters.iter().for_each(|adapter| adapter.push_presence(room, newcomers, &header, &payload));
             }
             Err(error) => {
-                tracing::warn!(%ns, event = &*self.event, error, "failed to encode a presence event: clients do not receive it")
+                tracing::warn!(
+                    ns,
+                    event = &*self.event,
+                    error,
+                    "failed to encode a presence event: clients do not receive it"
+                )
             }
         }
     }
