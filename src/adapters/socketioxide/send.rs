@@ -15,7 +15,7 @@ use crate::adapters::native::{AskError, EmitError};
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, Gate, OutgoingRequest, Targets, everyone, servers};
-use crate::quic::wire::events::{check_encoded, encode_value};
+use crate::quic::wire::events::{check_emitted, encode_value};
 use crate::quic::wire::{BroadcastHeader, Op, decode_body};
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {
@@ -88,7 +88,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         }
     }
 
-    /// Rejects an event whose name would disconnect the clients.
+    /// Rejects an event with a reserved name.
     fn check_name(&self, packet: &Packet) -> Result<(), AskError> {
         let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
             return Ok(());
@@ -97,7 +97,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Value::Str(text, _) => text.as_bytes(),
             Value::Bytes(bytes) => bytes,
         };
-        Ok(check_encoded(self.kind, encoded).map_err(EmitError::Data)?)
+        Ok(check_emitted(self.kind, encoded).map_err(EmitError::Data)?)
     }
 
     /// The message to other servers, checked against all limits. `None` if no other server can have selected sockets.

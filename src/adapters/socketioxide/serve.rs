@@ -278,9 +278,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             ));
         }
         if check_encoded(header.kind, payload).is_err() {
-            return Err(FrameError::Payload(
-                "the event has a reserved name and would disconnect the clients",
-            ));
+            return Err(FrameError::Payload("the event has a reserved name"));
         }
         Ok(Packet::event(self.local.path().clone(), decode_value(header.kind, &header.attachments, payload)?))
     }

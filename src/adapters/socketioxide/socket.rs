@@ -75,8 +75,8 @@ impl<A: Adapter> SocketRef<A> {
     /// Emits an event to the client. In [`prepare`](super::prepare()), it is sent when the client is connected.
     ///
     /// # Errors
-    /// [`SendError`], also for a reserved name such as `disconnect`, which would disconnect the client. After `volatile()` and
-    /// `timeout(..)`, socketioxide emits the event itself and does not check the name.
+    /// [`SendError`], also for a reserved name such as `disconnect`, or one that begins with `~rc`. After `volatile()` and
+    /// `timeout(..)`, socketioxide emits to this socket itself and does not check the name, so never pass a name that a client has chosen.
     pub fn emit<T: ?Sized + Serialize>(&self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
         check_name(event.as_ref())?;
         if let Some(preparing) = self.extensions.get::<Preparing<Self>>()

@@ -216,7 +216,6 @@ impl Clients {
 
     /// Whether the clients can read a message. Counts and logs an event that they cannot.
     pub(super) fn is_readable(&self, header: &BroadcastHeader<'_>, payload: &[u8]) -> bool {
-        static UNREADABLE: std::sync::LazyLock<Warning> = std::sync::LazyLock::new(Warning::default);
         let checked = match header.kind {
             PayloadKind::Native => return false,
             kind if kind != self.kind || is_envelope(kind, payload) => {
@@ -224,6 +223,12 @@ impl Clients {
             }
             kind => check_encoded(kind, payload),
         };
+        self.passes(checked)
+    }
+
+    /// Counts and logs an event that has failed its check.
+    pub(super) fn passes(&self, checked: std::result::Result<(), String>) -> bool {
+        static UNREADABLE: std::sync::LazyLock<Warning> = std::sync::LazyLock::new(Warning::default);
         let Err(error) = checked else { return true };
         count(&self.table.router().counters.client_drops, 1);
         if UNREADABLE.is_due() {

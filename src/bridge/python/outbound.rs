@@ -15,6 +15,7 @@ use crate::bridge::responses::QueueSink;
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
+use crate::quic::wire::events::check_emitted;
 use crate::quic::wire::flags::SOCKET_ID;
 use crate::quic::wire::{BroadcastHeader, Op};
 
@@ -41,6 +42,9 @@ impl Clients {
     pub fn emit(&self, event: &Event) -> Result<()> {
         let header = self.event_header(event);
         let payload = &event.payload;
+        if !self.passes(check_emitted(self.kind, payload)) {
+            return Ok(());
+        }
         if self.stays_here(event) {
             self.deliver(&header, payload, None, None);
             return Ok(());
@@ -64,7 +68,7 @@ impl Clients {
     /// Emits an event that clients acknowledge. The acknowledgements from other servers are the responses to the request `id`.
     pub fn emit_with_ack(&self, event: &Event, id: u64, timeout: Duration) -> Result<()> {
         let to = self.event_header(event);
-        if !self.is_readable(&to, &event.payload) {
+        if !self.passes(check_emitted(self.kind, &event.payload)) {
             self.writer.queue.finish(id, Ok(Vec::new()));
             return Ok(());
         }

@@ -12,6 +12,7 @@ import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
 import { closeRecovery, restoreSession, startRecovery } from "./recovery/adapter-host";
+import { dropsEvent, guardSocket, guardSockets } from "./reserved-events";
 import { Replay } from "./replay";
 import { ESCAPE, type LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
@@ -61,6 +62,7 @@ export class RoomcastAdapter extends ServingAdapter {
   ) {
     super(nsp, node);
     preventGhosts(nsp);
+    guardSockets(nsp);
     followHandlers(nsp);
     node.anyServer?.add(nsp.server);
     process.nextTick(() => node.uploads.check(nsp.server));
@@ -135,6 +137,10 @@ export class RoomcastAdapter extends ServingAdapter {
       this.telling.connected(id);
       const socket = this.nsp.sockets.get(id);
       if (socket) {
+        if (socket.recovered) {
+          // It may have skipped the middlewares.
+          guardSocket(socket);
+        }
         this.recovery?.socketEmits.track(socket);
         this.recovery?.connected(socket, (events) => this.replay.fromRecoveryLog(id, events));
         this.replay.connect(socket);
@@ -233,6 +239,9 @@ export class RoomcastAdapter extends ServingAdapter {
   /** `sendElsewhere` is called once the message is accepted, before the writes to local clients. */
   override broadcast(packet: any, opts: BroadcastOptions, sendElsewhere?: (offset?: string) => void): void {
     checkName(packet.data[0]);
+    if (dropsEvent(packet.data[0])) {
+      return;
+    }
     const { data, id } = packet;
     // Socket.IO asks only a socket of this server for an acknowledgement in this way. Such a message is never sent again.
     const isAsking = id !== undefined;
@@ -311,6 +320,10 @@ export class RoomcastAdapter extends ServingAdapter {
     sendElsewhere?: () => void,
   ): void {
     checkName(packet.data[0]);
+    if (dropsEvent(packet.data[0])) {
+      clientCountCallback(0);
+      return this.expectCounts(1);
+    }
     // A socket from `fetchSockets()`: nobody else has to answer, not even a server that has just died.
     const isOne = (opts.flags as any)?.expectSingleResponse;
     const isLocal = !this.native || opts.flags?.local || (isOne && this.sids.has([...opts.rooms][0]));

@@ -219,6 +219,21 @@ def test_the_logger_reports_a_dropped_event_and_may_emit(caplog):
     assert set(sent) == {'2["log","WARNING"]'}
 
 
+@pytest.mark.parametrize("event", ["~rc", "~rc.parser"])
+def test_an_event_of_roomcast_is_dropped_on_every_path(event: str) -> None:
+    sio, sid, sent = started()
+    for options in [{}, {"ignore_queue": True}, {"to": sid}, {"to": sid, "callback": print}]:
+        sio.emit(event, b"data", **options)
+    sio.emit("last")
+    until(lambda: '2["last"]' in sent)
+    assert sent == ['2["last"]']
+
+
+def test_the_text_of_a_client_stays_within_its_line_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    logging.getLogger("roomcast").warning("refused %s", "/é\x1b[2J\nforged\u2028")
+    assert caplog.messages[-1] == r"refused /é\u001b[2J\u000aforged\u2028"
+
+
 def test_debug_logging_shows_the_engine_and_no_secret(caplog):
     caplog.set_level(logging.DEBUG, "roomcast")
     sio, _, _ = started(secret=SECRET, listen="127.0.0.1:0")

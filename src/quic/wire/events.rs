@@ -32,20 +32,34 @@ pub(crate) type Payload = (Bytes, SmallVec<u32, 4>);
 const RESERVED: [&str; 6] =
     ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
 
+/// The start of roomcast's own event names. A client takes such an event for the server's protocol, so an application that relays its
+/// clients' events must not be able to send one.
+const OWN_PREFIX: &str = "~rc";
+
 /// The name of an event whose only argument is a packet of a custom parser.
 const ENVELOPE: &str = "~rc.parser";
 
 /// Checks that an event name is not reserved.
 pub(crate) fn check_name(event: &[u8]) -> Result<(), String> {
+    if event.starts_with(OWN_PREFIX.as_bytes()) {
+        return Err(format!(
+            "each name that begins with {OWN_PREFIX:?} is a reserved name of roomcast: use another one"
+        ));
+    }
     let reserved = RESERVED.iter().find(|name| name.as_bytes() == event);
     reserved.map_or(Ok(()), |name| {
         Err(format!("{name:?} is a reserved name, and clients that receive it disconnect: use another one"))
     })
 }
 
-/// Checks the name of an encoded event: see [`check_name`]. Takes a few nanoseconds.
-pub(crate) fn check_encoded(kind: PayloadKind, payload: &[u8]) -> Result<(), String> {
+/// Checks the name of an event that the application has encoded: see [`check_name`]. Takes a few nanoseconds.
+pub(crate) fn check_emitted(kind: PayloadKind, payload: &[u8]) -> Result<(), String> {
     name_of(kind, payload).map_or(Ok(()), check_name)
+}
+
+/// Like [`check_emitted`], for an event of another server, which may be an [envelope](is_envelope).
+pub(crate) fn check_encoded(kind: PayloadKind, payload: &[u8]) -> Result<(), String> {
+    name_of(kind, payload).filter(|name| *name != ENVELOPE.as_bytes()).map_or(Ok(()), check_name)
 }
 
 /// Whether an event encloses a packet that only a Node.js server with the same custom parser can read.
@@ -56,11 +70,11 @@ pub(crate) fn is_envelope(kind: PayloadKind, payload: &[u8]) -> bool {
 fn name_of(kind: PayloadKind, payload: &[u8]) -> Option<&[u8]> {
     match (kind, payload) {
         (PayloadKind::SocketIoText, [b'[', b'"', rest @ ..]) => rest.split(|byte| *byte == b'"').next(),
-        // MessagePack: a fixarray or array 16 whose first element is a fixstr (up to 31 bytes).
-        (
-            PayloadKind::SocketIoBytes,
-            [0x90..=0x9f, text @ 0xa0..=0xbf, rest @ ..] | [0xdc, _, _, text @ 0xa0..=0xbf, rest @ ..],
-        ) => rest.get(..usize::from(text - 0xa0)),
+        (PayloadKind::SocketIoBytes, mut rest) => {
+            rmp::decode::read_array_len(&mut rest).ok()?;
+            let length = rmp::decode::read_str_len(&mut rest).ok()?;
+            rest.get(..length as usize)
+        }
         _ => None,
     }
 }
@@ -72,6 +86,15 @@ pub(crate) fn encode_event<T: Serialize + ?Sized>(
     data: &T,
 ) -> Result<(PayloadKind, Payload), String> {
     check_name(event.as_bytes())?;
+    encode_control(parser, event, data)
+}
+
+/// Like [`encode_event`], for roomcast's own events, whose names are reserved.
+pub(crate) fn encode_control<T: Serialize + ?Sized>(
+    parser: SocketIoParser,
+    event: &str,
+    data: &T,
+) -> Result<(PayloadKind, Payload), String> {
     let (kind, value) = match parser {
         SocketIoParser::Common => (PayloadKind::SocketIoText, CommonParser.encode_value(data, Some(event))),
         SocketIoParser::MsgPack => {
@@ -126,7 +149,7 @@ mod tests {
 
     #[test]
     fn reserved_names_are_detected_with_both_parsers() {
-        let encoded = |parser, event| match parser {
+        let encoded = |parser, event: &str| match parser {
             SocketIoParser::Common => CommonParser.encode_value(&"data", Some(event)),
             SocketIoParser::MsgPack => MsgPackParser.encode_value(&"data", Some(event)),
         };
@@ -139,7 +162,29 @@ mod tests {
                 assert!(check(name).is_err(), "{name}");
                 assert!(encode_event(parser, name, "data").unwrap_err().contains(name));
             }
-            for name in ["", "connected", "dis", "Connect", "a name of more than thirty-one bytes, connect"] {
+            for name in [
+                "~rc",
+                "~rc.parser",
+                "~rc.later",
+                &"~rc".repeat(20),
+                &"~rc".repeat(100),
+                &"~rc".repeat(30_000),
+            ] {
+                let payload = encode_value(encoded(parser, name).unwrap()).0;
+                assert!(
+                    check_emitted(kind, &payload).is_err() && encode_event(parser, name, "data").is_err()
+                );
+                assert_eq!(check_encoded(kind, &payload).is_ok(), name == ENVELOPE);
+            }
+            for name in [
+                "",
+                "~r",
+                "a~rc",
+                "connected",
+                "dis",
+                "Connect",
+                "a name of more than thirty-one bytes, connect",
+            ] {
                 assert_eq!(check(name), Ok(()), "{name}");
                 assert!(encode_event(parser, name, "data").is_ok(), "{name}");
             }

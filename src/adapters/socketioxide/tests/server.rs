@@ -403,6 +403,13 @@ async fn a_socket_refuses_a_reserved_event() {
         let emitted = socket.emit("disconnect", &1).map_err(|error| error.to_string());
         let with_ack =
             socket.emit_with_ack::<_, ()>("connect", &1).map(drop).map_err(|error| error.to_string());
+        assert!(socket.emit("~rc", &1).is_err());
+        assert!(socket.emit_with_ack::<_, ()>("~rc", &1).is_err());
+        for name in ["~rc", "~rc.parser"] {
+            assert!(socket.within(socket.id).emit(name, &1).await.is_err());
+            assert!(socket.volatile().local().emit(name, &1).await.is_err());
+            assert!(socket.broadcast().emit_with_ack::<_, ()>(name, &1).await.is_err());
+        }
         socket.emit("connected", &1).unwrap();
         sender.send([emitted, with_ack]).await.ok();
     };

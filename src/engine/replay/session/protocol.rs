@@ -13,7 +13,7 @@ use crate::engine::replay::offset::{Offset, RESERVED_EVENT, origin_name, parse_o
 use crate::engine::replay::range::Cursor;
 use crate::engine::replay::verdict::Incomplete;
 use crate::quic::wire::PayloadKind;
-use crate::quic::wire::events::{SocketIoParser, decode_value, encode_event};
+use crate::quic::wire::events::{SocketIoParser, decode_value, encode_control};
 
 /// The most origins in a cursor, groups, and earlier ids of a client. A field with more is malformed, except that the oldest ids are ignored.
 const MAX_ORIGINS: usize = 4096;
@@ -220,7 +220,7 @@ impl Control {
 pub(crate) fn event(kind: PayloadKind, name: &str, data: &impl Serialize) -> Option<Value> {
     let parser =
         if kind == PayloadKind::SocketIoBytes { SocketIoParser::MsgPack } else { SocketIoParser::Common };
-    let (kind, (payload, attachments)) = encode_event(parser, name, data).ok()?;
+    let (kind, (payload, attachments)) = encode_control(parser, name, data).ok()?;
     decode_value(kind, &attachments, &payload).ok()
 }
 

@@ -2,6 +2,7 @@
 // called a dual server. It sends each message through both, and every receiver handles exactly one copy (`cutover.ts`).
 
 import type { BroadcastOptions } from "socket.io-adapter";
+import { dropsEvent, isOwnEvent } from "../reserved-events";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { type Selected, callUser } from "../node";
 import { waitPatiently } from "../patience";
@@ -130,6 +131,9 @@ export class AlongsideAdapter extends RoomcastAdapter {
 
   /** Delivers a legacy broadcast to the local clients. */
   private deliverLegacy(packet: any, opts: BroadcastOptions): void {
+    if (dropsEvent(packet.data?.[0])) {
+      return;
+    }
     if (!opts.flags?.volatile) {
       this.markUnkept(opts.rooms);
     }
@@ -309,7 +313,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override broadcast(packet: any, opts: any): void {
-    if (opts.flags?.local || packet.id !== undefined || this.isOwn(opts)) {
+    if (opts.flags?.local || packet.id !== undefined || this.isOwn(opts) || isOwnEvent(packet.data[0])) {
       return super.broadcast(packet, opts);
     }
     if (this.node.hasLeft) {
@@ -333,7 +337,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     ack: (...args: any[]) => void,
   ): void {
     const { local, expectSingleResponse: isOne } = opts.flags ?? {};
-    if (local || (isOne && this.sids.has([...opts.rooms][0] as string))) {
+    if (local || (isOne && this.sids.has([...opts.rooms][0] as string)) || isOwnEvent(packet.data[0])) {
       return super.broadcastWithAck(packet, opts, count, ack);
     }
     let countLegacy = (clients: number) => {

@@ -37,6 +37,8 @@ export interface Private {
   };
   Socket: {
     acks: Map<number, unknown>;
+    /** The modifiers of the next emit. */
+    flags?: { timeout?: number };
     pid?: string;
     packet(packet: SocketPacket, options?: object): void;
     onevent(packet: SocketPacket): void;

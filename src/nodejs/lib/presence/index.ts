@@ -3,6 +3,7 @@
 
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { RESERVED_EVENTS } from "../emitter";
+import { isOwnEvent } from "../reserved-events";
 import { checkFeature } from "../internals/check";
 import type { NativeWatch } from "../native";
 import { callUser } from "../node";
@@ -150,7 +151,7 @@ export function informPresence(
   options: InformOptions,
 ): { close(): void } {
   const adapter = adapterOf(namespace);
-  if (typeof event !== "string" || RESERVED_EVENTS.has(event)) {
+  if (typeof event !== "string" || RESERVED_EVENTS.has(event) || isOwnEvent(event)) {
     throw new Error(`invalid event name "${event}": expected a string that is not reserved`);
   }
   checkFunction("key", options?.key);

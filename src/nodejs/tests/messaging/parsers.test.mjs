@@ -112,10 +112,17 @@ test(
   },
 );
 
-test("an event that looks like an envelope arrives as it is", OPTIONS, async (t) => {
+test("an event that looks like an envelope reaches nobody", OPTIONS, async (t) => {
   const servers = await startReplayCluster(t, 2);
   const { client } = await startClient(servers[1]);
   const forged = Buffer.from('\x01\x06\0\0\x002["x"]');
+  const received = [];
+  client.onAny((event) => received.push(event));
   servers[0].io.emit("~rc.parser", forged);
-  assert.deepEqual(await once(client, "~rc.parser"), [forged]);
+  servers[0].io.emit("last");
+  await once(client, "last");
+  assert.deepEqual(
+    received.filter((event) => event !== "rejoined"),
+    ["last"],
+  );
 });
