@@ -1,6 +1,5 @@
 //! Keys for Node.js. The binding gets a message for each step of a release, and takes the result of each search when its request has ended.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::forwarding::Stream;
+use crate::engine::forwarding::address::ClientAddress;
 use crate::engine::forwarding::keyed::Route;
 use crate::engine::keys::search::{Place, Purpose};
 use crate::engine::keys::{self, Key, KeyError, KeyHost, KeySettings, ReleaseReason, Released};
@@ -138,7 +138,7 @@ impl Keys {
         key: &str,
         is_client: bool,
         opens_route: bool,
-        client: Option<SocketAddr>,
+        client: Option<ClientAddress>,
     ) -> Result<()> {
         let (key, purpose) = (Key::new(key)?, purpose(is_client));
         let (keys, binding) = (Arc::clone(&self.keys), Arc::clone(&self.binding));
@@ -230,8 +230,8 @@ impl KeyRoute {
     }
 
     /// Sends a raw upgrade request, as [`forward_upgrade`](super::forward_upgrade) does. The messages about it contain `number`.
-    pub fn upgrade(self, number: u32, request: Vec<u8>) -> ForwardedRequest {
+    pub fn upgrade(self, number: u32, head: &str) -> ForwardedRequest {
         let origin = RequestOrigin { number, client: None, queue: Arc::clone(&self.binding.queue) };
-        forward_keyed_upgrade((self.binding.node)().as_ref(), (self.holder, self.stream), request, origin)
+        forward_keyed_upgrade((self.binding.node)().as_ref(), (self.holder, self.stream), head, origin)
     }
 }

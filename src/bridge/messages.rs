@@ -62,8 +62,8 @@ pub(super) enum Message<'a, 'h> {
     /// Another server forwards a connection, which the binding must accept by this number.
     Connection {
         connection: u64,
-        address: std::net::IpAddr,
-        port: u16,
+        address: Option<String>,
+        port: Option<u16>,
         has_request_state: bool,
         is_keyed: bool,
     },
@@ -160,7 +160,8 @@ pub(super) enum Step<'a> {
         method: &'a str,
         query: &'a str,
         headers: Vec<(String, String)>,
-        client: std::net::IpAddr,
+        /// Empty if the client has no address.
+        client: String,
         is_broken: bool,
     },
     Response {

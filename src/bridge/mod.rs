@@ -57,6 +57,7 @@ pub use self::workers::passing::Passing;
 #[cfg(unix)]
 pub use crate::base::forks::{after_fork, before_fork, release_in_child};
 pub use crate::base::redact::redact;
+pub use crate::engine::forwarding::address::ClientAddress;
 pub use crate::engine::router::flushes::Confirmation;
 pub use crate::serve::connections::hang_up::{REQUEST_TIME, hang_up_timeout};
 

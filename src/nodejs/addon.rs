@@ -9,7 +9,6 @@ mod native_pipe;
 mod native_rebalance;
 mod native_watch;
 
-use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -325,7 +324,7 @@ impl NativeNode {
         })
     }
 
-    /// Forwards a raw WebSocket upgrade request.
+    /// Forwards a WebSocket upgrade request.
     #[napi]
     pub fn ask_upgrade(
         &self,
@@ -333,16 +332,16 @@ impl NativeNode {
         id: String,
         address: String,
         port: u16,
-        request: BufferSlice<'_>,
+        head: String,
     ) -> Result<Detour> {
         let _runtime = runtime()?.enter();
         let origin = self.origin(number, &address, port);
         let node = self.host.until_left();
-        Ok(Detour { forwarded: Some(bridge::forward_upgrade(node.as_ref(), id, request.to_vec(), origin)) })
+        Ok(Detour { forwarded: Some(bridge::forward_upgrade(node.as_ref(), id, &head, origin)) })
     }
 
     fn origin(&self, number: u32, address: &str, port: u16) -> RequestOrigin {
-        let client = address.parse().ok().map(|ip| SocketAddr::new(ip, port));
+        let client = bridge::ClientAddress::new(address, port);
         RequestOrigin { number, client, queue: Arc::clone(&self.host.queue) }
     }
 

@@ -1,10 +1,9 @@
 //! N-API bindings for keys: see [`bridge::Keys`].
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use napi::Result;
-use napi::bindgen_prelude::{BufferSlice, Either4};
+use napi::bindgen_prelude::Either4;
 use napi_derive::napi;
 use roomcast::bridge::{self, KeyPlace};
 
@@ -73,8 +72,7 @@ impl NativeKeys {
         port: u16,
     ) -> Result<()> {
         let _runtime = runtime()?.enter();
-        let client =
-            address.as_ref().and_then(|address| address.parse().ok()).map(|ip| SocketAddr::new(ip, port));
+        let client = address.as_ref().and_then(|address| bridge::ClientAddress::new(address, port));
         self.keys.search(id as u64, &key, is_client, address.is_some(), client).map_err(failed)
     }
 
@@ -194,11 +192,11 @@ impl NativeKeyRoute {
         Some(NativePipe { pipe: Some(self.route.take()?.into_pipe(number as u64)) })
     }
 
-    /// Sends a raw upgrade request. JavaScript receives the response as messages with `number`.
+    /// Sends an upgrade request. JavaScript receives the response as messages with `number`.
     #[napi]
-    pub fn upgrade(&mut self, number: u32, request: BufferSlice<'_>) -> Result<Detour> {
+    pub fn upgrade(&mut self, number: u32, head: String) -> Result<Detour> {
         let _runtime = runtime()?.enter();
-        Ok(Detour { forwarded: self.route.take().map(|route| route.upgrade(number, request.to_vec())) })
+        Ok(Detour { forwarded: self.route.take().map(|route| route.upgrade(number, &head)) })
     }
 
     /// Gives it up.

@@ -78,6 +78,12 @@ impl NativePipe {
         self.pipe.as_mut().map_or(data.len(), |pipe| pipe.write(data)) as f64
     }
 
+    /// Whether the owner may serve the pipe's next request, which has this key or session id.
+    #[napi]
+    pub fn admit(&self, name: String, is_upgrade: bool) -> bool {
+        self.pipe.as_ref().is_some_and(|pipe| pipe.admit(&name, is_upgrade))
+    }
+
     /// Ends the direction to the engine.
     #[napi]
     pub fn shut_down(&mut self) {

@@ -17,6 +17,7 @@ use tokio::task;
 
 use crate::base::hash::{HashMap, HashSet};
 use crate::engine::backlog::WeakMap;
+use crate::engine::forwarding::admission::Admission;
 
 /// The running handlers of requests that are not for Engine.IO.
 #[derive(Debug, Default)]
@@ -30,6 +31,8 @@ struct HandlerTable {
     keyed: HashSet<task::Id>,
     /// [`Output::is_unflushed`] for the tasks of tracked connections.
     outputs: HashMap<task::Id, Arc<AtomicBool>>,
+    /// The tasks of forwarded connections.
+    admissions: HashMap<task::Id, Arc<Admission>>,
     /// The number of live [`Grace`] values.
     graces: usize,
 }
@@ -45,6 +48,8 @@ struct Unwritten<T>(T, Arc<Running>);
 pub(super) struct Output {
     handlers: Arc<RunningHandlers>,
     task: OnceLock<task::Id>,
+    /// Set if another server has forwarded the connection.
+    admission: Option<Arc<Admission>>,
     /// Whether a handler counts as running only until the next flush.
     is_unflushed: Arc<AtomicBool>,
 }
@@ -81,6 +86,11 @@ impl RunningHandlers {
             is_unflushed.store(false, Ordering::Relaxed);
         }
         Some(Running(Arc::clone(self), id))
+    }
+
+    /// What the connection of the current task was opened for, if another server has forwarded it.
+    pub(super) fn admission(&self) -> Option<Arc<Admission>> {
+        self.0.lock().admissions.get(&task::try_id()?).cloned()
     }
 
     pub(super) fn count(&self) -> usize {
@@ -130,8 +140,13 @@ impl HandlerTable {
 }
 
 impl Output {
-    pub(super) fn new(handlers: &Arc<RunningHandlers>) -> Self {
-        Self { handlers: Arc::clone(handlers), task: OnceLock::new(), is_unflushed: Arc::default() }
+    pub(super) fn new(handlers: &Arc<RunningHandlers>, admission: Option<Arc<Admission>>) -> Self {
+        Self {
+            handlers: Arc::clone(handlers),
+            task: OnceLock::new(),
+            admission,
+            is_unflushed: Arc::default(),
+        }
     }
 
     /// Records that the current task serves this connection.
@@ -139,7 +154,9 @@ impl Output {
         if let Some(id) = task::try_id()
             && self.task.set(id).is_ok()
         {
-            self.handlers.0.lock().outputs.insert(id, Arc::clone(&self.is_unflushed));
+            let mut state = self.handlers.0.lock();
+            state.outputs.insert(id, Arc::clone(&self.is_unflushed));
+            state.admissions.extend(self.admission.clone().map(|admission| (id, admission)));
         }
     }
 
@@ -155,7 +172,9 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if let Some(id) = self.task.get() {
-            self.handlers.0.lock().outputs.remove(id);
+            let mut state = self.handlers.0.lock();
+            state.outputs.remove(id);
+            state.admissions.remove(id);
         }
         self.on_flushed();
     }

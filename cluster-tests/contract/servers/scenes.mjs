@@ -31,6 +31,17 @@ io.on("note", (data) => notes.push(data));
 io.on("divide", ([dividend, divisor], acknowledge) => acknowledge(dividend / divisor));
 const calls = serveCalls(io);
 
+// For `test_odd_requests.py`.
+io.engine.use(({ headers, method, socket, _query: { sid = null } }, _, next) => {
+  if ("x-case" in headers) {
+    const values = Object.fromEntries(["x-case", "x-a", "x-b"].map((name) => [name, headers[name] ?? null]));
+    console.log(
+      `seen ${JSON.stringify({ ...values, sid, method, address: socket.remoteAddress ?? "none" })}`,
+    );
+  }
+  next();
+});
+
 io.use(async (socket, next) => {
   const { auth } = socket.handshake;
   socket.data = auth.data ?? {};

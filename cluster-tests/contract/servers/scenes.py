@@ -1,5 +1,9 @@
 """The Python server of the scenes, built on `src/python/tests/apps/features.py`. `Server.step` in `stage.py` describes the operations."""
 
+import json
+from typing import Any
+from urllib.parse import parse_qs
+
 import calls
 from features import app, done, manager, on, plain, sio
 
@@ -10,6 +14,19 @@ sio.eio.max_http_buffer_size = 10_000_000
 results = {}
 # How long a client's disconnect handler waits, in seconds, and the rooms that it has seen before and after.
 lingering, last_rooms = {}, {}
+
+
+def print_case(environ: dict[str, Any]) -> Any:
+    """For `test_odd_requests.py`. On an owner, only the check of the origin gets a forwarded request, whose address is the handshake's."""
+    if "HTTP_X_CASE" in environ:
+        values = {f"x-{name}": environ.get(f"HTTP_X_{name.upper()}") for name in ("case", "a", "b")}
+        [sid, *_] = parse_qs(environ["QUERY_STRING"]).get("sid", [None])
+        print(f"seen {json.dumps({**values, 'sid': sid, 'method': environ['REQUEST_METHOD'], 'address': None})}")
+    return allowed_origins(environ)
+
+
+allowed_origins = sio.eio._cors_allowed_origins
+sio.eio._cors_allowed_origins = print_case
 
 
 async def connect(sid, environ, auth=None):

@@ -92,8 +92,8 @@ impl PipeListener {
                 };
                 let message = Message::Connection {
                     connection,
-                    address: client.ip(),
-                    port: client.port(),
+                    address: client.map(|client| client.host()),
+                    port: client.map(|client| client.port),
                     has_request_state,
                     is_keyed,
                 };
@@ -114,13 +114,14 @@ impl PipeListener {
     pub fn accept(&self, connection: u64, number: u64) -> Option<Pipe> {
         let mut stream = self.unaccepted.upgrade()?.lock().streams.remove(&connection)?;
         stream.is_served = true;
+        let admission = stream.admission.take();
         if !stream.needs_task() {
-            return Some(Pipe::new(Either::Left(stream), number, &self.queue));
+            return Some(Pipe::new(Either::Left(stream), number, &self.queue).with_admission(admission));
         }
         let (near, pipe) = Pipe::pair(number, &self.queue);
         let far_end = stream.far_end();
         tasks::spawn(async move { _ = splice(stream, near, far_end).await });
-        Some(pipe)
+        Some(pipe.with_admission(admission))
     }
 }
 

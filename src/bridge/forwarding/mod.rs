@@ -5,34 +5,34 @@
 
 pub(super) mod accept;
 pub(super) mod exchanges;
+mod head;
 pub(super) mod pipes;
 pub(super) mod polls;
 pub(super) mod sockets;
 
-use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use axum::body::{Body, HttpBody};
-use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::Response;
-use serde_json::{Map, Value, from_str, json};
+use serde_json::{Map, Value, json};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
+use self::head::Head;
 use self::pipes::Pipe;
 use self::sockets::{Connection, Socket, open};
 use super::messages::{Message, ResponsePart};
 use super::{Queue, Result};
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
+use crate::engine::forwarding::address::ClientAddress;
 use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::forwarding::upgrades::{PendingUpgrade, UpgradeRequest};
@@ -66,6 +66,10 @@ impl Drop for ForwardedRequest {
 }
 
 impl ForwardedRequest {
+    fn new(wants_more: Arc<Notify>, task: AbortHandle) -> Self {
+        Self { wants_more, client_sender: None, hang_up: None, upgrade: None, task }
+    }
+
     /// Requests the next chunk of a long response. After the last chunk, reports that the response has been written.
     pub fn more(&self) {
         self.wants_more.notify_one();
@@ -121,13 +125,22 @@ impl ForwardedRequest {
 pub struct RequestOrigin {
     pub number: u32,
     /// The address of the client.
-    pub client: Option<SocketAddr>,
+    pub client: Option<ClientAddress>,
     pub queue: Arc<Queue>,
 }
 
 impl RequestOrigin {
     fn send(&self, part: ResponsePart, data: &[u8]) {
         self.queue.put(&Message::Detour { detour: self.number, part }, data);
+    }
+
+    /// Responds in place of the owner, to a request that cannot be forwarded as it is.
+    fn refuse(self, status: StatusCode) -> ForwardedRequest {
+        let response = ResponsePart::First { status: status.as_u16(), headers: json!({}), more: false };
+        ForwardedRequest::new(
+            Arc::default(),
+            tasks::spawn(async move { self.send(response, &[]) }).abort_handle(),
+        )
     }
 }
 
@@ -143,15 +156,19 @@ pub fn forward(
     body: Vec<u8>,
     origin: RequestOrigin,
 ) -> ForwardedRequest {
+    let request = match Head::from_json(head).and_then(|head| head.with_body(Body::from(body))) {
+        Ok(request) => request,
+        Err(status) => return origin.refuse(status),
+    };
     let forwarder = node.map(|node| Arc::clone(node.forwarder()));
     let wants_more = Arc::<Notify>::default();
-    let (request, wanted) = (request(head, body), Arc::clone(&wants_more));
+    let wanted = Arc::clone(&wants_more);
     let task = tasks::spawn(async move {
         let forwarding = async {
             let forwarder = forwarder.ok_or("this server has stopped")?;
             let id = forwarder.ids.respell(&id).into_owned();
             let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
-            let response = forwarder.forward(owner, id, origin.client, request?).await?;
+            let response = forwarder.forward(owner, id, origin.client, request).await?;
             // So that a slow client does not keep this server running.
             let router = Arc::downgrade(&forwarder.router);
             drop(forwarder);
@@ -162,27 +179,7 @@ pub fn forward(
             origin.send(ResponsePart::Failed { failed: true }, &[]);
         }
     });
-    ForwardedRequest {
-        wants_more,
-        client_sender: None,
-        hang_up: None,
-        upgrade: None,
-        task: task.abort_handle(),
-    }
-}
-
-fn request(head: &str, body: Vec<u8>) -> Result<Request> {
-    let texts: Vec<Cow<'_, str>> = from_str(head)?;
-    let [method, address, headers @ ..] = &texts[..] else { return Err("incomplete request".into()) };
-    let mut request = Request::builder().method(&**method).uri(&**address);
-    for [name, value] in headers.as_chunks().0 {
-        // Names with a leading colon are HTTP/2 pseudo-headers. hyper computes the content length itself.
-        if !name.starts_with(':') && !name.eq_ignore_ascii_case("content-length") {
-            let value: Vec<u8> = value.chars().map(|byte| byte as u8).collect();
-            request = request.header(&**name, value);
-        }
-    }
-    Ok(request.body(Body::from(body))?)
+    ForwardedRequest::new(wants_more, task.abort_handle())
 }
 
 /// Response headers by name. The values are lists of strings, in which each character stands for one byte.
@@ -207,28 +204,34 @@ fn title_case(name: &HeaderName) -> String {
     name.as_str().chars().map(letter).collect()
 }
 
-/// Forwards a WebSocket upgrade request to the owner encoded in its session id. When the owner responds, the binding must call
-/// [`connect`](ForwardedRequest::connect). It is also notified when the WebSocket closes. Must be called in the server's runtime.
+/// Forwards a WebSocket upgrade request to the owner encoded in its session id. `head` is as in [`forward`]. When the owner responds, the
+/// binding must call [`connect`](ForwardedRequest::connect). It is also notified when the WebSocket closes. If the request cannot be forwarded
+/// as it is, the binding gets a status instead. Must be called in the server's runtime.
 pub fn forward_upgrade(
     node: Option<&Node>,
     id: String,
-    request: Vec<u8>,
+    head: &str,
     origin: RequestOrigin,
 ) -> ForwardedRequest {
+    let (request, head) = match Head::from_json(head).and_then(|head| Ok((head.to_upgrade()?, head))) {
+        Ok(checked) => checked,
+        Err(status) => return origin.refuse(status),
+    };
     let route = node.and_then(|node| {
         let forwarder = Arc::clone(node.forwarder());
         let id = forwarder.ids.respell(&id).into_owned();
         let (_, owner) = forwarder.ids.read(&id)?;
         Some((forwarder, owner, id))
     });
-    let pending = route.clone().zip(read_head(&request)).map(|((forwarder, owner, id), (uri, headers))| {
+    let pending = route.clone().map(|(forwarder, owner, id)| {
+        let (uri, headers) = (head.target().into_owned(), head.headers);
         PendingUpgrade::begin(&forwarder, UpgradeRequest { owner, id, client: origin.client, uri, headers })
     });
     let client = origin.client;
     let upgrade = async move {
         let (forwarder, owner, id) =
             route.ok_or("this server has stopped, or the session id encodes no owner")?;
-        let (stream, response) = Box::pin(forwarder.upgrade(owner, client, &request)).await?;
+        let (stream, response) = Box::pin(forwarder.upgrade(owner, &id, client, &request)).await?;
         Ok((stream, response, Flush::new(&forwarder, owner, id), Arc::downgrade(&forwarder)))
     };
     splice_upgrade(node, upgrade, pending, origin)
@@ -238,9 +241,13 @@ pub fn forward_upgrade(
 pub(super) fn forward_keyed_upgrade(
     node: Option<&Node>,
     (holder, stream): (InstanceId, Stream),
-    request: Vec<u8>,
+    head: &str,
     origin: RequestOrigin,
 ) -> ForwardedRequest {
+    let request = match Head::from_json(head).and_then(|head| head.to_upgrade()) {
+        Ok(request) => request,
+        Err(status) => return origin.refuse(status),
+    };
     let forwarder = node.map(|node| Arc::clone(node.forwarder()));
     let upgrade = async move {
         let forwarder = forwarder.ok_or("this server has stopped")?;
@@ -304,18 +311,6 @@ fn splice_upgrade(
         upgrade: pending,
         task: task.abort_handle(),
     }
-}
-
-/// The URI and the valid headers of a request that the binding has serialized.
-fn read_head(request: &[u8]) -> Option<(String, HeaderMap)> {
-    let mut lines =
-        request.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).take_while(|line| !line.is_empty());
-    let uri = std::str::from_utf8(lines.next()?).ok()?.split(' ').nth(1)?.to_owned();
-    let header = |line: &[u8]| {
-        let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
-        Some((HeaderName::from_bytes(name).ok()?, HeaderValue::from_bytes(value[1..].trim_ascii()).ok()?))
-    };
-    Some((uri, lines.filter_map(header).collect()))
 }
 
 /// Streams a response to the binding with backpressure: each further chunk waits for `wants_more`.

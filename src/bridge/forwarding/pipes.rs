@@ -12,6 +12,7 @@ use tokio_util::either::Either;
 
 use crate::bridge::Queue;
 use crate::engine::forwarding::Stream;
+use crate::engine::forwarding::admission::Admission;
 
 /// The data that a pipe to a task buffers in each direction. At the limit, the writer waits.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -20,6 +21,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub struct Pipe {
     stream: Either<Stream, DuplexStream>,
     signal: Waker,
+    /// Set on the owner.
+    admission: Option<Arc<Admission>>,
 }
 
 impl Pipe {
@@ -34,7 +37,17 @@ impl Pipe {
         number: u64,
         queue: &Arc<Queue>,
     ) -> Self {
-        Self { stream, signal: Arc::new(Signal { number, queue: Arc::clone(queue) }).into() }
+        Self { stream, signal: Arc::new(Signal { number, queue: Arc::clone(queue) }).into(), admission: None }
+    }
+
+    pub(super) fn with_admission(self, admission: Option<Arc<Admission>>) -> Self {
+        Self { admission, ..self }
+    }
+
+    /// Whether the owner may serve the next request that it has read from this pipe. `name` is the request's key if the pipe is keyed, and
+    /// otherwise its session id. It is empty if the request has none.
+    pub fn admit(&self, name: &str, is_upgrade: bool) -> bool {
+        self.admission.as_ref().is_some_and(|admission| admission.admit(name, is_upgrade))
     }
 
     /// Moves the available data into `memory`, and returns its length, or `None` at EOF or an error. After other calls, the binding must

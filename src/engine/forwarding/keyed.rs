@@ -4,12 +4,12 @@
 //! it can go to another server if this one declines, ends or stays silent. An accepted request is never repeated.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::address::ClientAddress;
 use super::{Forwarder, Preamble, Stream};
 use crate::base::ids::InstanceId;
 use crate::engine::keys::search::{Place, Purpose};
@@ -30,7 +30,7 @@ impl Forwarder {
         &self,
         key: Key,
         purpose: Purpose,
-        client: Option<SocketAddr>,
+        client: Option<ClientAddress>,
     ) -> Result<Route, KeyError> {
         let mut search = self.keys.search(key.clone(), purpose);
         let route = async {
@@ -57,7 +57,7 @@ impl Forwarder {
         holder: InstanceId,
         key: &Key,
         purpose: Purpose,
-        client: Option<SocketAddr>,
+        client: Option<ClientAddress>,
     ) -> Option<Stream> {
         let has_request_state = self.has_request_state.load(Ordering::Relaxed);
         let preamble = Preamble { client, is_keyed: true, has_request_state, ..Preamble::default() };

@@ -5,6 +5,9 @@
 //! [`Extension::Forwarding`]. Only the dialler opens a [`Stream`], which is a channel of the connection's [trunk](crate::quic::trunk) and carries
 //! HTTP/1.1: each WebSocket has its own stream, while a session's other requests may share one.
 
+pub(crate) mod address;
+#[cfg_attr(not(feature = "status"), expect(dead_code, reason = "only a web server serves requests"))]
+pub(crate) mod admission;
 mod carrier;
 pub(crate) mod duplicate_polls;
 pub(crate) mod flush;
@@ -25,7 +28,6 @@ mod trunks;
 #[cfg(feature = "status")]
 pub(crate) mod upgrades;
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -35,6 +37,8 @@ use quinn::VarInt;
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
+use self::address::ClientAddress;
+use self::admission::Admission;
 use self::carrier::Carrier;
 use self::duplicate_polls::DuplicatePollDetector;
 use self::flush::SessionFlushes;
@@ -88,17 +92,20 @@ pub(crate) enum ForwardError {
     Link(#[from] LinkError),
 }
 
-/// Receives incoming streams, each with the client's address or, if that is unknown, the forwarding server's.
+/// An incoming stream, with its client's address if the client has one.
+pub(crate) type Incoming = (Stream, Option<ClientAddress>);
+
+/// Receives incoming streams.
 #[derive(Clone)]
 struct Acceptor {
-    streams: mpsc::Sender<(Stream, SocketAddr)>,
+    streams: mpsc::Sender<Incoming>,
     /// Whether the listener's app is known to serve Socket.IO. Another listener may have only an admin page.
     has_sessions: Arc<AtomicBool>,
 }
 
 /// Opens and accepts this server's forwarding streams.
 pub(crate) struct Forwarder {
-    pub(crate) ids: SessionIds,
+    pub(crate) ids: Arc<SessionIds>,
     pub(crate) router: Arc<Router>,
     keys: Arc<Keys>,
     endpoint: Arc<Endpoint>,
@@ -136,7 +143,7 @@ impl Forwarder {
         ids: SessionIds,
     ) -> Arc<Self> {
         Arc::new(Self {
-            ids,
+            ids: Arc::new(ids),
             router,
             keys,
             endpoint,
@@ -342,12 +349,12 @@ impl Forwarder {
     }
 
     /// Registers a listener for incoming streams, until the receiver is dropped.
-    pub(crate) fn listen(&self) -> mpsc::Receiver<(Stream, SocketAddr)> {
+    pub(crate) fn listen(&self) -> mpsc::Receiver<Incoming> {
         self.listen_for(Arc::default())
     }
 
     /// Like [`listen`](Self::listen). The listener is preferred once the flag is set.
-    pub(crate) fn listen_for(&self, has_sessions: Arc<AtomicBool>) -> mpsc::Receiver<(Stream, SocketAddr)> {
+    pub(crate) fn listen_for(&self, has_sessions: Arc<AtomicBool>) -> mpsc::Receiver<Incoming> {
         let (acceptor, streams) = mpsc::channel(ACCEPT_QUEUE);
         let mut acceptors = self.acceptors.lock();
         acceptors.retain(|acceptor| !acceptor.streams.is_closed());
@@ -382,7 +389,7 @@ impl Forwarder {
             let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
             let dispatched = dispatch(
                 carrier,
-                conn.remote_address(),
+                Arc::clone(&self.ids),
                 self.acceptors(),
                 polls,
                 flushes,
@@ -464,26 +471,29 @@ impl Forwarder {
 /// is shutting down, and only resets it.
 async fn dispatch(
     carrier: Carrier,
-    server: SocketAddr,
+    ids: Arc<SessionIds>,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
     flushes: Arc<SessionFlushes>,
     keys: Arc<Keys>,
 ) {
-    let Ok((mut stream, Preamble { client, is_flush, is_keyed, .. })) = Stream::accept(carrier, &polls).await
-    else {
-        return;
-    };
-    if is_keyed {
+    let Ok((mut stream, preamble)) = Stream::accept(carrier, &polls).await else { return };
+    let Preamble { client, is_flush, is_keyed, session, is_upgrade, .. } = preamble;
+    let admission = if is_keyed {
         let Ok(key_use) = keyed::admit(&keys, &mut stream).await else { return };
+        let admission = Admission::of_key(Arc::clone(&key_use.key.name));
         stream.key_use = Some(Box::new(key_use));
-    }
+        admission
+    } else {
+        Admission::of_session(session, is_upgrade, ids)
+    };
+    stream.admission = Some(Arc::new(admission));
     let open = acceptors.iter().filter(|it| !it.streams.is_closed());
     if is_flush {
         flushes.serve(stream).await;
     } else if acceptors.is_empty() {
         stream.refuse();
     } else if let Some(acceptor) = open.min_by_key(|it| !it.has_sessions.load(Ordering::Relaxed)) {
-        let _ = acceptor.streams.send((stream, client.unwrap_or(server))).await;
+        let _ = acceptor.streams.send((stream, client)).await;
     }
 }

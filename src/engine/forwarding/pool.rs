@@ -4,7 +4,6 @@
 //! A default client upgrades after one POST and two polls. Its connections are not pooled, because in a storm of connects they would take more
 //! memory than the sessions.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +23,9 @@ const MAX_IDLE: usize = 4096;
 /// The connections of a key's first requests are not pooled.
 const UNPOOLED_REQUESTS: usize = 2;
 
-/// All requests on one connection have the same session id, client address and method. A stream carries the client address only once, in
+/// All requests on one connection have the same session id, client host and method. A stream carries the client address only once, in
 /// its header. A client sends messages (POST) while its poll (GET) is pending, so each method has its own connection.
-pub(crate) type PoolKey = (String, Option<IpAddr>, Method);
+pub(crate) type PoolKey = (String, Option<String>, Method);
 
 /// The idle connections, at most one per key.
 #[derive(Default)]

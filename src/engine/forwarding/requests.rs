@@ -4,7 +4,6 @@
 
 use std::error::Error;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
 
@@ -12,11 +11,13 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::{OriginalUri, Request};
 use axum::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::address::ClientAddress;
+use super::admission::SessionDigest;
 use super::carrier::is_refusal;
 use super::duplicate_polls::{SessionKey, is_unique};
 use super::pool::PoolKey;
@@ -31,6 +32,8 @@ use crate::peers::peer::count;
 const SMALL_BYTES: u64 = 16 << 10;
 /// Hop-by-hop headers (RFC 9110, section 7.6.1). `Keep-Alive` and `Proxy-Connection` are from older standards.
 const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "transfer-encoding"];
+/// How the response to a successful upgrade begins.
+const SWITCHING: &[u8] = b"HTTP/1.1 101";
 
 impl Forwarder {
     /// Forwards a request from the client with this address to `owner`, and returns the response. The caller must confirm the
@@ -39,12 +42,17 @@ impl Forwarder {
         &self,
         owner: InstanceId,
         id: String,
-        client: Option<SocketAddr>,
+        client: Option<ClientAddress>,
         mut request: Request,
     ) -> Result<Response, String> {
+        if is_upgrade_with_body(&request) {
+            return Ok(StatusCode::BAD_REQUEST.into_response());
+        }
         let token = parameter(request.uri().query().unwrap_or_default(), "t").unwrap_or_default();
         let receipt = (is_poll(&request) && !is_unique(token)).then(|| SessionKey::of(&id));
-        let key = (id, client.map(|client| client.ip()), request.method().clone());
+        let is_upgrade = request.headers().contains_key(UPGRADE);
+        let preamble = Preamble { receipt, is_upgrade, ..self.preamble(&id, client) };
+        let key = (id, client.map(|client| client.host()), request.method().clone());
         as_http1(&mut request);
         let (mut head, body) = request.into_parts();
         let (body, broken) = match buffer_small_body(body).await {
@@ -57,15 +65,7 @@ impl Forwarder {
             Err(error) => return Err(error.to_string()),
         };
         let request = Request::from_parts(head, body);
-        let has_request_state = self.has_request_state.load(Ordering::Relaxed);
-        let (connection, response) = self
-            .send_request(
-                owner,
-                Preamble { client, receipt, has_request_state, ..Preamble::default() },
-                &key,
-                request,
-            )
-            .await?;
+        let (connection, response) = self.send_request(owner, preamble, &key, request).await?;
         if let Some(error) = broken {
             return Err(error);
         }
@@ -77,7 +77,7 @@ impl Forwarder {
             self.failed();
             error.to_string()
         })?;
-        if receipt.is_none() {
+        if preamble.is_shared() {
             self.pool.keep(key, connection);
         }
         remove_connection_headers(&mut head.headers);
@@ -90,6 +90,9 @@ impl Forwarder {
         stream: Stream,
         mut request: Request,
     ) -> Result<Response, String> {
+        if is_upgrade_with_body(&request) {
+            return Ok(StatusCode::BAD_REQUEST.into_response());
+        }
         as_http1(&mut request);
         let (_, mut response) = self.send_first(stream, false, request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -103,7 +106,7 @@ impl Forwarder {
         self: &Arc<Self>,
         owner: InstanceId,
         id: &str,
-        client: Option<SocketAddr>,
+        client: Option<ClientAddress>,
         request: &Request,
     ) -> Option<PendingUpgrade> {
         request.headers().contains_key(UPGRADE).then(|| {
@@ -112,7 +115,13 @@ impl Forwarder {
         })
     }
 
-    /// Sends a request over a pooled connection, or else over a new one. A poll with a receipt always has a new one.
+    /// The preamble of a stream for the session `id`.
+    fn preamble(&self, id: &str, client: Option<ClientAddress>) -> Preamble {
+        let has_request_state = self.has_request_state.load(Ordering::Relaxed);
+        Preamble { client, has_request_state, session: Some(SessionDigest::of(id)), ..Preamble::default() }
+    }
+
+    /// Sends a request over a pooled connection if it can share one, or else over a new one.
     async fn send_request(
         &self,
         owner: InstanceId,
@@ -120,7 +129,7 @@ impl Forwarder {
         key: &PoolKey,
         mut request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
-        if preamble.receipt.is_none()
+        if preamble.is_shared()
             && let Some(mut connection) = self.pool.take(key)
         {
             match connection.try_send_request(request).await {
@@ -175,15 +184,16 @@ impl Forwarder {
         Ok((connection, response.map(Body::new)))
     }
 
-    /// Sends a raw WebSocket upgrade request to `owner`. Returns the stream, and the first bytes of the response.
+    /// Sends a raw WebSocket upgrade request to `owner`. Returns the stream, and the first bytes of the response. Unless its status is 101,
+    /// the stream passes no further byte to the owner, which would take it for a request of this server.
     pub(crate) async fn upgrade(
         &self,
         owner: InstanceId,
-        client: Option<SocketAddr>,
+        id: &str,
+        client: Option<ClientAddress>,
         request: &[u8],
     ) -> Result<(Stream, Vec<u8>), String> {
-        let has_request_state = self.has_request_state.load(Ordering::Relaxed);
-        let preamble = Preamble { client, has_request_state, ..Preamble::default() };
+        let preamble = Preamble { is_upgrade: true, ..self.preamble(id, client) };
         let stream = self.open(owner, preamble).await.map_err(|error| error.to_string())?;
         self.upgrade_over(stream, request).await
     }
@@ -197,10 +207,14 @@ impl Forwarder {
         let mut response = Vec::with_capacity(1024);
         let exchange = async {
             stream.write_all(request).await?;
-            stream.read_buf(&mut response).await
+            while response.len() < SWITCHING.len() && stream.read_buf(&mut response).await? > 0 {}
+            Ok::<_, io::Error>(response.len())
         };
         match exchange.await {
-            Ok(1..) => Ok((stream, response)),
+            Ok(1..) => {
+                stream.is_sealed = !response.starts_with(SWITCHING);
+                Ok((stream, response))
+            }
             Ok(0) => {
                 self.unanswered(None);
                 Err("the other server closed the connection".into())
@@ -230,6 +244,20 @@ impl Forwarder {
             });
         }
     }
+}
+
+impl Preamble {
+    /// Whether the stream can carry further requests of its session. An upgrade, and a poll with a receipt, have their own.
+    fn is_shared(&self) -> bool {
+        self.receipt.is_none() && !self.is_upgrade
+    }
+}
+
+/// Parsers disagree on whether such a body belongs to the request, or already to the WebSocket.
+fn is_upgrade_with_body(request: &Request) -> bool {
+    request.method() == Method::GET
+        && request.headers().contains_key(UPGRADE)
+        && !request.body().is_end_stream()
 }
 
 /// Whether a request is a long-polling handshake or a poll.

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -11,6 +11,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 
+use super::address::ClientAddress;
+use super::admission::{Admission, SessionDigest};
 use super::carrier::Carrier;
 use super::duplicate_polls::{DuplicatePollDetector, Progress, SessionKey};
 use super::splice::STALL_TIME;
@@ -24,8 +26,12 @@ const HAS_RECEIPT: u8 = 1;
 const IS_FLUSH: u8 = 2;
 /// Follows the address, or the key of a receipt.
 const HAS_REQUEST_STATE: u8 = 3;
-/// Comes last, and marks a [keyed](super::keyed) stream.
+/// Marks a [keyed](super::keyed) stream.
 const IS_KEYED: u8 = 4;
+/// The digest of a session id follows this byte.
+const HAS_SESSION: u8 = 5;
+/// Marks the stream of a session's upgrade.
+const IS_UPGRADE: u8 = 6;
 
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
@@ -41,6 +47,11 @@ pub(crate) struct Stream {
     pub(crate) has_request_state: bool,
     /// Set on the holder that has accepted a keyed stream.
     pub(crate) key_use: Option<Box<KeyUse>>,
+    /// Set on an accepted stream. Each of its requests has to pass.
+    pub(crate) admission: Option<Arc<Admission>>,
+    /// Set if the owner has not switched protocols after an upgrade request, and would read further bytes as HTTP. A write then ends this
+    /// direction, and its data is discarded.
+    pub(super) is_sealed: bool,
     /// Counts against the stream limit for the other server. `None` on the accepting server.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -48,7 +59,7 @@ pub(crate) struct Stream {
 /// What a stream begins with. `docs/protocol.md` has the format.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preamble {
-    pub(crate) client: Option<SocketAddr>,
+    pub(crate) client: Option<ClientAddress>,
     /// Set if the stream carries one poll of this session, whose response will be confirmed.
     pub(crate) receipt: Option<SessionKey>,
     /// Set if the stream carries the id of a session to flush, instead of HTTP.
@@ -57,12 +68,16 @@ pub(crate) struct Preamble {
     pub(crate) has_request_state: bool,
     /// Set if an offer precedes the stream's one request.
     pub(crate) is_keyed: bool,
+    /// The session of all requests on the stream.
+    pub(crate) session: Option<SessionDigest>,
+    /// Set if the stream's one request is an upgrade of that session.
+    pub(crate) is_upgrade: bool,
 }
 
 impl Preamble {
     fn encode(self) -> Vec<u8> {
         let client = self.client.map(|client| client.to_string()).unwrap_or_default();
-        // The text of an address has at most 58 bytes.
+        // The text of an address has at most 69 bytes.
         let mut bytes = vec![0, client.len() as u8];
         bytes.extend_from_slice(client.as_bytes());
         if let Some(SessionKey(key)) = self.receipt {
@@ -73,6 +88,11 @@ impl Preamble {
         }
         bytes.extend(self.has_request_state.then_some(HAS_REQUEST_STATE));
         bytes.extend(self.is_keyed.then_some(IS_KEYED));
+        if let Some(SessionDigest(digest)) = self.session {
+            bytes.push(HAS_SESSION);
+            bytes.extend_from_slice(&digest);
+        }
+        bytes.extend(self.is_upgrade.then_some(IS_UPGRADE));
         bytes[0] = (bytes.len() - 1) as u8;
         bytes
     }
@@ -81,16 +101,25 @@ impl Preamble {
     fn decode(bytes: &[u8]) -> Self {
         let parts =
             bytes.split_first().and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
-        let Some((client, rest)) = parts else { return Self::default() };
-        let key: Option<&[u8; 8]> = rest.strip_prefix(&[HAS_RECEIPT]).and_then(<[u8]>::first_chunk);
+        let Some((client, mut rest)) = parts else { return Self::default() };
+        // The fields are read in the order in which they stand here.
         Self {
-            client: std::str::from_utf8(client).ok().and_then(|client| client.parse().ok()),
-            receipt: key.map(|key| SessionKey(u64::from_le_bytes(*key))),
-            is_flush: rest.starts_with(&[IS_FLUSH]),
-            has_request_state: rest.get(key.map_or(0, |key| 1 + key.len())) == Some(&HAS_REQUEST_STATE),
-            is_keyed: matches!(rest, [IS_KEYED, ..] | [HAS_REQUEST_STATE, IS_KEYED, ..]),
+            client: str::from_utf8(client).ok().and_then(ClientAddress::parse),
+            receipt: take_field(&mut rest, HAS_RECEIPT).map(|key| SessionKey(u64::from_le_bytes(key))),
+            is_flush: take_field::<0>(&mut rest, IS_FLUSH).is_some(),
+            has_request_state: take_field::<0>(&mut rest, HAS_REQUEST_STATE).is_some(),
+            is_keyed: take_field::<0>(&mut rest, IS_KEYED).is_some(),
+            session: take_field(&mut rest, HAS_SESSION).map(SessionDigest),
+            is_upgrade: take_field::<0>(&mut rest, IS_UPGRADE).is_some(),
         }
     }
+}
+
+/// Takes the value of the next field, if that begins with `tag`.
+fn take_field<const BYTES: usize>(rest: &mut &[u8], tag: u8) -> Option<[u8; BYTES]> {
+    let (value, after) = rest.strip_prefix(&[tag])?.split_first_chunk()?;
+    *rest = after;
+    Some(*value)
 }
 
 impl Stream {
@@ -127,6 +156,8 @@ impl Stream {
             is_served: false,
             has_request_state: false,
             key_use: None,
+            admission: None,
+            is_sealed: false,
             _permit: permit,
         }
     }
@@ -205,6 +236,10 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.is_sealed {
+            self.carrier().finish();
+            return Poll::Ready(Ok(buf.len()));
+        }
         if let Some(poll) = &self.poll {
             poll.send_replace(Progress::Responded);
         }
@@ -230,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_preamble_names_the_client_and_the_session_of_a_receipt() {
-        let client = "10.0.0.1:80".parse().ok();
+        let client = ClientAddress::parse("10.0.0.1:80");
         let plain = Preamble { client, ..Preamble::default() };
         assert_eq!(plain.encode(), b"\x0c\x0b10.0.0.1:80");
         let poll = Preamble { receipt: Some(SessionKey::of("")), ..Preamble::default() };
@@ -251,10 +286,27 @@ mod tests {
     }
 
     #[test]
+    fn a_preamble_ends_with_the_session_and_the_mark_of_an_upgrade() {
+        let session = Some(SessionDigest([9; 16]));
+        let upgrade = Preamble { session, is_upgrade: true, ..Preamble::default() };
+        assert_eq!(upgrade.encode(), [&[19, 0, 5][..], &[9; 16], &[6]].concat());
+        let longest = Preamble {
+            client: ClientAddress::new("ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%fifteen-letters", u16::MAX),
+            receipt: Some(SessionKey::of("")),
+            has_request_state: true,
+            ..upgrade
+        };
+        assert!(longest.client.is_some());
+        for preamble in [upgrade, longest] {
+            assert_eq!(Preamble::decode(&preamble.encode()[1..]), preamble);
+        }
+    }
+
+    #[test]
     fn the_refusal_and_the_preamble_match_the_released_bytes() {
         let mut recording = Recording::of("forwarding");
         recording.check_body("refusal code", &REFUSED.into_inner());
-        let plain = Preamble { client: "[fd00::7]:40000".parse().ok(), ..Preamble::default() };
+        let plain = Preamble { client: ClientAddress::parse("[fd00::7]:40000"), ..Preamble::default() };
         let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
         let flush = Preamble { is_flush: true, ..Preamble::default() };
         for (name, preamble) in [

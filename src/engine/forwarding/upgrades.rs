@@ -6,7 +6,6 @@
 //! An outage in the middle of an upgrade can still outlast the owner's upgrade timeout. The client then reconnects, or stays on long-polling.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use axum::body::Body;
@@ -18,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::address::ClientAddress;
 use super::flush::UPGRADE_TIME;
 use super::{CLOSE, Forwarder, STALL_TIME};
 use crate::base::ids::InstanceId;
@@ -53,7 +53,7 @@ pub(crate) struct PendingUpgrade {
 pub(crate) struct UpgradeRequest {
     pub(crate) owner: InstanceId,
     pub(crate) id: String,
-    pub(crate) client: Option<SocketAddr>,
+    pub(crate) client: Option<ClientAddress>,
     pub(crate) uri: String,
     /// With these, a further request passes the same middleware.
     pub(crate) headers: HeaderMap,

@@ -64,6 +64,7 @@ export interface NativeLog {
 export interface NativePipe {
   read(memory: Buffer): number | null;
   write(data: Buffer): number;
+  admit(name: string, isUpgrade: boolean): boolean;
   shutDown(): void;
   close(): void;
 }
@@ -96,7 +97,7 @@ export interface NativeKeyUse {
 
 export interface NativeKeyRoute {
   pipe(number: number): NativePipe | null;
-  upgrade(number: number, request: Buffer): NativeDetour;
+  upgrade(number: number, head: string): NativeDetour;
   end(): void;
 }
 
@@ -136,7 +137,7 @@ export interface NativeNode {
   isElsewhere(id: string): boolean;
   /** `head` has the method, the address, and names and values of headers, in JSON. */
   ask(number: number, id: string, address: string, port: number, head: string, body: Buffer): NativeDetour;
-  askUpgrade(number: number, id: string, address: string, port: number, request: Buffer): NativeDetour;
+  askUpgrade(number: number, id: string, address: string, port: number, head: string): NativeDetour;
   takeReadyPipes(): number[];
   listenWithPipes(): NativePipeListener | null;
   connectPipe(detour: NativeDetour, number: number, early: Buffer): NativePipe | null;

@@ -1,7 +1,7 @@
 //! A server or an emitter, with its queue and its forwarded requests.
 
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
@@ -298,7 +298,7 @@ impl Node {
         body: &[u8],
     ) -> PyResult<u64> {
         let _runtime = self.runtime.enter();
-        let client = client.parse().ok().map(|ip| SocketAddr::new(ip, 0));
+        let client = bridge::ClientAddress::new(client, 0);
         let request =
             ClientRequest { session, client, method, uri, headers, body: Bytes::copy_from_slice(body) };
         self.exchanges()?.forward(&self.node()?, request).map_err(failed)
@@ -312,6 +312,10 @@ impl Node {
             .passing
             .clone()
             .map(|passing| crate::passing::Passing { runtime: self.runtime, passing }))
+    }
+
+    fn admit(&self, exchange: u64, session: &str, is_upgrade: bool) -> bool {
+        self.exchanges().is_ok_and(|all| all.admit(exchange, session, is_upgrade))
     }
 
     fn respond(&self, exchange: u64, status: u16, headers: Headers, body: &[u8]) -> PyResult<()> {

@@ -22,6 +22,7 @@ use super::read_progress::ReadProgress;
 use super::turns::WriteTurn;
 use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::STALL_TIME;
+use crate::engine::forwarding::admission::Admission;
 use crate::serve::running::Output;
 
 /// The write timeout is measured in this many periods. A period in which this process stalled does not count.
@@ -34,10 +35,9 @@ pub(super) trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<I: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for I {}
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Client,
-    Forwarded,
+    Forwarded(Option<Arc<Admission>>),
 }
 
 /// A locally accepted connection, or a stream forwarded by another server. The reader also writes, so its type is erased: the public
@@ -60,14 +60,18 @@ pub(super) fn split<I: Io>(
 ) -> Connection<I> {
     let io: Arc<Mutex<ReadProgress<dyn Io>>> =
         Arc::new(Mutex::new(ReadProgress::new(Closable::new(io, closing))));
-    let output = connections.handlers.upgrade().map(|handlers| Arc::new(Output::new(&handlers)));
     let mut connections = connections.clone();
-    if source == Source::Forwarded {
-        connections.write_timeout = connections.write_timeout.saturating_add(STALL_TIME);
-    }
+    let (first_head, admission) = match source {
+        Source::Client => (Some(FirstHead::default()), None),
+        Source::Forwarded(admission) => {
+            connections.write_timeout = connections.write_timeout.saturating_add(STALL_TIME);
+            (None, admission)
+        }
+    };
+    let output = connections.handlers.upgrade().map(|handlers| Arc::new(Output::new(&handlers, admission)));
     let reader = Reader {
         io: Shared(Arc::clone(&io), PhantomData),
-        first_head: (source == Source::Client).then(FirstHead::default),
+        first_head,
         output: output.clone(),
         number,
         connections: connections.clone(),

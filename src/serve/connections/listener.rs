@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::first_request::Accepted;
 use super::halves::Source;
 use super::tls::Tls;
 use super::{Connection, Connections};
-use crate::engine::forwarding::Stream;
+use crate::engine::forwarding::Incoming;
 use crate::node::application::listeners::ListenerGuard;
 
 /// TCP keepalive: once a connection has been idle for this time, the operating system probes the client periodically. It closes the
@@ -30,6 +30,8 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 /// How long a [`Wrapped`] listener goes on accepting, if connections keep arriving.
 const WRAPPED_TIME: Duration = Duration::from_millis(750);
+/// Stands for a forwarded client without an address, such as one of a Unix socket.
+const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A listener whose connections are tracked by [`Connections`].
 #[derive(Debug)]
@@ -39,7 +41,7 @@ pub struct Tracked<L> {
     /// Keeps the server ready while the listener is open.
     guard: Option<ListenerGuard>,
     /// Connections forwarded by other servers, with the client addresses.
-    forwarded: Option<mpsc::Receiver<(Stream, SocketAddr)>>,
+    forwarded: Option<mpsc::Receiver<Incoming>>,
     /// `None` when the listener has closed, and has passed on its last connection.
     closed: Option<watch::Receiver<bool>>,
     /// The socket of a closed listener, until the time at which its connections move to `late`.
@@ -183,11 +185,13 @@ impl<L: Listener> Listener for Tracked<L> {
                 }
                 Some((mut stream, client)) = async { forwarded.as_mut()?.recv().await } => {
                     stream.is_served = true;
-                    // The layer finds the key of the request by itself.
+                    // The layer takes its own use of the key.
                     stream.key_use = None;
+                    let source = Source::Forwarded(stream.admission.take());
+                    let client = client.map_or(NO_ADDRESS, SocketAddr::from);
                     // If the listener has a different address type, its local address is used.
                     if let Some(addr) = cast(client).or_else(|| self.own_addr()) {
-                        return (self.connections.track(stream, Source::Forwarded), addr);
+                        return (self.connections.track(stream, source), addr);
                     }
                 }
                 else => std::future::pending().await,

@@ -1,8 +1,6 @@
 //! Routes handshakes and the application's requests by their [keys](crate::Keys).
 
-use std::net::SocketAddr;
-
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, UPGRADE};
 use axum::middleware::Next;
@@ -10,12 +8,12 @@ use axum::response::{IntoResponse, Response};
 use hyper::upgrade::on as upgrade_of;
 use tokio::time::sleep;
 
-use super::AnyServer;
+use super::{AnyServer, client_of};
 use crate::base::tasks;
 use crate::engine::backlog::TAKEOVER_TIME;
 use crate::engine::forwarding::keyed::Route;
-use crate::engine::keys::KeyError;
 use crate::engine::keys::search::Purpose;
+use crate::engine::keys::{Key, KeyError};
 use crate::serve::keys::holder::Visit;
 
 impl AnyServer {
@@ -37,7 +35,7 @@ impl AnyServer {
         self.server.handlers.mark_keyed();
         let is_client = is_handshake || request.headers().contains_key(UPGRADE);
         let purpose = if is_client { Purpose::Client } else { Purpose::Request };
-        let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+        let client = client_of(&request);
         match Box::pin(self.forwarder.route(key, purpose, client)).await {
             Ok(Route::Here(key_use)) => {
                 let visit = routing.holder.visit(key_use);
@@ -60,16 +58,19 @@ impl AnyServer {
 
     /// Whether a request has a key and a session id, but is not for that session. Any client could add an id to the URL of a route.
     pub(super) fn evades_key(&self, request: &Request, session: &str) -> bool {
-        let Some(routing) = self.server.keys.get() else { return false };
-        if self.sessions.has(session, request.uri().path()) {
-            return false;
-        }
+        self.server.keys.get().is_some()
+            && !self.sessions.has(session, request.uri().path())
+            && !matches!(self.key_of(request), Ok(None))
+    }
+
+    pub(super) fn key_of(&self, request: &Request) -> Result<Option<Key>, KeyError> {
+        let Some(routing) = self.server.keys.get() else { return Ok(None) };
         let (mut head, ()) = Request::new(()).into_parts();
         head.method = request.method().clone();
         head.uri = request.uri().clone();
         head.headers = request.headers().clone();
         head.extensions = request.extensions().clone();
-        !matches!(routing.key_of(&head), Ok(None))
+        routing.key_of(&head)
     }
 
     async fn serve_here(

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH};
+use axum::http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, UPGRADE};
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, Version};
 use axum::middleware::{FromFn, Next, from_fn_with_state};
@@ -32,6 +32,8 @@ use super::keys::holder::Visit;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::Engine;
+use crate::engine::forwarding::address::ClientAddress;
+use crate::engine::forwarding::admission::Admission;
 use crate::engine::forwarding::duplicate_polls::PollCheck;
 use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::confirm_when_written;
@@ -55,7 +57,8 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 /// With this layer, a session id identifies the server that owns the session. A request that arrives at another server is forwarded to the
 /// owner, WebSockets included. There it is accepted through the first open listener of
 /// [`Connections::of`](crate::connections::Connections::of); without such a listener, no request can be forwarded. The headers and the
-/// client address in `ConnectInfo` are preserved, but the port may be that of one of the client's earlier connections.
+/// client address in `ConnectInfo` are preserved, but the port may be that of one of the client's earlier connections. A
+/// client without an address, such as one of another server's Unix socket, has `0.0.0.0:0`.
 ///
 /// The service must be an axum `Router`. Wrap any other service with `Router::new().fallback_service(service)`.
 ///
@@ -124,6 +127,33 @@ impl AnyServer {
         if request.extensions_mut().insert(passed) == Some(passed) {
             return next.run(request).await;
         }
+        let Some(admission) = self.server.handlers.admission() else {
+            return self.serve(request, next).await;
+        };
+        let is_upgrade = request.headers().contains_key(UPGRADE);
+        let mut response = if self.admit(&admission, &request, is_upgrade) {
+            self.serve(request, next).await
+        } else {
+            (StatusCode::BAD_REQUEST, "the servers read this request differently").into_response()
+        };
+        if is_upgrade && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    /// Whether a forwarded request is for the session or the key of its stream.
+    fn admit(&self, admission: &Admission, request: &Request, is_upgrade: bool) -> bool {
+        if admission.is_keyed() {
+            let key = self.key_of(request).ok().flatten();
+            return admission.admit(key.as_ref().map_or("", |key| &key.name), is_upgrade);
+        }
+        let query = request.uri().query().unwrap_or_default();
+        let id = parameter(query, "EIO").and(parameter(query, "sid"));
+        admission.admit(id.unwrap_or_default(), is_upgrade)
+    }
+
+    async fn serve(self, mut request: Request, next: Next) -> Response {
         let query = request.uri().query().unwrap_or_default();
         if parameter(query, "EIO").is_none() {
             return self.serve_application(request, next).await;
@@ -271,7 +301,7 @@ impl AnyServer {
 
     /// Forwards a request to `owner` and returns its response. After a WebSocket upgrade, a task splices the two connections.
     async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
-        let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+        let client = client_of(&request);
         let upgrade = upgrade_of(&mut request);
         let _post = (request.method() == Method::POST).then(|| self.server.posts.enter());
         let pending = self.forwarder.track_upgrade(owner, &id, client, &request);
@@ -328,6 +358,10 @@ async fn detached(
     receiver.await.unwrap_or_else(|_| Err("this server is shutting down".into()))
 }
 
+fn client_of(request: &Request) -> Option<ClientAddress> {
+    request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0.into())
+}
+
 /// A number from the text of a handshake response.
 fn setting(settings: &str, name: &str) -> Option<usize> {
     settings.split_once(format!(r#""{name}":"#).as_str())?.1.split([',', '}']).next()?.parse().ok()
@@ -352,7 +386,8 @@ mod tests {
 
     use super::*;
     use crate::connections::Connections;
-    use crate::engine::forwarding::pool;
+    use crate::engine::forwarding::admission::SessionDigest;
+    use crate::engine::forwarding::{Preamble, pool};
     use crate::quic::endpoint::MAX_FORWARDED;
     use crate::quic::fake_network::LATENCY;
     use crate::tests::simulation::{Port, listen, simulate};
@@ -554,6 +589,57 @@ mod tests {
     }
 
     #[test]
+    fn an_owner_serves_only_the_session_of_a_stream_and_nothing_after_an_upgrade() {
+        simulate(async |_, [a, b]| {
+            serve(
+                &a,
+                Router::new()
+                    .fallback(async |ConnectInfo(client): ConnectInfo<SocketAddr>| format!("<{client}>")),
+            );
+            let [own, other] = ["AAAAAAAAAAAAAAAA", "BBBBBBBBBBBBBBBB"].map(|id| a.forwarder().name(id));
+            let get =
+                |query: &str, headers: &str| format!("GET /?{query} HTTP/1.1\r\nHost: a\r\n{headers}\r\n");
+            let valid = format!("EIO=4&sid={own}");
+            let session = Some(SessionDigest::of(&own));
+            let (named, unnamed) = (Preamble { session, ..Preamble::default() }, Preamble::default());
+            // A valid request follows each of these.
+            for (preamble, first, served) in [
+                (named, get(&valid, ""), 2),
+                (named, get(&format!("EIO=4&sid={other}"), ""), 1),
+                (named, get(&format!("sid={own}"), ""), 1),
+                (unnamed, get("EIO=4&transport=polling", ""), 1),
+                (unnamed, get(&valid, "Upgrade: websocket\r\n"), 1),
+                (Preamble { is_upgrade: true, ..named }, get(&valid, ""), 1),
+            ] {
+                let mut stream = b.forwarder().open(a.forwarder().owner(), preamble).await.unwrap();
+                let requests = first + &get(&valid, "Connection: close\r\n");
+                stream.write_all(requests.as_bytes()).await.unwrap();
+                let mut responses = String::new();
+                stream.read_to_string(&mut responses).await.unwrap();
+                assert_eq!(responses.matches("<0.0.0.0:0>").count(), served, "{requests}{responses}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_holder_serves_only_the_key_of_a_stream() {
+        simulate(async |_, [a, b]| {
+            let [(keys, _), (_, port)] = [(&a, "a"), (&b, "b")].map(|(node, name)| {
+                let keys = crate::Keys::builder(async |_, _| Ok(())).key_of_parameter(name).start(node);
+                (keys.unwrap(), serve(node, Router::new().fallback(async || ())).0)
+            });
+            assert!(keys.claim("game").await.unwrap());
+            for (query, status) in [("a=game", "200"), ("a=other", "400"), ("", "400")] {
+                let (mut client, mut response) = (port.connect(), [0; 12]);
+                let request = format!("GET /?b=game&{query} HTTP/1.1\r\nHost: b\r\n\r\n");
+                client.write_all(request.as_bytes()).await.unwrap();
+                client.read_exact(&mut response).await.unwrap();
+                assert_eq!(response, format!("HTTP/1.1 {status}").as_bytes(), "{query}");
+            }
+        });
+    }
+
+    #[test]
     fn an_unsent_request_is_retried_on_a_new_connection() {
         simulate(async |_, [a, b]| {
             serve(&a, Router::new().fallback(async |body: String| body));
@@ -561,7 +647,7 @@ mod tests {
             let far = pool::tests::fill(&b.forwarder().pool, (id.clone(), None, Method::POST)).await;
             // When the request is sent, no task has noticed yet that the connection is closed.
             drop(far);
-            let request = Request::post("/").body(Body::from("hello")).unwrap();
+            let request = Request::post(format!("/?EIO=4&sid={id}")).body(Body::from("hello")).unwrap();
             let response = own.forward(a.forwarder().owner(), id, request).await.unwrap();
             assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), "hello");
         });

@@ -9,7 +9,6 @@ mod mailbox;
 mod reader;
 mod relay;
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,11 +30,14 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use self::mailbox::Mailbox;
 use self::relay::relay;
+use super::head::Head;
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::messages::{Message, Step};
 use crate::bridge::{Queue, Result};
 use crate::engine::forwarding::STALL_TIME;
+use crate::engine::forwarding::address::ClientAddress;
+use crate::engine::forwarding::admission::Admission;
 use crate::engine::forwarding::flush::Flush;
 use crate::engine::forwarding::receipts::Receipt;
 use crate::engine::router::Router;
@@ -59,7 +61,7 @@ pub type Headers = Vec<(String, Vec<u8>)>;
 /// A client's request for a session of another server.
 pub struct ClientRequest {
     pub session: String,
-    pub client: Option<SocketAddr>,
+    pub client: Option<ClientAddress>,
     pub method: String,
     pub uri: String,
     pub headers: Headers,
@@ -71,6 +73,8 @@ pub struct Exchanges {
     queue: Arc<Queue>,
     router: Weak<Router>,
     open: Mutex<HashMap<u64, Handle>>,
+    /// The streams of the requests in the binding's queue, which limits their number. A POST is served even if its exchange has ended.
+    unadmitted: Mutex<HashMap<u64, Arc<Admission>>>,
     last: AtomicU64,
     /// The limit for a request or a message of a client.
     max_upload_bytes: usize,
@@ -113,6 +117,7 @@ impl Exchanges {
             queue,
             router,
             open: Mutex::default(),
+            unadmitted: Mutex::default(),
             last: AtomicU64::new(0),
             max_upload_bytes,
         });
@@ -122,7 +127,8 @@ impl Exchanges {
         tasks::spawn(async move {
             while let Some((mut stream, client)) = streams.recv().await {
                 stream.is_served = true;
-                tasks::spawn(Arc::clone(&all).serve_stream(stream, client));
+                let admission = stream.admission.take();
+                tasks::spawn(Arc::clone(&all).serve_stream(stream, client, admission));
             }
         });
         exchanges
@@ -133,10 +139,18 @@ impl Exchanges {
         let forwarder = Arc::clone(node.forwarder());
         let id = forwarder.ids.respell(&from.session).into_owned();
         let (_, owner) = forwarder.ids.read(&id).ok_or("the session id encodes no owner")?;
-        let body = Body::from(from.body);
-        let mut request = Request::builder().method(&*from.method).uri(from.uri).body(body)?;
-        *request.headers_mut() = header_map(from.headers);
         let (mut exchange, mut inbox) = self.begin();
+        let head = Head::new(&from.method, from.uri.into(), from.headers);
+        let mut request = match head.and_then(|head| head.with_body(Body::from(from.body))) {
+            Ok(request) => request,
+            Err(status) => {
+                exchange.tell(Step::Response { status: status.as_u16(), headers: Vec::new() }, &[]);
+                return Ok(exchange.number);
+            }
+        };
+        for name in NOT_FORWARDED {
+            request.headers_mut().remove(name);
+        }
         if request.headers().contains_key(UPGRADE) {
             let flush = Flush::new(&forwarder, owner, id.clone());
             exchange.flush = Some((flush, hang_up_timeout(node.config())));
@@ -184,6 +198,13 @@ impl Exchanges {
             }
         });
         Ok(number)
+    }
+
+    /// Whether the binding may serve a request that another server has forwarded. `session` is the id that the binding reads in it, or empty.
+    /// The binding must ask once for each request.
+    pub fn admit(&self, number: u64, session: &str, is_upgrade: bool) -> bool {
+        let admission = self.unadmitted.lock().remove(&number);
+        admission.is_some_and(|admission| admission.admit(session, is_upgrade))
     }
 
     /// Responds to a request that another server has forwarded. The status 101 accepts a WebSocket.
@@ -250,10 +271,11 @@ impl Exchanges {
     async fn serve_stream(
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        client: SocketAddr,
+        client: Option<ClientAddress>,
+        admission: Option<Arc<Admission>>,
     ) {
         let stream = TokioIo::new(stream);
-        let service = service_fn(move |request| Arc::clone(&self).serve(request, client));
+        let service = service_fn(move |request| Arc::clone(&self).serve(request, client, admission.clone()));
         // Without `writev`, hyper copies each response into a buffer that never shrinks, and a polling client keeps its stream.
         let _ = http1::Builder::new().writev(true).serve_connection(stream, service).with_upgrades().await;
     }
@@ -261,7 +283,8 @@ impl Exchanges {
     async fn serve(
         self: Arc<Self>,
         mut request: Request<Incoming>,
-        client: SocketAddr,
+        client: Option<ClientAddress>,
+        admission: Option<Arc<Admission>>,
     ) -> Result<Response<Body>> {
         let upgrade = hyper::upgrade::on(&mut request);
         let (head, body) = request.into_parts();
@@ -271,11 +294,12 @@ impl Exchanges {
             let _ = self.queue.probe().await;
         }
         let (exchange, mut inbox) = self.begin();
+        self.unadmitted.lock().extend(admission.map(|admission| (exchange.number, admission)));
         let step = Step::Request {
             method: head.method.as_str(),
             query: head.uri.query().unwrap_or_default(),
             headers: listed(&head.headers),
-            client: client.ip(),
+            client: client.map(|client| client.host()).unwrap_or_default(),
             is_broken: body.is_none(),
         };
         exchange.tell(step, &body.unwrap_or_default());
@@ -292,6 +316,8 @@ impl Exchanges {
                 (SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()).try_into()?),
             ]);
             tasks::spawn(relay(exchange, inbox, upgrade, Role::Server));
+        } else if head.headers.contains_key(UPGRADE) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response)
     }
@@ -314,7 +340,7 @@ impl Drop for Exchange {
     }
 }
 
-/// Leaves out the headers that are not valid in HTTP/1.1.
+/// The headers of a response, without those that are not valid in HTTP/1.1.
 fn header_map(headers: Headers) -> HeaderMap {
     let valid = headers.into_iter().filter_map(|(name, value)| {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))

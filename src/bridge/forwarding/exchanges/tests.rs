@@ -136,11 +136,12 @@ fn connect() -> (Arc<Exchanges>, DuplexStream) {
         queue: Queue::new(usize::MAX, || {}),
         router: Weak::new(),
         open: Mutex::default(),
+        unadmitted: Mutex::default(),
         last: AtomicU64::new(FIRST),
         max_upload_bytes: MAX_UPLOAD_BYTES,
     });
     let (near, far) = duplex(1 << 20);
-    tasks::spawn(Arc::clone(&owner).serve_stream(far, ([127, 0, 0, 1], 1).into()));
+    tasks::spawn(Arc::clone(&owner).serve_stream(far, None, None));
     (owner, near)
 }
 

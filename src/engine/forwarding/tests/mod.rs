@@ -13,17 +13,50 @@ use crate::node::Node;
 use crate::quic::fake_network::{LATENCY, addr};
 use crate::tests::simulation::{server, server_since, simulate};
 
+#[cfg(feature = "status")]
+#[test]
+fn an_owner_that_answers_an_upgrade_with_anything_but_101_gets_no_further_byte() {
+    with_both_carriers(async |[a, b]| {
+        let (owner, mut streams) = (a.forwarder().owner(), a.forwarder().listen());
+        for status in ["101", "100", "103", "200", "400", "426"] {
+            let response = format!("HTTP/1.1 {status} Text\r\n\r\nHTTP/1.1 101");
+            let forward = async {
+                let (mut near, mut read) = b.forwarder().upgrade(owner, "id", None, b"head").await.unwrap();
+                near.write_all(b" and more").await.unwrap();
+                near.shutdown().await.unwrap();
+                near.read_to_end(&mut read).await.unwrap();
+                read
+            };
+            let answer = async {
+                let (mut far, _) = streams.recv().await.unwrap();
+                // The status arrives in pieces.
+                for piece in response.as_bytes().chunks(5) {
+                    far.write_all(piece).await.unwrap();
+                    sleep(Duration::from_millis(50)).await;
+                }
+                far.shutdown().await.unwrap();
+                let mut received = String::new();
+                far.read_to_string(&mut received).await.unwrap();
+                received
+            };
+            let (read, received) = tokio::join!(forward, answer);
+            assert_eq!(read, response.as_bytes(), "the client gets the whole response");
+            assert_eq!(received, if status == "101" { "head and more" } else { "head" }, "{status}");
+        }
+    });
+}
+
 #[test]
 fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
     with_both_carriers(async |[a, b]| {
         let owner = a.forwarder().owner();
-        let client: Option<SocketAddr> = Some("[2001:db8::7]:65535".parse().unwrap());
+        let client = ClientAddress::new("fe80::7%eth0", 65535);
         let mut streams = a.forwarder().listen();
         for client in [client, None] {
             let mut near =
                 b.forwarder().open(owner, Preamble { client, ..Preamble::default() }).await.unwrap();
             let (mut far, from) = streams.recv().await.unwrap();
-            assert_eq!(from, client.unwrap_or(b.local_addr()));
+            assert_eq!(from, client);
             let sent: Vec<u8> = (0..3_000_000).map(|i| i as u8).collect();
             let (mut got, mut back) = (Vec::new(), Vec::new());
             let request = async {

@@ -1,6 +1,6 @@
 // The parts of engine.io that forwarding uses, and the query parameters of its requests.
 
-import type { IncomingMessage } from "node:http";
+import { type IncomingMessage, STATUS_CODES } from "node:http";
 import type { Duplex } from "node:stream";
 import type { Engine, Request } from "../internals/types";
 
@@ -20,8 +20,8 @@ export interface Packet {
 
 /** The query parameters of a request. */
 export function query(req: Request): Record<string, unknown> {
-  // engine.io uses the same field.
-  return (req._query ??= Object.fromEntries(new URLSearchParams(req.url?.replace(/^[^?]*/, ""))));
+  // engine.io uses the same field, and ignores a fragment too.
+  return (req._query ??= Object.fromEntries(new URLSearchParams(req.url?.replace(/^[^?#]*|#.*/gs, ""))));
 }
 
 /** The cache-busting parameter of a request; empty if it has none. */
@@ -32,4 +32,14 @@ export function token(req: IncomingMessage): string {
 /** The session id of a request; empty for a handshake. */
 export function sessionId(req: IncomingMessage): string {
   return String(query(req).sid ?? "");
+}
+
+/** Responds to an upgrade request with an error, and closes its connection. `reason` is in ASCII. */
+export function refuseUpgrade(socket: Connection, status: number, reason = ""): void {
+  const headers = `Connection: close\r\nContent-Type: text/plain\r\nContent-Length: ${reason.length}`;
+  // Without a listener, an error would end the process.
+  socket.on("error", () => {});
+  socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\n${headers}\r\n\r\n${reason}`, () =>
+    socket.destroy(),
+  );
 }

@@ -7,7 +7,7 @@ import { CONFIRM_MS } from "../shutdown/hang-up";
 import type { NodeSocket, SocketHandle } from "../internals/types";
 import type { NativeDetour, NativeKeyRoute, NativeNode } from "../native";
 import { inThisContext } from "./context";
-import type { Connection } from "./engine-io";
+import { type Connection, refuseUpgrade } from "./engine-io";
 import { type Pipes, platform } from "./pipes";
 import { headersWithState } from "./request-state";
 import { clearTimeout, performance, setTimeout } from "../timers";
@@ -25,7 +25,7 @@ const ABANDONED_POST_MS = 60_000;
 interface ResponsePart {
   /** The request id. */
   detour: number;
-  /** Set in the first part of a response. */
+  /** Set in the first part of a response, and for an upgrade that cannot be forwarded as it is. */
   status?: number;
   headers?: Record<string, string[]>;
   /** Whether more parts follow. For a WebSocket, `true` means that it is open, and the next record that it has ended. */
@@ -69,10 +69,9 @@ export class Forwarder {
     // HTTP/2 has another name for the host header, and HTTP/1.0 may have none.
     const host = req.headers.host === undefined ? ["host", req.headers[":authority"] ?? ""] : [];
     // Node.js accepts characters in URLs that the engine rejects.
-    const url = req.url?.replace(
-      /[^!$-;=?-~]/g,
-      (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`,
-    );
+    const url = req.url
+      ?.replace(/#.*/s, "")
+      .replace(/[^!$-;=?-~]/g, (letter) => `%${letter.charCodeAt(0).toString(16).padStart(2, "0")}`);
     const head = JSON.stringify([req.method, url, ...host, ...headersWithState(req)]);
     const native = this.native.ask(requestId, id, remoteAddress, remotePort, head, body);
     const end = () => this.end(requestId, native);
@@ -156,11 +155,7 @@ export class Forwarder {
   ): Forward {
     const requestId = this.nextId();
     const { remoteAddress = "", remotePort = 0 } = req.socket;
-    const headers = req.rawHeaders.map((text, index) => text + (index % 2 ? "\r\n" : ": ")).join("");
-    const request = Buffer.concat([
-      Buffer.from(`${req.method} ${req.url} HTTP/1.1\r\n${headers}\r\n`, "latin1"),
-      head,
-    ]);
+    const request = JSON.stringify([req.method, req.url, ...req.rawHeaders]);
     const native =
       typeof to === "string"
         ? this.native.askUpgrade(requestId, to, remoteAddress, remotePort, request)
@@ -182,11 +177,14 @@ export class Forwarder {
     socket.on("error", () => {});
     socket.once("end", leave).once("close", leave);
     claim(socket);
-    this.onResponse(requestId, ({ more, failed }) => {
-      if (more) {
+    this.onResponse(requestId, ({ status, more, failed }) => {
+      if (status) {
+        end();
+        refuseUpgrade(socket, status);
+      } else if (more) {
         isOpen = true;
         socket.off("end", leave);
-        this.splice(socket, native, leave);
+        this.splice(socket, native, head, leave);
       } else if (failed) {
         socket.off("end", leave).off("close", leave);
         end();
@@ -215,12 +213,12 @@ export class Forwarder {
     return { destroy };
   }
 
-  /** Splices a client connection to the WebSocket that the owner has opened for it. */
-  private splice(socket: Connection, native: NativeDetour, leave: () => void): void {
+  /** Splices a client connection to the WebSocket that the owner has opened for it. If the owner has refused, the engine passes only its response. */
+  private splice(socket: Connection, native: NativeDetour, head: Buffer, leave: () => void): void {
     // engine.io does the same for its own WebSockets.
     socket.setTimeout?.(0);
     socket.setNoDelay?.();
-    const early: Buffer = socket.read() ?? Buffer.alloc(0);
+    const early = Buffer.concat([head, socket.read() ?? Buffer.alloc(0)]);
     const handle = findHandle(socket);
     if (handle) {
       return handOver(socket, handle, () => native.connect(handle.fd, early), leave);

@@ -11,15 +11,14 @@ import { wrap } from "../internals/wrap";
 import type { NativeKeyUse, NativeNode, NativePipeListener } from "../native";
 import { NOOP } from "../shutdown/hang-up";
 import { createContext, inThisContext } from "./context";
-import { type Connection, sessionId } from "./engine-io";
+import { type Connection, refuseUpgrade, sessionId } from "./engine-io";
 import { Forwarder } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
 import { noteForwarded, noteHangUp } from "./interruptions";
 import { Passing } from "./passing";
 import { PipeSocket, Pipes } from "./pipes";
 import { REQUEST_EVENTS, type RequestEvent, answerExpectation } from "./request-events";
-import { restoreState, setRemote } from "./request-state";
-import { RELAYED_HEADER } from "./websocket-relay";
+import { RELAYED_HEADER, restoreState, setRemote } from "./request-state";
 import { warnSticky, watchWsEngine } from "./sticky-warning";
 import { setImmediate } from "../timers";
 
@@ -29,6 +28,8 @@ export { forwardsOf, endUpgrades } from "./interceptor";
 export const MAX_HEADER_BYTES = 1 << 20;
 /** In Bun, `node:http` cannot serve or send requests over sockets that it has not opened itself. */
 const isBun = "bun" in process.versions;
+/** The text of the status 400 for a request that is not for the session or the key of its connection. */
+const MISREAD = "the servers read this request differently";
 
 /** The node's pending requests to the engine. */
 interface Requests {
@@ -38,6 +39,8 @@ interface Requests {
 
 /** Takes the requests that other servers have routed by key, and learns of new sessions. */
 export interface KeyedRequests {
+  /** Empty if the key is invalid. */
+  readKey(req: IncomingMessage): string | undefined;
   serveRequest(use: NativeKeyUse, event: RequestEvent, req: IncomingMessage, res: ServerResponse): void;
   serveUpgrade(use: NativeKeyUse, req: IncomingMessage, socket: Connection, head: Buffer): void;
   servePassed(req: IncomingMessage, head: Buffer): void;
@@ -80,11 +83,15 @@ export class AnyServer implements InterceptorHost {
     }
     this.server.on("upgrade", (req, socket, head) => {
       req.socket.ref();
+      if (!this.admit(req)) {
+        return refuseUpgrade(socket, 400, MISREAD);
+      }
       const use = takeKeyUse(req);
       if (use) {
         return this.keyRouter?.serveUpgrade(use, req, socket, head);
       }
-      (req.socket as PipeSocket).isRelayed = RELAYED_HEADER in req.headers;
+      const pipe = req.socket as PipeSocket;
+      pipe.isRelayed = pipe.hasRequestState && RELAYED_HEADER in req.headers;
       const interceptor = this.prepare(req);
       if (interceptor) {
         watchWsEngine(interceptor.engine, req);
@@ -115,18 +122,21 @@ export class AnyServer implements InterceptorHost {
     }
   }
 
-  /** Accepts a connection that another server forwards, with the address of the client. */
+  /** Accepts a connection that another server forwards, with the address of the client if it has one. */
   accept(
     connection: number,
-    remoteAddress: string,
-    remotePort: number,
+    remoteAddress: string | null,
+    remotePort: number | null,
     hasRequestState: boolean,
     isKeyed: boolean,
   ): void {
     const keyUse = (isKeyed && this.pipeListener?.takeKeyUse(connection)) || null;
     const socket = this.pipes.open((number) => this.pipeListener?.accept(connection, number));
     if (socket) {
-      setRemote(socket, remoteAddress, remotePort);
+      if (remoteAddress !== null) {
+        setRemote(socket, remoteAddress, remotePort ?? undefined);
+      }
+      socket.isKeyed = isKeyed;
       socket.hasRequestState = hasRequestState;
       socket.keyUse = keyUse;
       // The other server pools this connection for its next request. While idle, it does not keep this process alive.
@@ -139,11 +149,15 @@ export class AnyServer implements InterceptorHost {
   adopt(number: number, text: string): void {
     const upgrade = (): void => {
       const [req, head, isKeyed] = this.passing?.adopt(number, text) ?? [];
-      if (req && head && isKeyed) {
-        restoreState(req, undefined);
+      if (!req || !head) {
+        return;
+      }
+      if (isKeyed && restoreState(req, undefined)) {
         this.keyRouter?.servePassed(req, head);
-      } else if (req && head) {
+      } else if (!isKeyed && sessionId(req) !== "") {
         this.prepare(req, true)?.original.handleUpgrade(req, req.socket, head);
+      } else {
+        refuseUpgrade(req.socket, 400, MISREAD);
       }
     };
     createContext().runInAsyncScope(() => setImmediate(upgrade));
@@ -191,12 +205,34 @@ export class AnyServer implements InterceptorHost {
     }
     req.socket.ref();
     res.once("close", () => req.socket.unref());
+    res.shouldKeepAlive &&= req.headers.upgrade === undefined;
+    if (!this.admit(req)) {
+      res.shouldKeepAlive = false;
+      res.writeHead(400, { "content-type": "text/plain" }).end(MISREAD);
+      return;
+    }
     const use = takeKeyUse(req);
     if (use) {
       this.keyRouter?.serveRequest(use, event, req, res);
     } else if (answerExpectation(event, res)) {
       this.prepare(req)?.original.handleRequest(req, res);
     }
+  }
+
+  /** Whether a request is for the session or the key that its connection was opened for. Completes one for a key. */
+  private admit(req: IncomingMessage): boolean {
+    const socket = req.socket as PipeSocket;
+    const isUpgrade = req.headers.upgrade !== undefined;
+    if (!socket.isKeyed) {
+      return socket.admit(encodeURIComponent(sessionId(req)), isUpgrade);
+    }
+    // The state changes the socket, so that of a further request is not even read.
+    const isComplete = socket.keyUse !== null && (!socket.hasRequestState || restoreState(req, undefined));
+    const isAdmitted = socket.admit((isComplete && this.keyRouter?.readKey(req)) || "", isUpgrade);
+    if (!isAdmitted) {
+      takeKeyUse(req)?.end(false);
+    }
+    return isAdmitted;
   }
 
   /** Completes a request from another server, and returns the interceptor of its session, unless it has aborted the request. */
@@ -249,13 +285,10 @@ export class AnyServer implements InterceptorHost {
   }
 }
 
-/** Completes a request that was routed by key, and returns its use of that key. */
+/** The use of its key, for a request that was routed by one. */
 function takeKeyUse(req: IncomingMessage): NativeKeyUse | null {
   const socket = req.socket as PipeSocket;
   const { keyUse } = socket;
   socket.keyUse = null;
-  if (keyUse && socket.hasRequestState) {
-    restoreState(req, undefined);
-  }
   return keyUse;
 }

@@ -150,6 +150,8 @@ export class EngineIoInterceptor {
     if (!this.shouldForward(req, id)) {
       return handleLocally();
     }
+    // A socket that closes while the body is read has no address, unless this has cached it.
+    void req.socket.remoteAddress;
     const { maxHttpBufferSize, maxBufferedChunks = Infinity, httpRequestBodyTimeout } = this.engine.opts;
     const chunks: Buffer[] = [];
     let bytes = 0;

@@ -14,8 +14,12 @@ import type { CipherNameAndProtocol, TLSSocket } from "node:tls";
 import { type Snapshot, Snapshots, restoreFields } from "./snapshots";
 
 const STATE_HEADER = "roomcast-request";
+/** Tells the owner that its batches do not reach the client as such. */
+export const RELAYED_HEADER = "roomcast-relayed";
+/** Headers that only a server may send. */
+const SERVER_HEADER = /^roomcast-(request|relayed)$/i;
 /** Headers that describe one hop, including the pseudo-headers of HTTP/2. */
-const HOP_HEADER = /^(:|(connection|content-length|transfer-encoding|roomcast-request)$)/;
+const HOP_HEADER = /^(:|(connection|content-length|transfer-encoding|roomcast-(request|relayed))$)/;
 /** Properties that tie a request to its connection or its router. */
 const OWN_PROPERTY = /^(_|(parser|res|next|websocket|cleanup)$)/;
 const BLANK = new IncomingMessage(new Socket());
@@ -73,8 +77,19 @@ function withState(req: IncomingMessage, state: State): string[] {
   ];
 }
 
-/** Applies the state in a request that a Node.js server has sent. Returns false if that needs the handshake of a session that has ended. */
+/**
+ * Applies the state in a request that a Node.js server has sent. Returns false if the state is unreadable, or needs the handshake of a session
+ * that has ended. The request must not be served then.
+ */
 export function restoreState(req: IncomingMessage, handshake: IncomingMessage | undefined): boolean {
+  try {
+    return applyState(req, handshake);
+  } catch {
+    return false;
+  }
+}
+
+function applyState(req: IncomingMessage, handshake: IncomingMessage | undefined): boolean {
   const { headers } = req;
   const text = headers[STATE_HEADER];
   if (typeof text !== "string") {
@@ -85,6 +100,7 @@ export function restoreState(req: IncomingMessage, handshake: IncomingMessage | 
     return false;
   }
   delete headers[STATE_HEADER];
+  delete headers[RELAYED_HEADER];
   req.rawHeaders = withoutState(req.rawHeaders);
   // The getter of Node.js relies on the former number of headers. In some versions, it also throws for a header named `constructor`.
   Object.defineProperty(req, "headersDistinct", { get: getDistinctHeaders, configurable: true });
@@ -112,7 +128,7 @@ export function setRemote(socket: Socket, remoteAddress: string, remotePort: num
 }
 
 function withoutState(rawHeaders: string[]): string[] {
-  return rawHeaders.filter((_, index) => rawHeaders[index - (index % 2)].toLowerCase() !== STATE_HEADER);
+  return rawHeaders.filter((_, index) => !SERVER_HEADER.test(rawHeaders[index - (index % 2)]));
 }
 
 function getDistinctHeaders(this: IncomingMessage): Record<string, string[]> {

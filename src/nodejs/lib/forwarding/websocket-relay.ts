@@ -12,10 +12,8 @@ import { endWebSocket } from "../shutdown/hang-up";
 import type { AcceptedWebSocket } from "../internals/types";
 import { Warnings } from "../warnings";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
-import { headersWithState } from "./request-state";
+import { RELAYED_HEADER, headersWithState } from "./request-state";
 
-/** Tells the owner that its batches do not reach the client as such. */
-export const RELAYED_HEADER = "roomcast-relayed";
 /** A sender is paused while more than this many of its bytes wait for the receiver. */
 const MAX_PENDING_BYTES = 64 << 10;
 /** The memory of a pending message beside its data, in bytes. */

@@ -54,6 +54,8 @@ export function proxy(
   if (event === "checkContinue") {
     forwarded.once("continue", () => res.writeContinue());
   }
+  // A holder in Rust may accept an upgrade that this server has not seen as one.
+  forwarded.on("upgrade", fail);
   forwarded.on("error", fail).on("response", (response) => {
     onResponse(/^text\/event-stream/i.test(response.headers["content-type"] ?? ""));
     try {

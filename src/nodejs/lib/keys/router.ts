@@ -1,10 +1,10 @@
 // Routes the requests of an HTTP server by key, before any listener has seen them. So they carry no state, and the holder runs its whole application.
 // A request with a key is never served by another process: if it cannot reach the holder, it gets an error.
 
-import { type IncomingMessage, STATUS_CODES, type ServerResponse } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import { inspect, types } from "node:util";
 import { inThisContext } from "../forwarding/context";
-import { type Connection, sessionId } from "../forwarding/engine-io";
+import { type Connection, refuseUpgrade, sessionId } from "../forwarding/engine-io";
 import { type Forward } from "../forwarding/forwarder";
 import type { AnyServer, KeyedRequests } from "../forwarding/index";
 import { interceptors } from "../forwarding/interceptor";
@@ -131,8 +131,7 @@ export class KeyRouter implements KeyedRequests {
     return false;
   }
 
-  /** Empty if the key is invalid. */
-  private readKey(req: IncomingMessage): string | undefined {
+  readKey(req: IncomingMessage): string | undefined {
     try {
       const key = this.keyOf(req as IncomingMessage & { url: string });
       if (key === undefined || key === null || key === "" || key === false) {
@@ -147,7 +146,8 @@ export class KeyRouter implements KeyedRequests {
           `expected a well-formed string or nothing, not ${inspect(key, { maxStringLength: 80 })}`,
         );
       }
-      return key;
+      // A substring can keep its whole URL in memory.
+      return Buffer.from(key).toString();
     } catch (error) {
       this.node.warnings.warn(
         "keyOf",
@@ -220,12 +220,7 @@ export class KeyRouter implements KeyedRequests {
     const interceptor = interceptors.get(this.io.engine!)!;
     // Without a listener, an error would end the process.
     socket.on("error", () => {});
-    const refuse = ({ status, reason }: KeyRefusal): void => {
-      const headers = `Connection: close\r\nContent-Type: text/plain\r\nContent-Length: ${reason.length}`;
-      socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\n${headers}\r\n\r\n${reason}`, () =>
-        socket.destroy(),
-      );
-    };
+    const refuse = ({ status, reason }: KeyRefusal): void => refuseUpgrade(socket, status, reason);
     const pass = passing && ((worker: string): boolean => passing.pass(req, socket, head, worker, true));
     this.find(key, true, req, pass, (place) => {
       if ("status" in place) {

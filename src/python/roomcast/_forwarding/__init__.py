@@ -30,6 +30,8 @@ from .receipts import PollBody
 
 # The client's own web server sets these.
 OWN_HEADERS = {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}
+# The response to a request that is not for the session of its stream.
+MISREAD = b"the servers read this request differently"
 # The result of `forward` if the owner has not responded.
 FAILED = object()
 # Writes frames from the given event loop, and returns whether it could.
@@ -354,6 +356,11 @@ class Forwarding:
         exchange = self._add(request["exchange"])
         # Engine.IO takes the first value of a repeated parameter.
         query = dict(reversed(parse_qsl(request["query"])))
+        is_upgrade = any(name == "upgrade" for name, _ in request["headers"])
+        # Middleware has only run on the other server, which may have read another id.
+        if not self._node.native.admit(exchange.number, query.get("sid", ""), is_upgrade):
+            exchange.respond("400", [("Content-Type", "text/plain")], MISREAD)
+            return self._remove(exchange)
         session = self._sessions.by_id.get(query.get("sid", ""))
         if session and request["method"] == "GET" and query.get("transport") != "websocket":
             # The messages in the response would be lost.

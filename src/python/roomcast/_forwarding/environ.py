@@ -40,7 +40,7 @@ def environ_of(request: _messages.HttpRequest, body_bytes: int, handshake: Envir
 
 def uri_of(environ: Environ) -> str:
     """Proxies and middleware set the prefix and the path in any form, or leave them out. The
-    engine accepts only an absolute path.
+    engine accepts only an absolute path, and refuses a fragment that is left in the query.
     """
 
     def quoted(name: str, safe: str) -> str:
@@ -53,7 +53,7 @@ def uri_of(environ: Environ) -> str:
 
     parts = [quoted("SCRIPT_NAME", "/").rstrip("/"), quoted("PATH_INFO", "/")]
     path = "".join("/" + part.removeprefix("/") for part in parts if part)
-    return f"{path or '/'}?{quoted('QUERY_STRING', '%&=+')}"
+    return f"{path or '/'}?{quoted('QUERY_STRING', '%&=+#')}"
 
 
 def is_header(key: str) -> bool:

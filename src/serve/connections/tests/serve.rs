@@ -92,7 +92,7 @@ fn dropping_the_future_ends_a_connection_after_its_running_request() {
 #[tokio::test(start_paused = true)]
 async fn a_forwarded_connection_waits_through_an_outage() {
     let (_forwarder, stream) = duplex(1);
-    let mut connection = Connections::new().track::<DuplexStream>(stream, Source::Forwarded);
+    let mut connection = Connections::new().track::<DuplexStream>(stream, Source::Forwarded(None));
     assert!(connection.reader().first_head.is_none());
     let began = Instant::now();
     connection.write_all(b"blocked").await.unwrap_err();
