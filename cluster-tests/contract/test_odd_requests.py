@@ -79,8 +79,9 @@ def test_an_owner_sees_what_it_would_see_directly_or_the_request_is_refused(serv
         for forwarder in forwarders:
             pair = f"{seed}-{servers.index(forwarder)}-{index}"
             rng = random.Random(pair)
-            plain = Case(request("POST", "polling&sid={0}", "first", [], "40"), "", is_pipelined=True)
-            for number, case in enumerate([plain, *(odd_case(rng) for _ in range(CASES_PER_SEED))]):
+            # Each query also comes once without any other oddity. The first is the usual one, and has to be served.
+            plain = [Case(request("POST", f"polling{it}", "first", [], "40"), "", is_pipelined=True) for it in dict.fromkeys(QUERIES)]
+            for number, case in enumerate([*plain, *(odd_case(rng) for _ in range(CASES_PER_SEED))]):
                 cases[f"{pair}-{number}"] = case
     sessions = {}
     for label, case in cases.items():
