@@ -65,7 +65,9 @@ class Cluster:
         return clients
 
     def client(self, server, namespace="", **options):
-        """Its `auth` may have the rooms to `join`, its `data`, and `delayMs` between these joins and its connection."""
+        """Its `auth` may have the rooms to `join`, its `data`, `delayMs` between these joins and its connection, and `rejectMs`, after
+        which the connect handler rejects it.
+        """
         return self.clients(server.url + namespace, 1, **options)[0]
 
 

@@ -74,15 +74,16 @@ def test_a_command_follows_the_messages_behind_a_closed_gate(cluster, room, op, 
         begin_rejoin(page, own, room)
         end(sender, page.client, room, op, way, "reason")
         said = wait_for_end(page, room, op)
+    sender.step("flush")
     # Only the backfill brings another server's missed message.
     assert said == ["missed", "reason"] or (source, said) == ("other", ["reason"])
     if op == "leave":
         page.step("emit", way="socket", event="said", messages=[["end"]])
         assert page.receives(len(said) + 1) == [*said, "end"]
         return
-    [verdict] = page.connect(other, room)
-    assert sorted(page.receives(3)) == ["after", "missed", "reason"]
-    assert (verdict, page.said) == ("complete", ["missed", "reason", "after"]) or (source, verdict) == ("other", "lost")
+    assert page.connect(other, room) == ["expired"]
+    other.say(room, "end")
+    assert page.receives(len(said) + 1) == [*said, "end"]
 
 
 @each_command

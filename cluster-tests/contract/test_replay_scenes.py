@@ -8,7 +8,7 @@ from languages import PYTHON_MODES, metric, needs_rust
 from stage import LANGUAGES, ONLY_RUST_QUICK, SETUPS, Cluster, Page
 
 pytestmark = needs_rust
-# Longer than the grace period of a join, and than the tolerance of `since` for clock differences.
+# Longer than the grace period of a join.
 MOMENT_SECONDS = 0.2
 each_place = pytest.mark.parametrize("place", ["handler", "event"])
 
@@ -135,12 +135,16 @@ def test_replay_omits_messages_from_while_a_client_was_not_a_member(cluster, roo
 
 
 def test_except_follows_the_rooms_that_the_server_gives(cluster, room):
+    """No server knows since when the client has been muted, so it may have had to get the message."""
     first, second, _ = cluster.servers
     page = Page(cluster, first, room)
     page.drop()
     second.say(room, "not for muted", skip=["muted"])
     second.say(room, "for all")
-    assert (page.connect(second, "muted", room)[1], page.said) == ("complete", ["for all"])
+    assert (page.connect(second, "muted", room)[1], page.said) == ("expired", ["for all"])
+    page.drop()
+    second.say(room, "not for muted", skip=["muted"])
+    assert (page.connect(first, "muted", room), page.said) == (["complete"] * 2, ["for all"])
 
 
 def test_arguments_arrive_unchanged_and_a_client_without_keep_up_sees_no_additional_one(cluster, room):

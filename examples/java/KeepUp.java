@@ -367,6 +367,7 @@ public final class KeepUp {
         private static final String REPLAY_EVENT = "~rc";
         /** The numbers of earlier socket ids and of groups that are sent, and of offsets that are remembered for deduplication. */
         private static final int MAX_SOCKET_IDS = 16;
+        private static final int MAX_EXPIRED = 4096;
         private static final int MAX_GROUPS = 1024;
         private static final int MAX_RECENT_OFFSETS = 16_384;
         private static final Charset UTF_8 = Charset.forName("UTF-8");
@@ -380,6 +381,8 @@ public final class KeepUp {
         private final Set<String> firstJoins = new HashSet<>();
         /** The reason for each room with a gap that no server knows of, until the application is told. */
         private final Map<String, String> gaps = new HashMap<>();
+        /** Rooms whose tickets a server has ended, oldest first, until their next verdict. */
+        private final Set<String> expired = new LinkedHashSet<>();
         /** Rooms that have not been live since an interruption. */
         private final Set<String> suspects = new HashSet<>();
         private ResumePoint live = new ResumePoint();
@@ -515,6 +518,10 @@ public final class KeepUp {
             List<JSONArray> events = new ArrayList<>();
             ResumePoint start = new ResumePoint();
             start.recency = ++recency;
+            for (String room : texts(control, "ended")) {
+                if (!mayBeStale && rooms.remove(room) != null) expired.add(room);
+                evictOldest(expired, MAX_EXPIRED);
+            }
             for (JSONArray pair : pairs(control, "tickets")) {
                 if (!pair.isNull(1)) join(text(pair, 0), new Membership(text(pair, 1), start));
                 else if (!mayBeStale) events.add(leave(text(pair, 0)));
@@ -553,6 +560,7 @@ public final class KeepUp {
             omitted.remove(room);
             firstJoins.remove(room);
             gaps.remove(room);
+            expired.remove(room);
             suspects.remove(room);
             return array(EVENT_REJOINED, room, null, true);
         }
@@ -600,7 +608,7 @@ public final class KeepUp {
             // After `more`, the server cannot tell a first join from a ticket that was left out.
             boolean isExcused = firstJoins.remove(room) && hasSentMore && "invalid".equals(serverReason);
             String gap = gaps.remove(room);
-            String ownReason = omitted.contains(room) ? "invalid" : gap;
+            String ownReason = expired.remove(room) ? "expired" : omitted.contains(room) ? "invalid" : gap;
             String reason = serverReason == null || isExcused ? ownReason : serverReason;
             String ticket = rooms.containsKey(room) ? rooms.get(room).ticket : null;
             return reason == null ? array(EVENT_REJOINED, room, ticket, true) : array(EVENT_REJOINED, room, ticket, false, reason);

@@ -159,8 +159,8 @@ impl fmt::Display for NamespaceId {
 /// A room's key in frames and in the route table: XXH3-64 of its name, seeded with XXH3-64 of its namespace path.
 ///
 /// The key is stable across machines and versions. A key collision only sends some frames to servers that do not need them. Clients never
-/// receive wrong messages, because local delivery uses the full name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// receive wrong messages, because local delivery uses the full name, and replay a cryptographic digest of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct RoomKey(pub u64);
 
 /// The sequence number of a frame from one server to another. Numbers start at 1, and 0 means "none yet".

@@ -154,6 +154,7 @@ function groupRooms(rooms) {
 var REPLAY_EVENT = "~rc";
 var REFUSED = /* @__PURE__ */ Symbol.for("roomcast.refused");
 var MAX_SOCKET_IDS = 16;
+var MAX_EXPIRED = 4096;
 var ReplayState = class {
   constructor() {
     this.rooms = /* @__PURE__ */ new Map();
@@ -172,6 +173,8 @@ var ReplayState = class {
     this.unreportedGaps = /* @__PURE__ */ new Set();
     /** Rooms that may lack a refused message. The application is told with their next verdict, or when they are live. */
     this.refusedIn = /* @__PURE__ */ new Set();
+    /** Rooms whose tickets a server has ended, oldest first, until their next verdict. */
+    this.expired = /* @__PURE__ */ new Set();
     /** Whether a refused packet that may be a kept message has ended the current connection. */
     this.isInterrupted = false;
     /** Rooms that have not been live since such an interruption. */
@@ -267,6 +270,7 @@ var ReplayState = class {
   applyControl(control, { nowMs, mayBeStale }) {
     const events = [];
     let start;
+    if (!mayBeStale) listOf(control.ended).forEach((room) => this.discardTicket(room));
     for (const [room, ticket] of pairsOf(control.tickets)) {
       if (ticket === null) {
         if (!mayBeStale) events.push(this.leave(room));
@@ -343,11 +347,18 @@ var ReplayState = class {
     if (this.sent?.omitted.delete(room)) this.unreportedGaps.add(room);
     this.rooms.set(room, membership);
   }
+  /** The ticket is of no further use. If the client ever joins the room again, it has missed messages there. */
+  discardTicket(room) {
+    if (this.rooms.delete(room) && this.expired.add(room).size > MAX_EXPIRED) {
+      this.expired.delete(this.expired.values().next().value);
+    }
+  }
   leave(room) {
     this.rooms.delete(room);
     this.firstJoins.delete(room);
     this.unreportedGaps.delete(room);
     this.refusedIn.delete(room);
+    this.expired.delete(room);
     this.suspects.delete(room);
     this.sent?.omitted.delete(room);
     this.sent?.uncovered.delete(room);
@@ -359,7 +370,8 @@ var ReplayState = class {
     const isExcused = isFirstJoin && serverReason === "invalid" && this.sent?.field.more;
     const hasGap = this.takeGap(room);
     const isRefused = this.refusedIn.delete(room);
-    const reason = (isExcused ? null : serverReason) ?? (hasGap ? "invalid" : isRefused ? "lost" : null);
+    const ownReason = this.expired.delete(room) ? "expired" : hasGap ? "invalid" : isRefused ? "lost" : null;
+    const reason = (isExcused ? null : serverReason) ?? ownReason;
     const ticket = this.rooms.get(room)?.ticket ?? null;
     return reason === null ? ["rejoined", room, ticket, true] : ["rejoined", room, ticket, false, reason];
   }

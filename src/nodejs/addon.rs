@@ -633,6 +633,13 @@ impl Session {
         Some(records.map(|(head, payload)| DirectRecord { head, payload: payload.to_vec().into() }).collect())
     }
 
+    /// Reports that the connection handlers have ended.
+    #[napi]
+    pub fn admitted(&self) -> Option<Vec<DirectRecord>> {
+        let records = self.session.admitted()?.into_iter();
+        Some(records.map(|(head, payload)| DirectRecord { head, payload: payload.to_vec().into() }).collect())
+    }
+
     /// The client is about to join rooms.
     #[napi]
     pub fn join(&self, rooms: Vec<String>, since_us: Option<f64>) {

@@ -2,6 +2,7 @@
 
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
 import { serveCalls } from "./calls.mjs";
 
 const require = createRequire(new URL("../../../src/nodejs/", import.meta.url));
@@ -53,6 +54,9 @@ io.use(async (socket, next) => {
 for (const namespace of [io, io.of(/^\/team-\d$/)]) {
   namespace.on("connection", async (socket) => {
     if (!results.has(socket)) results.set(socket, await rejoinAll(socket, socket.handshake.auth));
+    const { rejectMs } = socket.handshake.auth;
+    if (rejectMs > 0) await sleep(rejectMs);
+    if (rejectMs !== undefined) socket.disconnect();
   });
 }
 

@@ -1,6 +1,7 @@
 """The Python server of the scenes, built on `src/python/tests/apps/features.py`. `Server.step` in `stage.py` describes the operations."""
 
 import json
+import os
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -10,6 +11,7 @@ from features import app, done, manager, on, plain, sio
 __all__ = ["app", "calls"]
 
 sio.eio.max_http_buffer_size = 10_000_000
+sio.always_connect = "ALWAYS_CONNECT" in os.environ
 # What the calls of `rejoin` in each client's connect handler have returned.
 results = {}
 # How long a client's disconnect handler waits, in seconds, and the rooms that it has seen before and after.
@@ -41,6 +43,9 @@ async def connect(sid, environ, auth=None):
     if "delayMs" in auth:
         await done(sio.sleep(auth["delayMs"] / 1000))
     results[sid] = await rejoin_all(sid, auth)
+    if "rejectMs" in auth:
+        await done(sio.sleep(auth["rejectMs"] / 1000))
+    return "rejectMs" not in auth
 
 
 on("connect")(connect)

@@ -29,6 +29,8 @@ pub struct Page {
     live: Point,
     /// The ticket of each room, and its state unless it is live.
     rooms: BTreeMap<Room, (String, Option<Point>)>,
+    /// The rooms whose tickets a server has ended, until their next verdict.
+    expired: BTreeSet<Room>,
     was: Vec<String>,
     offsets: BTreeSet<String>,
     /// How many messages it has dropped as duplicates.
@@ -93,11 +95,15 @@ impl Page {
         let list = |field: &str| control[field].as_array().into_iter().flatten();
         let room = |name: &Value| name.as_str().map(str::to_owned);
         let mut events = Vec::new();
+        for name in list("ended") {
+            self.expired.extend(self.rooms.remove_entry(&room(name)).map(|(room, _)| room));
+        }
         for pair in list("tickets") {
             if let Some(ticket) = pair[1].as_str() {
                 self.rooms.insert(room(&pair[0]), (ticket.to_owned(), Some(Point::default())));
             } else {
                 self.rooms.remove(&room(&pair[0]));
+                self.expired.remove(&room(&pair[0]));
                 events.push(json!(["rejoined", pair[0], null, true]));
             }
         }
@@ -133,7 +139,9 @@ impl Page {
         }
         for pair in list("rejoined") {
             let ticket = self.rooms.get(&room(&pair[0])).map(|(ticket, _)| ticket);
+            let is_expired = self.expired.remove(&room(&pair[0]));
             events.push(match &pair[1] {
+                Value::Null if is_expired => json!(["rejoined", pair[0], ticket, false, "expired"]),
                 Value::Null => json!(["rejoined", pair[0], ticket, true]),
                 reason => json!(["rejoined", pair[0], ticket, false, reason]),
             });

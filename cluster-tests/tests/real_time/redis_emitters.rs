@@ -67,7 +67,7 @@ async fn emitters_in_node_js_need_only_another_url() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn emitters_in_python_need_only_another_url() {
-    let packages = ["python-socketio==5.20.0", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
+    let packages = ["python-socketio==5.20.1", "redis==8.2.1", "socket.io-emitter==0.1.5.1"];
     let Some(python) = processes::python_with("emitters", &packages) else { return };
     // Needs an older Redis client.
     let older = processes::python_with("emitters-async", &["socket.io-redis-emitter==0.0.3"]);
@@ -96,7 +96,7 @@ async fn python_socketio_sends_one_argument_for_a_list_and_none_for_none() {
 manager = socketio.RedisManager(sys.argv[1], write_only=True)
 for data in [[1, 2], [], None, {'a': None}, 100 / 7.3]:
     manager.emit('said', data, room='lobby')";
-    for version in ["5.13.0", "5.14.0", "5.20.0"] {
+    for version in ["5.13.0", "5.14.0", "5.20.1"] {
         let packages = [&format!("python-socketio=={version}"), "redis==8.2.1"];
         let Some(python) = processes::python_with(&format!("python-socketio-{version}"), &packages) else {
             return;

@@ -91,6 +91,7 @@
 
 mod acks;
 mod adapter;
+mod admission;
 mod aliases;
 mod backlog;
 mod batches;

@@ -29,6 +29,7 @@ use socketioxide_core::parser::Parse;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::admission::Admission;
 use super::callers::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
 use super::in_order::{is_starting, spawn_in_order};
@@ -48,6 +49,8 @@ use crate::quic::wire::events;
 /// How long a client may take from its first middleware until it is connected.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_PAUSE: Duration = Duration::from_millis(1);
+/// A connect handler has taken its arguments within this time after the connect.
+const HANDLER_START: Duration = Duration::from_millis(20);
 
 /// A socket for handlers. It derefs to socketioxide's [`SocketRef`](Inner), and has room methods that notify the cluster.
 ///
@@ -69,6 +72,8 @@ pub struct SocketRef<A: Adapter = super::Adapter> {
     was_connected: bool,
     /// Set in the argument of a message handler, whose key is not released before it ends. A clone may outlive the client, and has none.
     _key: Option<KeyHold>,
+    /// Only in the argument of a connect handler, which drops it when it ends.
+    _admission: Option<Arc<Admission>>,
 }
 
 impl<A: Adapter> SocketRef<A> {
@@ -154,7 +159,7 @@ impl<A: Adapter> SocketRef<A> {
     }
 
     /// Like [`rejoin`](Self::rejoin), but replays nothing from before `since`. Pass the time at which the user was last admitted to the
-    /// rooms: a client that was removed while it was offline still has its old ticket, the signed proof of its membership.
+    /// rooms: a client that only your database has removed still has its old ticket, the signed proof of its membership.
     ///
     /// # Errors
     /// The reason why the replay may be incomplete. The socket has joined anyway, and receives the messages that are still available.
@@ -365,6 +370,10 @@ impl<A: Adapter> SocketRef<A> {
         else {
             return;
         };
+        // The missed broadcasts to the namespace are older than these packets.
+        if let Some(session) = self.extensions.get::<Arc<Session>>().filter(|_| !disconnects) {
+            session.admitted();
+        }
         let recipient = adapter.backlogs.get(self.id);
         let results =
             packets.into_iter().map(|packet| adapter.try_enqueue(packet, self.id, recipient.as_ref()));
@@ -511,7 +520,9 @@ async fn wait_until_connected<A: Adapter>(socket: Weak<Socket<A>>) {
     while let Some(socket) = socket.upgrade().filter(|_| began.elapsed() < CONNECT_TIMEOUT) {
         if socket.connected() {
             socket.extensions.get::<Arc<Session>>().inspect(|session| drop(session.connected()));
-            return;
+            // A connect handler without a `SocketRef` cannot be followed.
+            sleep(HANDLER_START).await;
+            return drop(Admission::of(&socket));
         }
         drop(socket);
         // Back off while a middleware is slow, because thousands of clients may be waiting.
@@ -526,7 +537,7 @@ struct ConnectTimeRecorded;
 impl<A: Adapter> From<Inner<A>> for SocketRef<A> {
     fn from(socket: Inner<A>) -> Self {
         let was_connected = socket.connected();
-        Self { socket, was_connected, _key: None }
+        Self { socket, was_connected, _key: None, _admission: None }
     }
 }
 
@@ -544,6 +555,7 @@ impl<A: Adapter> Clone for SocketRef<A> {
             socket: self.socket.clone(),
             was_connected: self.was_connected || self.connected(),
             _key: None,
+            _admission: None,
         }
     }
 }
@@ -586,8 +598,9 @@ impl<A: Adapter> FromConnectParts<A> for SocketRef<A> {
     type Error = Infallible;
 
     fn from_connect_parts(socket: &Arc<Socket<A>>, auth: &Option<Value>) -> Result<Self, Infallible> {
-        let socket_ref = Self::from(Inner::from(Arc::clone(socket)));
+        let mut socket_ref = Self::from(Inner::from(Arc::clone(socket)));
         socket_ref.record_connecting(socket, auth.as_ref());
+        socket_ref._admission = socket_ref.was_connected.then(|| Admission::of(socket)).flatten();
         Ok(socket_ref)
     }
 }
@@ -600,7 +613,12 @@ impl<A: Adapter> FromMessageParts<A> for SocketRef<A> {
         _: &mut Value,
         _: &Option<i64>,
     ) -> Result<Self, Infallible> {
-        Ok(Self { socket: Arc::clone(socket).into(), was_connected: true, _key: hold_key(socket) })
+        Ok(Self {
+            socket: Arc::clone(socket).into(),
+            was_connected: true,
+            _key: hold_key(socket),
+            _admission: None,
+        })
     }
 }
 
@@ -608,7 +626,8 @@ impl<A: Adapter> FromDisconnectParts<A> for SocketRef<A> {
     type Error = Infallible;
 
     fn from_disconnect_parts(socket: &Arc<Socket<A>>, _: DisconnectReason) -> Result<Self, Infallible> {
-        let socket_ref = Self { socket: Arc::clone(socket).into(), was_connected: true, _key: None };
+        let socket_ref =
+            Self { socket: Arc::clone(socket).into(), was_connected: true, _key: None, _admission: None };
         socket_ref.record_disconnecting(socket);
         Ok(socket_ref)
     }

@@ -181,6 +181,11 @@ impl ReplaySession {
         Some(self.session.connected()?.into_iter().map(|event| self.target.record(event)).collect())
     }
 
+    /// Reports that the connection handlers have ended. Returns records like [`connected`](Self::connected).
+    pub fn admitted(&self) -> Option<Vec<(String, Bytes)>> {
+        Some(self.session.admitted()?.into_iter().map(|event| self.target.record(event)).collect())
+    }
+
     /// The client is about to join rooms, now or since a time of [`Namespace::now_us`].
     pub fn join(&self, rooms: Vec<String>, since_us: Option<u64>) {
         let rooms = names(rooms);

@@ -49,6 +49,11 @@ impl Clients {
         session.joined(&names);
     }
 
+    /// The connect handler has accepted a client.
+    pub fn admitted(&self, number: u64) {
+        self.client(number).inspect(|client| _ = client.sink.replay.get().map(Session::admitted));
+    }
+
     /// The binding is about to write a client's DISCONNECT packet. Queues the messages that a gate holds back.
     pub fn send_held(&self, number: u64) {
         self.client(number).inspect(|client| _ = send_held(client));

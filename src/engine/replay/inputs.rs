@@ -42,6 +42,9 @@ impl Replay {
             state.note_emitter_gap(instance_of(from));
         } else {
             state.record_now(Cause::LinkGap, &[instance_of(from)]);
+            if let Some(contact) = state.contacts.get_mut(&instance_of(from)) {
+                contact.removals_link_ms = None;
+            }
         }
         if self.is_enabled() && (from.slot == PeerSlot::EMITTER || self.router.config.is_emitter) {
             state.report_gap();

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use socketioxide_core::adapter::BroadcastFlags;
 
 use super::clock::Stamp;
-use super::log::Message;
+use super::log::{Digests, Message};
 use super::offset::{Encoded, Offset};
+use super::room_id::Digest;
 use super::session::SessionState;
 use super::verdict::Incomplete;
 use super::{Gate, Replay, client_hash, room_keys};
@@ -190,7 +191,7 @@ pub(super) fn is_replayable(header: &BroadcastHeader<'_>) -> bool {
     header.flags & VOLATILE == 0 && header.server.is_none() && !is_to_one
 }
 
-fn message(
+pub(super) fn message(
     ns: &NamespaceId,
     offset: Offset,
     stamp: Stamp,
@@ -200,16 +201,24 @@ fn message(
     let is_broadcast = header.flags & BroadcastFlags::Broadcast as u8 != 0;
     // Connection state recovery puts its offset among the excepted rooms.
     let except = header.except.iter().filter(|room| !room.starts_with(RESERVED));
+    let sender = header.socket.filter(|_| is_broadcast);
+    let rooms = header.rooms.iter().copied().map(Some).chain(header.rooms.is_empty().then_some(None));
+    let digests = Digests {
+        rooms: rooms.map(|room| Digest::of(ns, room)).collect(),
+        except: except.clone().map(|room| Digest::of(ns, Some(room))).collect(),
+        sender: sender.map(|id| Digest::of(ns, Some(id))).unwrap_or_default(),
+    };
     Message {
         offset,
         stamp,
         arrival: stamp,
         rooms: room_keys(ns, &header.rooms),
         except: except.map(|room| ns.room(room).0).collect(),
-        sender: header.socket.filter(|_| is_broadcast).map_or(0, client_hash),
+        sender: sender.map_or(0, client_hash),
         kind: header.kind,
         attachments: header.attachments.clone(),
         payload,
+        digests,
     }
     .sorted()
 }

@@ -43,6 +43,10 @@ impl Floor {
 pub(crate) struct ReplayRange {
     /// The stamp of the join, from the ticket.
     pub(crate) since: Stamp,
+    /// The server whose clock has given that stamp.
+    pub(crate) joined_on: InstanceId,
+    /// The client may read no earlier message, whichever server has emitted it.
+    pub(crate) earliest: Stamp,
     /// The client has every message up to this stamp. 0 if no server has given it a position.
     pub(crate) position: Stamp,
     /// An estimate of the position from the client's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
@@ -85,7 +89,18 @@ impl ReplayRange {
 
     /// The first stamp that the client may read. The clock of another server can lag, and no message after the join may be left out.
     pub(crate) fn first_readable(&self) -> Stamp {
-        self.since.minus_us(JOIN_GRACE_US)
+        self.since.minus_us(JOIN_GRACE_US).max(self.earliest)
+    }
+
+    /// Whether a message is from after the join. For the server of the join, that is exact.
+    pub(crate) fn may_read(&self, origin: InstanceId, stamp: Stamp) -> bool {
+        stamp >= self.first_readable() && (stamp > self.since || !self.joined_on.origins().contains(&origin))
+    }
+
+    /// Lets the membership begin no earlier than a stamp.
+    pub(crate) fn raise_start(&mut self, earliest: Stamp) {
+        self.since = self.since.max(earliest);
+        self.earliest = self.earliest.max(earliest);
     }
 
     /// Covers the messages that a replay skips.

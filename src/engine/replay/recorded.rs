@@ -14,16 +14,19 @@ use super::client_hash;
 use super::clock::Stamp;
 use super::ledger::{Backup, Horizon, Host, LivenessReport, LogFate, Record, Site};
 use super::legacy::server as legacy;
+use super::log::Digests;
 use super::log::Message;
 use super::log::emitters::Summary;
 use super::offset::{Encoded, Offset};
 use super::range::{ALL_EMITTERS, Cursor};
+use super::removals::Removal;
+use super::room_id::{Digest, RoomId};
 use super::session::needs::Query;
 use super::session::protocol::{Control, ResumeRequest, Version};
-use super::session::ticket::{MARKED, Since, Ticket};
+use super::session::ticket::{Body, MARKED, Membership, Past, Since, Standing, Ticket};
 use super::verdict::{Incomplete, Loss};
 use crate::base::domain::{Domain, Place};
-use crate::base::ids::{Incarnation, InstanceId, NodeId};
+use crate::base::ids::{Incarnation, InstanceId, NamespaceId, NodeId};
 use crate::quic::tls::ClusterSecret;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::flags::{FIRST_MESSAGE, HAS_TRAILER};
@@ -220,6 +223,33 @@ fn substitutes_match_the_released_bytes() {
 }
 
 #[test]
+fn rights_match_the_released_bytes() {
+    let mut recording = Recording::of("replay rights");
+    let ns = NamespaceId::new("/chat").unwrap();
+    let [room, other] = [Some("grün"), None].map(|name| RoomId::of(&ns, name));
+    recording.check_body("room ids", &[room, other]);
+    let (rooms, except) = ([room.digest].into(), [other.digest].into());
+    let removal =
+        Removal { subject: Digest([7; 16]), stamp: Stamp(STAMP), generation: Some(3), rooms, except };
+    recording.check_body("request removals", &request(Kind::Removals(vec![removal.clone()])));
+    recording.check_body("request fetch removals", &request(Kind::FetchRemovals));
+    let digests =
+        Digests { rooms: removal.rooms.clone(), except: removal.except.clone(), sender: Digest([8; 16]) };
+    let parts = vec![Part::Digests(digests), Part::Removal(removal), Part::Forgotten(300, Stamp(STAMP))];
+    recording.check_body("parts", &parts);
+
+    let keys = [ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()];
+    let standing = Standing { client: [9; 6], generation: 3, issued: Stamp(STAMP + 70_000) };
+    let left = vec![Membership { room, since: Stamp(1), until: Stamp(STAMP) }];
+    let past = Past { ids: vec![Digest([8; 16])], ids_from: Stamp(2), left, left_from: Stamp(3) };
+    for (name, room, past) in [("room ticket", room, None), ("namespace ticket", other, Some(past))] {
+        let body = Body::new(B, Stamp(STAMP), standing, past);
+        let recorded = recording.check_bytes(name, body.sign(&keys, room.digest));
+        assert_eq!(Body::read(&keys, str::from_utf8(&recorded).unwrap(), room.digest), Some(body));
+    }
+}
+
+#[test]
 fn liveness_reports_match_the_released_bytes() {
     let mut recording = Recording::of("replay sighting");
     let query =
@@ -328,6 +358,7 @@ fn control_events_match_the_released_bytes() {
     let room = |name: &str| Some(name.into());
     let update = || Control {
         is_hello: false,
+        ended: Vec::new(),
         tickets: [(None, Some("new".into())), (room("attic"), None)].into(),
         renewed: [(room("lobby"), "renewed".into())].into(),
         progress: [(room("lobby"), Cursor::from_iter([(A, 7), (B, STAMP)]))].into(),
@@ -399,6 +430,7 @@ fn message(event: Encoded<'static>) -> Message {
         kind: event.kind,
         attachments: event.attachments.into(),
         payload: Bytes::from_static(event.payload),
+        digests: Default::default(),
     }
 }
 

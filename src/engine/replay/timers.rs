@@ -8,6 +8,8 @@ pub(crate) enum Timer {
     Expiry,
     /// Warns of a linked server that does not respond.
     LagWarning,
+    /// Sends the removals of this server's clients to the other servers.
+    Removals,
     /// Reports message loss to the clients.
     GapReport,
 }
@@ -17,6 +19,10 @@ pub(crate) enum Timer {
 pub(crate) struct TimerTable([u64; Timer::GapReport as usize + 1]);
 
 impl TimerTable {
+    pub(crate) fn due_ms(&self, timer: Timer) -> u64 {
+        self.0[timer as usize]
+    }
+
     pub(crate) fn is_due(&self, timer: Timer, now_ms: u64) -> bool {
         self.0[timer as usize] <= now_ms
     }
@@ -27,6 +33,7 @@ impl TimerTable {
         if is_due {
             self.0[timer as usize] = now_ms
                 + match timer {
+                    Timer::Removals => 20,
                     Timer::Peers => 200,
                     Timer::Expiry | Timer::GapReport => 1_000,
                     Timer::LagWarning => 10_000,

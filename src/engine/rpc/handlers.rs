@@ -2,7 +2,7 @@
 //!
 //! Handlers run on the link's reader task, so they must not block. The table holds their owners weakly, because the owners hold the `Rpc`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -13,12 +13,14 @@ use crate::quic::wire::{Op, RequestHeader};
 
 type OpHandler = Arc<dyn Fn(&Request<'_, '_>, &Reply) + Send + Sync>;
 type InternalHandler = Arc<dyn Fn(&Arc<Peer>, &RequestHeader<'_>, &Bytes, &Reply) + Send + Sync>;
+type RemovalHandler = Box<dyn Fn(&RequestHeader<'_>, u64) + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Handlers {
     /// `None` stands for every operation that has no handler of its own.
     ops: RwLock<Vec<(Option<Op>, OpHandler)>>,
     internal: RwLock<Vec<(&'static str, InternalHandler)>>,
+    removal: OnceLock<RemovalHandler>,
 }
 
 impl Handlers {
@@ -52,6 +54,27 @@ impl Handlers {
             }
         });
         self.internal.write().push((name, handler));
+    }
+
+    /// Registers the observer of all leave and disconnect commands, also of this server's. It gets the time of each on this server's clock.
+    #[cfg(feature = "events")]
+    pub(in crate::engine) fn on_removal<T: Send + Sync + 'static>(
+        &self,
+        owner: &Arc<T>,
+        observe: fn(&T, &RequestHeader<'_>, u64),
+    ) {
+        let owner = Arc::downgrade(owner);
+        let _ = self.removal.set(Box::new(move |header, at_us| {
+            if let Some(owner) = owner.upgrade() {
+                observe(&owner, header, at_us);
+            }
+        }));
+    }
+
+    pub(super) fn note_command(&self, header: &RequestHeader<'_>, at_us: u64) {
+        if let (Op::Leave | Op::Disconnect, Some(observe)) = (header.op, self.removal.get()) {
+            observe(header, at_us);
+        }
     }
 
     pub(super) fn of_op(&self, op: Op) -> Option<OpHandler> {

@@ -186,6 +186,9 @@ impl Rpc {
         let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let header = RequestHeader { id: 0, op, timeout_ms: 0, credit: 0, at_us, names, to };
         let is_message = self.count_message(&header, targets);
+        if !matches!(targets, Targets::Nobody) {
+            self.handlers.note_command(&header, at_us);
+        }
         if here {
             self.receive(None, &header, payload, None);
         }
@@ -460,6 +463,7 @@ impl Rpc {
         let since_us = since_us.or(late_us.map(|late_us| late_us.saturating_sub(EMITTER_SKEW_US)));
         // Messages behind the command reach the new members, even if the clock offset is not exact.
         let since_us = since_us.map(|since_us| since_us.min(self.router.clock.now_us()));
+        self.handlers.note_command(header, since_us.unwrap_or_else(|| self.router.clock.now_us()));
         // For other requests, it does not matter whether they are late.
         let late_us = late_us.filter(|_| header.op.is_for_clients());
         let request = Request { from: &peer.id, header, payload, since_us, late_us };

@@ -29,6 +29,7 @@ export interface NativeSession {
   readonly version: 1 | 2;
   gated(): boolean;
   connected(): { head: string; payload: Buffer }[] | null;
+  admitted(): { head: string; payload: Buffer }[] | null;
   join(rooms: string[], sinceUs?: number): void;
   rejoin(request: number, rooms: string[], sinceMs?: number): string[];
   joined(rooms: string[]): void;

@@ -46,6 +46,10 @@ impl Namespace {
         self.with(|clients| clients.connected(client));
     }
 
+    fn admitted(&self, client: u64) {
+        self.with(|clients| clients.admitted(client));
+    }
+
     fn disconnecting(&self, client: u64) {
         self.clients.disconnecting(client);
     }

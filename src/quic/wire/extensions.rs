@@ -63,6 +63,8 @@ pub(crate) enum Extension {
     EventReceipts = 24,
     /// The server answers the claims of [keys](super::keys), and reads the offer of a keyed stream.
     Keys = 25,
+    /// The server reads the digests of a fetched message's rooms, removals, and tickets with a standing.
+    Rights = 26,
 }
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
@@ -123,6 +125,7 @@ pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8
         (Extension::LateMeeting, b""),
         (Extension::EventReceipts, b""),
         (Extension::Keys, b""),
+        (Extension::Rights, b""),
     ] {
         if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
             out.extend_from_slice(&encoded);

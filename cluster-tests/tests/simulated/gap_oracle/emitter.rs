@@ -169,6 +169,7 @@ impl World<'_> {
         self.history.said.push(Said {
             room: room.map(str::to_owned),
             also: also.map(str::to_owned),
+            except: None,
             process: self.jobs[&host].process,
             source: Source::Emitter,
             at: self.now(),

@@ -1,8 +1,8 @@
 //! Judges every replay verdict against the global history, which no single server knows.
 //!
 //! "Complete" implies that the page has every message since it joined, or since its last "incomplete". "Incomplete" implies that the stated
-//! reason holds. In addition, no page gets a message twice, out of order, or from before its join. Every exception is an [`Excuse`],
-//! and is counted.
+//! reason holds. In addition, no page gets a message twice, out of order, or one for which it was never selected: from before its join, after its
+//! removal, or despite `except`. Every exception is an [`Excuse`], and is counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -33,6 +33,7 @@ pub(super) struct Said {
     pub(super) room: Room,
     /// A second room.
     pub(super) also: Option<String>,
+    pub(super) except: Option<String>,
     /// The number of the process that emitted it.
     pub(super) process: usize,
     pub(super) source: Source,
@@ -77,6 +78,8 @@ pub(super) struct History {
     /// The processes whose emitter sends nothing to the clients without replay.
     pub(super) only_kept: BTreeSet<usize>,
     pub(super) clock_jumps: Vec<Duration>,
+    /// When any user was removed from a room.
+    pub(super) removals: Vec<Duration>,
     /// The periods in which an emitter was partitioned from some servers.
     pub(super) emitter_cuts: Vec<Range<Duration>>,
 }
@@ -144,6 +147,10 @@ pub(super) struct Witness {
     pub(super) rooms: BTreeMap<Room, Membership>,
     /// When the application first admitted it to each room.
     pub(super) admitted: BTreeMap<Room, Duration>,
+    /// The periods between its removal from a room and its next admission.
+    pub(super) removals: BTreeMap<String, Vec<Range<Duration>>>,
+    /// When the page got a ticket for a room for which it had none.
+    pub(super) ticketed: BTreeMap<String, Vec<Duration>>,
     /// When its last connection ended.
     pub(super) left: Duration,
     verdicts: Vec<Verdict>,
@@ -214,6 +221,37 @@ impl Witness {
                 self.admitted.get(&said.room)
             ));
         }
+        let removal_from = |room: &Room| self.removal_during(room.as_deref()?, said.at);
+        let mut own = self.admitted.keys().filter(|room| said.is_for(room));
+        let removals: Option<Vec<_>> = own.by_ref().map(removal_from).collect();
+        if let Some(removal) = removals.and_then(|all| all.into_iter().max_by_key(|it| it.start))
+            && !self.on_arrival.accepts(history.excuse_after_removal(removal.start..now))
+        {
+            self.wrong.push(format!("removed: {id} {said:?} at {now:?}, not a member in {removal:?}"));
+        }
+        if said.except.as_ref().is_some_and(|room| self.held_ticket(room, said.at)) {
+            self.wrong.push(format!("excepted: {id} {said:?} at {now:?}"));
+        }
+    }
+
+    /// The period in which the user was certainly no member of a room at a time, because of a removal.
+    fn removal_during(&self, room: &str, at: Duration) -> Option<Range<Duration>> {
+        self.removals.get(room)?.iter().find(|it| it.start + MOMENT < at && at + MOMENT < it.end).cloned()
+    }
+
+    /// Whether the user was certainly a member of a room at a time, and its page had got the ticket.
+    fn held_ticket(&self, room: &str, at: Duration) -> bool {
+        let mut removals = self.removals.get(room).into_iter().flatten();
+        let ticketed = self.ticketed.get(room).into_iter().flatten().filter(|time| **time <= at).max();
+        ticketed.is_some_and(|since| !removals.any(|it| overlaps(&(*since..at + MOMENT), it, MOMENT)))
+    }
+
+    /// Whether a message may have excepted the user.
+    fn may_be_excepted(&self, said: &Said) -> bool {
+        said.except.as_ref().is_some_and(|room| {
+            self.admitted.get(&Some(room.clone())).is_some_and(|admitted| *admitted <= said.at + MOMENT)
+                && self.removal_during(room, said.at).is_none()
+        })
     }
 
     /// Records a verdict for a room. After "incomplete", the page reloads the room.
@@ -270,7 +308,7 @@ impl Witness {
             for (id, said) in history.said_to(&verdict.room, verdict.membership.owed_from..verdict.asked) {
                 covered.insert(id);
                 flushed.extend(said.flushed.map(|_| id));
-                if !self.lacks(id, verdict.at) {
+                if !self.lacks(id, verdict.at) || self.may_be_excepted(said) {
                     continue;
                 }
                 match verdict.excuse_missing(said, history) {
@@ -299,7 +337,7 @@ impl Witness {
         let gap = history.gap_start(membership.live_until)..*at;
         // An idle page has a position that is up to a ping old.
         let since_position = history.gap_start(gap.start.saturating_sub(25 * SECOND))..*at;
-        let mut to_room = history.said_to(room, since_position).map(|(_, said)| said);
+        let mut to_room = history.said_to(room, since_position.clone()).map(|(_, said)| said);
         match reason {
             "expired" => {
                 let is_expired =
@@ -314,10 +352,23 @@ impl Witness {
                 let missed_from = membership.live_until.saturating_sub(*at - gap.start + SECOND);
                 // An emitter may deliver a message long after it was emitted.
                 let is_delayed = |said: &Said| said.source == Source::Emitter && said.due >= gap.start;
+                let mut removals = room.iter().filter_map(|room| self.removals.get(room)).flatten();
+                let is_forgotten = |removal: &Duration| {
+                    *removal + history.kept + 25 * SECOND < *at && since_position.start <= *removal
+                };
+                let has_ended = removals.any(|it| overlaps(&gap, it, MOMENT))
+                    || history.removals.iter().any(is_forgotten);
+                let mut excepted =
+                    history.said_to(room, gap.clone()).filter_map(|(_, said)| said.except.as_ref());
                 tally::first([
+                    (Excuse::TicketEnded, has_ended),
                     (Excuse::MissedExpired, expired_since(missed_from).next().is_some()),
                     (Excuse::DelayedExpired, expired_since(Duration::ZERO).any(is_delayed)),
                     (Excuse::ExpiredSincePosition, to_room.any(|said| is_expired(said, 35 * SECOND))),
+                    (
+                        Excuse::ExceptInDoubt,
+                        excepted.any(|room| self.admitted.contains_key(&Some(room.clone()))),
+                    ),
                 ])
             }
             "evicted" => (room.as_deref() == Some(BUSY)).then_some(Excuse::BusyRoomEvicted),
@@ -411,6 +462,12 @@ impl History {
     /// Why a message that was in flight in this period may reach a client that joined after it was emitted.
     fn excuse_early(&self, during: Range<Duration>) -> Option<Excuse> {
         self.has_inexact_clocks(during).then_some(Excuse::EarlyByInexactClocks)
+    }
+
+    /// Why a leave command may not have reached a server in the period that begins with it.
+    fn excuse_after_removal(&self, during: Range<Duration>) -> Option<Excuse> {
+        let is_lost = self.crashes.values().any(|at| (during.start..during.start + MOMENT).contains(at));
+        (is_lost || self.has_inexact_clocks(during)).then_some(Excuse::RemovalDelayed)
     }
 
     /// Whether an emitter may have been unable to reach a running server.

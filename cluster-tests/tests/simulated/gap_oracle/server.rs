@@ -36,6 +36,8 @@ pub(super) enum Command {
     /// Emits the event `said` with an id and `bytes` bytes of padding. An empty room list addresses everybody.
     Say {
         rooms: Vec<String>,
+        /// Only for [`Source::Adapter`].
+        except: Option<String>,
         id: usize,
         bytes: usize,
         source: Source,
@@ -118,6 +120,11 @@ pub(super) async fn serve(
     let connected = move |socket: SocketRef, Data(auth): Data<Value>| async move {
         socket.on("open", async |socket: SocketRef, Data(room): Data<String>| _ = socket.rejoin(room).await);
         let rooms = || memberships.lock()[&auth["user"].as_u64().unwrap()].clone();
+        if auth["has_quick_handler"] == true {
+            let (socket, rooms) = (socket.clone(), rooms());
+            tokio::spawn(async move { socket.rejoin(rooms).await });
+            return;
+        }
         let Some(pause_ms) = auth["loop_pause_ms"].as_u64() else {
             socket.rejoin(rooms()).await;
             return;
@@ -142,14 +149,18 @@ pub(super) async fn serve(
         let _client = node.namespace(PLAIN).unwrap().connect(record);
         while let Some(command) = next.recv().await {
             match command {
-                Command::Say { rooms, id, bytes, source } => {
+                Command::Say { rooms, except, id, bytes, source } => {
                     let (data, io) =
                         ((id, ".".repeat(bytes)), if source == Source::Unkept { &unkept } else { &io });
                     match (source, rooms.is_empty()) {
                         (Source::Event, false) => _ = native.to(&rooms).emit_event("said", &data).unwrap(),
                         (Source::Event, true) => _ = native.all().emit_event("said", &data).unwrap(),
-                        (_, false) => _ = io.to(rooms).emit("said", &data).await,
-                        (_, true) => _ = io.broadcast().emit("said", &data).await,
+                        (_, false) => {
+                            _ = io.to(rooms).except(Vec::from_iter(except)).emit("said", &data).await
+                        }
+                        (_, true) => {
+                            _ = io.broadcast().except(Vec::from_iter(except)).emit("said", &data).await
+                        }
                     }
                 }
                 Command::Flush { until, results } => {

@@ -41,6 +41,10 @@ pub(super) enum Excuse {
     DelayedExpired,
     /// A message to the room has expired since the position of an idle page.
     ExpiredSincePosition,
+    /// The user was removed from the room in the gap, or was away for longer than servers remember a removal.
+    TicketEnded,
+    /// The user has been in a room that a message of the gap excepts, but may have had no ticket for it at that time.
+    ExceptInDoubt,
     /// The room's messages exceed the replay log's memory limit.
     BusyRoomEvicted,
     /// The gap has a message that is not kept for replay.
@@ -71,6 +75,8 @@ pub(super) enum Excuse {
     TwiceAfterClockJump,
     /// A message from before the join came while the clocks could not be compared.
     EarlyByInexactClocks,
+    /// A message came after a removal whose command a fault may have lost or delayed.
+    RemovalDelayed,
     /// A message from before the join or the reload came behind newer ones.
     LateFromBeforeJoin,
     /// A message to two rooms came behind newer ones.
@@ -191,6 +197,8 @@ const ROWS: [(&str, &[Excuse]); 7] = {
                 MissedExpired,
                 DelayedExpired,
                 ExpiredSincePosition,
+                TicketEnded,
+                ExceptInDoubt,
                 BusyRoomEvicted,
                 UnkeptInGap,
                 UnkeptDropped,

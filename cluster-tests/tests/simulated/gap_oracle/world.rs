@@ -94,6 +94,8 @@ pub(super) struct Client {
     pub(super) asleep_until: Duration,
     /// If set, the server rejoins its rooms one by one, with this pause for the database.
     pub(super) loop_pause_ms: Option<u64>,
+    /// Whether its connect handler ends without awaiting `rejoin`.
+    pub(super) has_quick_handler: bool,
 }
 
 struct Link {
@@ -470,7 +472,11 @@ impl<'c> World<'c> {
         self.cluster.note(format!("client {client} is added to {room}"));
         let (user, now) = (client as u64, self.now());
         self.memberships.lock().get_mut(&user).unwrap().push(room.to_owned());
-        self.clients[client].witness.admitted.insert(Some(room.to_owned()), now);
+        let witness = &mut self.clients[client].witness;
+        witness.admitted.entry(Some(room.to_owned())).or_insert(now);
+        if let Some(removal) = witness.removals.get_mut(room).and_then(|periods| periods.last_mut()) {
+            removal.end = now;
+        }
         self.command(server, Command::Add { user, room: room.to_owned() });
     }
 
@@ -479,6 +485,9 @@ impl<'c> World<'c> {
         self.cluster.note(format!("client {client} is removed from {room}"));
         let (user, server) = (client as u64, self.any_server());
         self.memberships.lock().get_mut(&user).unwrap().retain(|other| other != room);
+        let now = self.now();
+        self.clients[client].witness.removals.entry(room.to_owned()).or_default().push(now..FOREVER);
+        self.history.removals.push(now);
         self.command(server, Command::Remove { user, room: room.to_owned() });
     }
 
@@ -500,12 +509,22 @@ impl<'c> World<'c> {
         also: Option<&str>,
         source: Source,
     ) -> usize {
-        let (id, room, also) = (self.history.said.len(), room.map(str::to_owned), also.map(str::to_owned));
+        self.say_selected(server, [room, also, None], source)
+    }
+
+    /// Like [`say`](Self::say), but not to the members of a room.
+    pub(super) fn say_except(&mut self, server: usize, room: Option<&str>, except: &str) -> usize {
+        self.say_selected(server, [room, None, Some(except)], Source::Adapter)
+    }
+
+    fn say_selected(&mut self, server: usize, rooms: [Option<&str>; 3], source: Source) -> usize {
+        let (id, [room, also, except]) = (self.history.said.len(), rooms.map(|room| room.map(str::to_owned)));
         let bytes = if room.as_deref() == Some(BUSY) { 10_000 } else { 0 };
         let process = self.servers[server].as_ref().unwrap().process;
         self.history.said.push(Said {
             room: room.clone(),
             also: also.clone(),
+            except: except.clone(),
             process,
             source,
             at: self.now(),
@@ -514,7 +533,7 @@ impl<'c> World<'c> {
         });
         self.command(
             server,
-            Command::Say { rooms: room.into_iter().chain(also).collect(), id, bytes, source },
+            Command::Say { rooms: room.into_iter().chain(also).collect(), except, id, bytes, source },
         );
         id
     }
@@ -724,6 +743,9 @@ impl<'c> World<'c> {
             let events = page.receive(data.as_array().unwrap());
             witness.rooms.retain(|room, _| page.has_ticket(room));
             for room in witness.admitted.keys().filter(|room| page.has_ticket(room)) {
+                if let (Some(room), false) = (room, witness.rooms.contains_key(room)) {
+                    witness.ticketed.entry(room.clone()).or_default().push(now);
+                }
                 witness.rooms.entry(room.clone()).or_insert(Membership { owed_from: now, live_until: now });
             }
             for event in events {
@@ -762,7 +784,12 @@ impl<'c> World<'c> {
             client.witness.admitted.entry(room).or_insert(now);
         }
         client.link = Some(Link { server, since: now, send, packets: received, opens });
-        let auth = json!({ "user": index, "loop_pause_ms": client.loop_pause_ms, "roomcast": client.page.handshake() });
+        let auth = json!({
+            "user": index,
+            "loop_pause_ms": client.loop_pause_ms,
+            "has_quick_handler": client.has_quick_handler,
+            "roomcast": client.page.handshake(),
+        });
         trace::line(format_args!("{now:?} client {index} sends {auth}"));
         self.cluster.note(format!("client {index} connects to s{server}"));
         self.command(server, Command::Connect(Connection { auth, send: sent, packets }));

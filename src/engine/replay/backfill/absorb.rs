@@ -169,7 +169,7 @@ impl ReplayState {
     fn deliver_fetched(&mut self, message: &Message) {
         for id in self.sessions.members_where(&message.rooms, |session| session.lacks(message)) {
             self.with_session(id, |session, cx| {
-                if session.check_readable(message, cx)
+                if session.check_sendable(message, cx)
                     && encode_for_client(message, session.version)
                         .is_some_and(|event| !session.send_live(event))
                 {

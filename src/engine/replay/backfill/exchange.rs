@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
@@ -12,9 +13,10 @@ use crate::base::ids::InstanceId;
 use crate::engine::replay::Replay;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Backup, Horizon, Host, LivenessReport, LogFate, Record, Site};
-use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
+use crate::engine::replay::log::{Digests, Message};
 use crate::engine::replay::offset::Offset;
+use crate::engine::replay::removals::Removal;
 use crate::engine::replay::session::needs::Query;
 use crate::engine::replay::verdict::Loss;
 use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, servers};
@@ -89,6 +91,11 @@ pub(crate) enum Kind {
     /// Requests a [`Part::Loss`] for each room to which the receiver has emitted after a stamp, or while it was alone. [`Part::Accepted`]
     /// follows if no other room can be affected.
     Rooms { after: Option<Stamp> },
+    /// Announces removals of the sender's clients. It has no response. This variant and the next one need
+    /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
+    Removals(Vec<Removal>),
+    /// Requests a [`Part::Removal`] for each removal that the receiver knows, and a [`Part::Forgotten`] for each of its traces.
+    FetchRemovals,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -126,6 +133,12 @@ pub(crate) enum Part {
     /// When the preceding [`Server`](Self::Server) was met late. It needs
     /// [`Extension::LateMeeting`](crate::quic::wire::extensions::Extension::LateMeeting).
     LateMeeting(Stamp),
+    /// The digests of the preceding [`Message`](Self::Message). This variant and the later ones need
+    /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
+    Digests(Digests),
+    Removal(Removal),
+    /// A bucket of removals, and the newest stamp that the sender has forgotten there.
+    Forgotten(u16, Stamp),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -179,6 +192,21 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
 impl Replay {
     /// Sends a request to one server.
     pub(in crate::engine::replay) fn request(&self, peer: &Arc<Peer>, kind: Kind) -> Option<ResponseStream> {
+        let timeout = Some(self.link.resume_window);
+        self.send(peer, kind, |outgoing, payload| self.rpc.request(outgoing, timeout, payload).ok())?
+    }
+
+    /// Sends a request without a response. It stays queued for a silent server.
+    pub(in crate::engine::replay) fn notify(&self, peer: &Arc<Peer>, kind: Kind) {
+        self.send(peer, kind, |outgoing, payload| self.rpc.command(outgoing, payload));
+    }
+
+    fn send<T>(
+        &self,
+        peer: &Arc<Peer>,
+        kind: Kind,
+        send: impl FnOnce(OutgoingRequest<'_>, &Bytes) -> T,
+    ) -> Option<T> {
         let request = self.with_state(|state, stamp| Request {
             stamp,
             horizon: state.ledger.horizon(),
@@ -188,15 +216,14 @@ impl Replay {
             kind,
         });
         let ns = servers();
-        let to = everyone(ns.path(), PayloadKind::Native);
         let outgoing = OutgoingRequest {
             op: Op::ServerEvent,
             names: [REQUEST].into(),
-            to,
+            to: everyone(ns.path(), PayloadKind::Native),
             targets: Targets::Instance(peer),
             here: false,
         };
-        self.rpc.request(outgoing, Some(self.link.resume_window), &encode_body(&request).ok()?).ok()
+        Some(send(outgoing, &encode_body(&request).ok()?))
     }
 }
 

@@ -43,8 +43,11 @@ impl Replay {
         let round = backfill.round;
         while self.with_state(|state, _| state.rounds.is_open(round) && state.ledger.is_alive(server)) {
             if let Some(peer) = self.linked_peer(server)
-                && let Some(fetched) =
-                    self.fetch_queries(&peer, &backfill.queries, &backfill.responders).await
+                && let (Some(fetched), Some(())) = tokio::join!(
+                    biased;
+                    self.fetch_queries(&peer, &backfill.queries, &backfill.responders),
+                    self.fetch_removals(&peer)
+                )
                 && self.fetch_room_list(&peer).await.is_some()
             {
                 self.lock().apply(Input::Responded { round, server, fetched });
@@ -62,9 +65,9 @@ impl Replay {
     pub(in crate::engine::replay) async fn fetch_log(&self, peer: &Arc<Peer>) -> bool {
         let alive = self.with_state(|state, _| state.ledger.alive().collect::<Vec<_>>());
         let mut fetched = Fetched::default();
-        let is_complete = self.fetch_once(peer, &alive, None, &mut fetched).await.is_some();
+        let (log, removals) = tokio::join!(biased; self.fetch_once(peer, &alive, None, &mut fetched), self.fetch_removals(peer));
         self.add_losses(&fetched.losses).await;
-        is_complete
+        log.and(removals).is_some()
     }
 
     /// Records the losses of another server's log.

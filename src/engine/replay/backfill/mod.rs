@@ -8,6 +8,7 @@ pub(super) mod exchange;
 mod fetch;
 mod holes;
 pub(super) mod preload;
+mod removals;
 mod requester;
 mod responder;
 pub(super) mod rounds;

@@ -11,6 +11,7 @@ use crate::engine::replay::ledger::{Cause, Host, Ledger, LivenessReport, Record}
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
+use crate::engine::replay::removals::Removal;
 use crate::engine::replay::session::needs::Query;
 use crate::engine::replay::verdict::Loss;
 use crate::engine::replay::{Contact, ReplayState};
@@ -28,6 +29,8 @@ pub(crate) struct Response {
     pub(crate) messages: Vec<(Message, u32)>,
     pub(super) emitters_version: Option<u64>,
     pub(super) emitters: Vec<Summary>,
+    pub(crate) removals: Vec<Removal>,
+    pub(crate) forgotten: Vec<(u16, Stamp)>,
     single_host_until: Option<Stamp>,
     single_domain_until: Option<Stamp>,
 }
@@ -66,6 +69,13 @@ impl Response {
             Part::LateMeeting(at) => {
                 self.records.last_mut().into_iter().for_each(|it| it.late_meeting = Some(at));
             }
+            Part::Digests(digests) => {
+                if let Some((message, _)) = self.messages.last_mut() {
+                    message.digests = digests;
+                }
+            }
+            Part::Removal(removal) => self.removals.push(removal),
+            Part::Forgotten(bucket, stamp) => self.forgotten.push((bucket, stamp)),
             Part::Accepted => self.is_accepted = true,
             Part::TakenOver(_) | Part::BackedUp(_) => {}
         }

@@ -85,6 +85,17 @@ impl Replay {
                 let losses = rooms.into_iter().map(|(room, loss)| Part::Loss(room.0, loss));
                 losses.chain([Part::Accepted]).map(Outgoing::Part).collect()
             }
+            Kind::Removals(removals) => {
+                for removal in removals.into_iter().filter(|_| has_replay) {
+                    state.removals.add(removal);
+                }
+                return;
+            }
+            Kind::FetchRemovals => {
+                let traces =
+                    state.removals.all_forgotten().map(|(bucket, stamp)| Part::Forgotten(bucket, stamp));
+                state.removals.all().cloned().map(Part::Removal).chain(traces).map(Outgoing::Part).collect()
+            }
             Kind::FetchRange(range) => select_range(&state.log, &range),
             Kind::Unsent(rooms) => {
                 if has_replay {
@@ -139,7 +150,11 @@ impl Replay {
             (self.router.clock.now_ms().cast_signed(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for part in parts {
-            let size = if let Outgoing::Entry(entry) = &part { entry.message.bytes() } else { 32 };
+            let size = match &part {
+                Outgoing::Entry(entry) => entry.message.bytes(),
+                Outgoing::Part(Part::Removal(removal)) => removal.bytes(),
+                Outgoing::Part(_) => 32,
+            };
             if bytes + size > RESPONSE_BYTES && !batch.is_empty() {
                 send_batch(&reply, &std::mem::take(&mut batch)).await;
                 bytes = 0;
@@ -174,6 +189,9 @@ impl Replay {
                 Outgoing::Entry(entry) => {
                     let age_ms = u32::try_from(now_ms - entry.at_ms).unwrap_or(0);
                     batch.push(Part::Message(entry.message.clone(), age_ms));
+                    if entry.message.has_digests() && to.knows(Extension::Rights) {
+                        batch.push(Part::Digests(entry.message.digests.clone()));
+                    }
                     if has_arrivals && entry.message.offset.stamp().is_none() {
                         batch.push(Part::Arrival(entry.message.arrival));
                     }

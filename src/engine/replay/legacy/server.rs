@@ -87,6 +87,7 @@ impl LegacyMessage {
             kind,
             attachments,
             payload,
+            digests: Default::default(),
         })
     }
 }

@@ -18,7 +18,8 @@ use self::losses::Losses;
 use super::CHECKPOINT_MS;
 use super::clock::Stamp;
 use super::offset::{Encoded, Offset};
-use super::range::Floor;
+use super::range::{Floor, ReplayRange};
+use super::room_id::{Digest, Named};
 use super::verdict::{Incomplete, Loss};
 use crate::base::ids::{InstanceId, RoomKey};
 use crate::quic::wire::{PayloadKind, list};
@@ -58,9 +59,42 @@ pub(crate) struct Message {
     pub(crate) attachments: SmallVec<u32, 4>,
     /// The event without its offset, in a buffer of exactly its size.
     pub(crate) payload: Bytes,
+    /// They travel as a part of their own.
+    #[serde(skip)]
+    pub(crate) digests: Digests,
+}
+
+/// The rooms and the sender of a [`Message`], without collisions. A message from the log of a 0.10.0 server has none, and its keys decide.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Digests {
+    #[serde(deserialize_with = "list::read")]
+    pub(crate) rooms: SmallVec<Digest, 1>,
+    #[serde(deserialize_with = "list::read")]
+    pub(crate) except: SmallVec<Digest, 0>,
+    /// The room of the sender's id.
+    pub(crate) sender: Digest,
 }
 
 impl Message {
+    /// The rooms whose members get it.
+    pub(crate) fn named(&self) -> Named<'_> {
+        Named { keys: &self.rooms, digests: self.has_digests().then_some(&self.digests.rooms) }
+    }
+
+    /// The rooms whose members do not get it.
+    pub(crate) fn excepted(&self) -> Named<'_> {
+        Named { keys: &self.except, digests: self.has_digests().then_some(&self.digests.except) }
+    }
+
+    /// See [`ReplayRange::may_read`].
+    pub(crate) fn is_readable_in(&self, range: &ReplayRange) -> bool {
+        range.may_read(self.offset.origin, self.stamp)
+    }
+
+    pub(crate) fn has_digests(&self) -> bool {
+        !self.digests.rooms.is_empty()
+    }
+
     pub(crate) fn encoded(&self) -> Encoded<'_> {
         Encoded { kind: self.kind, attachments: &self.attachments, payload: &self.payload }
     }
@@ -69,34 +103,27 @@ impl Message {
         self.rooms.iter().map(|room| RoomKey(*room))
     }
 
-    /// Prepares a new message for [`shared`]. Older servers send the lists in any order.
+    /// Prepares a new message for [`Named`]. Older servers send the lists in any order.
     pub(crate) fn sorted(mut self) -> Self {
         self.rooms.sort_unstable();
         self.except.sort_unstable();
+        self.digests.rooms.sort_unstable();
+        self.digests.except.sort_unstable();
         self
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        let spilled =
-            |keys: &SmallVec<u64, 1>| if keys.spilled() { 8 * keys.capacity() + MALLOC_BYTES } else { 0 };
-        ENTRY_BYTES + self.payload.len() + spilled(&self.rooms) + spilled(&self.except)
+        fn spilled<T, const N: usize>(list: &SmallVec<T, N>) -> usize {
+            if list.spilled() { size_of::<T>() * list.capacity() + MALLOC_BYTES } else { 0 }
+        }
+        let Self { rooms, except, digests, payload, .. } = self;
+        let lists = spilled(rooms) + spilled(except) + spilled(&digests.rooms) + spilled(&digests.except);
+        ENTRY_BYTES + payload.len() + lists
     }
 
     pub(crate) fn loss(&self, reason: Incomplete) -> Loss {
         Loss { stamp: self.arrival, offset: Some(self.offset), reason }
     }
-}
-
-/// The entries of a client's table whose keys are in a sorted list. It walks the shorter of the two, because a message to the rooms of
-/// 20,000 followers is compared with as many clients.
-pub(crate) fn shared<'a, T>(
-    sorted: &'a [u64],
-    own: &'a RoomMap<T>,
-) -> impl Iterator<Item = (RoomKey, &'a T)> {
-    let (listed, scanned) = if sorted.len() <= own.len() { (sorted, None) } else { (&[][..], Some(own)) };
-    let found = listed.iter().filter_map(|key| own.get_key_value(&RoomKey(*key)));
-    let kept = scanned.into_iter().flatten().filter(|(key, _)| sorted.binary_search(&key.0).is_ok());
-    found.chain(kept).map(|(key, value)| (*key, value))
 }
 
 /// A message in the log.
@@ -423,6 +450,7 @@ pub(crate) mod tests {
             kind,
             attachments: Default::default(),
             payload,
+            digests: Digests::default(),
         }
     }
 
@@ -501,17 +529,6 @@ pub(crate) mod tests {
         log.add(Message { sender: 7, ..message(ORIGINS[0], 2, &[1]) }, 0);
         log.expire(CHECKPOINT_MS.cast_signed());
         assert_eq!(numbers(&log, 1), [2]);
-    }
-
-    #[test]
-    fn shared_rooms_do_not_depend_on_which_list_is_longer() {
-        let message = message(ORIGINS[0], 1, &[9, 2, 7, 4]).sorted();
-        for own in [&[2, 3, 9][..], &[1, 2, 3, 5, 9, 10]] {
-            let own: RoomMap<()> = own.iter().map(|key| (RoomKey(*key), ())).collect();
-            let mut found: Vec<_> = shared(&message.rooms, &own).map(|(key, ())| key.0).collect();
-            found.sort_unstable();
-            assert_eq!(found, [2, 9]);
-        }
     }
 
     #[test]

@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
 use socketioxide_core::Value;
 
 use super::proof::Route;
 use super::protocol::{RoomName, Version};
 use super::{Report, Room, SessionState, Stage};
 use crate::base::hash::HashSet;
-use crate::base::ids::{InstanceId, RoomKey};
+use crate::base::ids::InstanceId;
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
-use crate::engine::replay::log::{Entry, Message, shared};
+use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::offset::Offset;
+use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::verdict::{Finding, Incomplete, Phase, find_loss};
 
 /// The most messages that one step sends, because it holds the replay lock.
@@ -49,6 +49,7 @@ impl SessionState {
         if self.is_prefetch {
             return Next::Idle;
         }
+        self.run_deadlines(cx);
         self.expire_claims(cx.now_ms, cx);
         let ready = self.judge_replays(cx);
         self.judge_connected(cx);
@@ -57,8 +58,9 @@ impl SessionState {
         next
     }
 
-    /// Replays the broadcasts to the whole namespace from this server's log as the client connects, and opens their gate. Otherwise every
-    /// other message would overtake them until the backfill ends. The verdict and the `held` origins still wait for that.
+    /// Replays the broadcasts to the whole namespace from this server's log as the client is admitted, and opens their gate. Otherwise every
+    /// other message would overtake them until the backfill ends. The verdict and the `held` origins still wait for that. If the client has
+    /// missed none, the gate opens as it connects.
     ///
     /// Returns `None` if the replay is left to the steps. An adapter with a local origin gets the events, and writes them itself.
     pub(super) fn resume_namespace(
@@ -66,13 +68,15 @@ impl SessionState {
         held: HashSet<InstanceId>,
         cx: &Context<'_>,
     ) -> Option<Vec<Value>> {
-        let key = self.ns.everyone();
+        self.connected_ms?;
+        self.check_removals(cx);
+        let key = self.everyone;
         let room = self.rooms.get(&key).filter(|room| room.proof.is_closed())?;
         let review = room.catch_up.as_ref()?.review;
         let is_plain = !matches!(review.phase, Phase::JoinTimeUnknown { .. })
             && review.finding == Finding::NoLoss
             && self.version.has_controls();
-        if !is_plain || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key)).is_some() {
+        if !is_plain || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key.key)).is_some() {
             return None;
         }
         let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
@@ -81,7 +85,7 @@ impl SessionState {
         let is_long =
             backlog.len() == BATCH || wanted.iter().map(|it| it.payload.len()).sum::<usize>() > RESUME_BYTES;
         // See `EXCEPT_GRACE_MS`.
-        let needs_step = |it: &&Message| !it.except.is_empty() || !self.can_read(it.kind, &it.payload);
+        let needs_step = |it: &&Message| !self.is_admitted || !it.except.is_empty() || !self.is_sendable(it);
         if is_long || wanted.iter().any(needs_step) || !self.flush() {
             return None;
         }
@@ -104,16 +108,19 @@ impl SessionState {
     /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
     /// later ones itself.
     pub(super) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {
-        let awaits = |key: &RoomKey| self.rooms.get(key).is_some_and(awaits_local);
-        let mut keys: Vec<RoomKey> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
+        let awaits = |key: &RoomId| self.rooms.get(key).is_some_and(awaits_local);
+        let mut keys: Vec<RoomId> = names.iter().map(|name| self.key(name)).filter(awaits).collect();
         keys.sort_unstable();
         // The log may have evicted some of them.
         self.judge_replays(cx);
         let local = self.target.local_origin();
         let backlog = self.backlog(&keys, usize::MAX, |_, origin| Some(origin) == local, cx);
-        let wanted =
-            backlog.iter().map(|entry| &entry.message).filter(|message| self.wants(&keys, message, cx));
-        let events = wanted.filter_map(|message| encode_for_client(message, self.version)).collect();
+        let mut events = Vec::new();
+        for message in backlog.iter().map(|entry| &entry.message) {
+            if self.wants(&keys, message, cx) && self.check_selected(message, cx) {
+                events.extend(encode_for_client(message, self.version));
+            }
+        }
         for key in keys {
             if let Some(catch_up) = self.rooms.get_mut(&key).and_then(|room| room.catch_up.as_mut()) {
                 catch_up.awaits_local = false;
@@ -122,7 +129,7 @@ impl SessionState {
         events
     }
 
-    fn advance(&mut self, ready: &[RoomKey], cx: &Context<'_>) -> Next {
+    fn advance(&mut self, ready: &[RoomId], cx: &Context<'_>) -> Next {
         if self.unreported >= REPORT_EVERY {
             self.report_progress();
         }
@@ -146,7 +153,7 @@ impl SessionState {
     /// The next `limit` messages to some rooms.
     fn backlog(
         &self,
-        keys: &[RoomKey],
+        keys: &[RoomId],
         limit: usize,
         is_next: impl Fn(&Room, InstanceId) -> bool,
         cx: &Context<'_>,
@@ -154,7 +161,7 @@ impl SessionState {
         let mut found = Vec::new();
         for (key, room) in keys.iter().filter_map(|key| Some((*key, self.rooms.get(key)?))) {
             let floor = room.range.floor();
-            for list in cx.log.lists(key).iter().filter(|list| is_next(room, list.origin)) {
+            for list in cx.log.lists(key.key).iter().filter(|list| is_next(room, list.origin)) {
                 found.extend(list.after(room.range.cursor(list.origin), floor).take(limit));
             }
         }
@@ -162,16 +169,17 @@ impl SessionState {
     }
 
     /// Sends a message from the log, if the client wants it. Returns false if it has to be tried again.
-    fn replay(&mut self, ready: &[RoomKey], entry: &Arc<Entry>, cx: &Context<'_>) -> bool {
+    fn replay(&mut self, ready: &[RoomId], entry: &Arc<Entry>, cx: &Context<'_>) -> bool {
         let message = &entry.message;
         if self.wants(ready, message, cx) {
-            if self.replaying(ready, message).any(|(key, _)| self.target.may_have_left(key, entry.at_ms)) {
+            if self.replaying(ready, message).any(|(key, _)| self.target.may_have_left(key.key, entry.at_ms))
+            {
                 return false;
             }
             if self.awaits_excepted_rooms(message, cx) {
                 return false;
             }
-            let is_sent = if self.check_readable(message, cx) {
+            let is_sent = if self.check_sendable(message, cx) {
                 self.target.wants_replay()
                     && encode_for_client(message, self.version)
                         .is_none_or(|event| self.target.send_replayed(entry, event))
@@ -184,8 +192,7 @@ impl SessionState {
             self.unreported += 1 + message.payload.len() / REPORT_BYTES;
         }
         // Another room of the message may still lack earlier ones of its origin, and its cursor must not pass them.
-        let keys: SmallVec<RoomKey, 2> = self.replaying(ready, message).map(|(key, _)| key).collect();
-        for key in keys {
+        for key in listing(ready, message) {
             if let Some(room) = self.rooms.get_mut(&key) {
                 room.proof.pass_replayed(&mut room.range, message.offset);
             }
@@ -200,8 +207,8 @@ impl SessionState {
             && message.rooms[..] == [self.ns.everyone().0]
     }
 
-    pub(super) fn wants(&self, ready: &[RoomKey], message: &Message, cx: &Context<'_>) -> bool {
-        self.replaying(ready, message).any(|(_, room)| message.stamp >= room.range.first_readable())
+    pub(super) fn wants(&self, ready: &[RoomId], message: &Message, cx: &Context<'_>) -> bool {
+        self.replaying(ready, message).any(|(_, room)| message.is_readable_in(&room.range))
             && self.is_addressed(message)
             && !self.has_through_any_room(message, cx)
     }
@@ -209,14 +216,14 @@ impl SessionState {
     /// The rooms of a message that are among the sorted `ready` ones.
     pub(super) fn replaying<'a>(
         &'a self,
-        ready: &'a [RoomKey],
+        ready: &'a [RoomId],
         message: &'a Message,
-    ) -> impl Iterator<Item = (RoomKey, &'a Room)> {
-        shared(&message.rooms, &self.rooms).filter(|(key, _)| ready.binary_search(key).is_ok())
+    ) -> impl Iterator<Item = (RoomId, &'a Room)> {
+        message.named().among(&self.rooms).filter(|(key, _)| ready.binary_search(key).is_ok())
     }
 
     /// Lets live messages pass, from all origins whose older messages are sent.
-    fn open_gates(&mut self, ready: &[RoomKey], cx: &Context<'_>) {
+    fn open_gates(&mut self, ready: &[RoomId], cx: &Context<'_>) {
         let (mut opened, local) = (Vec::new(), self.target.local_origin());
         for key in ready {
             let Some(room) = self.rooms.get_mut(key) else { continue };
@@ -228,7 +235,7 @@ impl SessionState {
                 opened.push(room.name.clone());
             }
             room.proof.open();
-            room.follow_log(*key, cx.log, local);
+            room.follow_log(key.key, cx.log, local);
         }
         if !opened.is_empty() {
             self.target.opened(&opened);
@@ -239,16 +246,18 @@ impl SessionState {
     fn go_live(&mut self, cx: &Context<'_>) {
         let mut has_new_live_room = false;
         let renews = std::mem::take(&mut self.wants_checkpoint);
+        let outdated_before = if renews { self.outdated_before(cx) } else { Stamp::ZERO };
+        let standing = self.standing_now(cx);
         for (key, room) in &mut self.rooms {
-            if !room.proof.is_whole() || awaits_local(room) {
-                // A 0.2.0 server has joined, and needs tickets in its format.
-                if renews
-                    && cx.has_legacy_peer
-                    && room.has_ticket
-                    && room.stage == Stage::Live
-                    && self.version.has_controls()
+            if !room.proof.is_whole() || awaits_local(room) || (!self.is_admitted && room.name.is_none()) {
+                // A 0.2.0 server that has joined needs tickets in its format.
+                let is_outdated = room.standing.issued < outdated_before || (renews && cx.has_legacy_peer);
+                if is_outdated && room.has_ticket && room.stage == Stage::Live && self.version.has_controls()
                 {
-                    self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                    room.standing = standing;
+                    self.control
+                        .renewed
+                        .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
                 }
                 continue;
             }
@@ -264,6 +273,7 @@ impl SessionState {
             room.proof.go_live();
             has_new_live_room = true;
             if let Some(catch_up) = room.catch_up.take() {
+                (room.standing, room.redeemed) = (standing, None);
                 for waiter in self.waiters.iter_mut().filter(|waiter| waiter.rooms.contains(key)) {
                     waiter.reason = outcome.err().or(waiter.reason);
                 }
@@ -274,12 +284,17 @@ impl SessionState {
                 if room.has_ticket && is_due {
                     cx.give_verdict(&mut self.control, &room.name, outcome.err());
                 }
-                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                self.control
+                    .renewed
+                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
                 self.control.progress.insert(room.name.clone(), room.range.sent.clone());
             }
             self.control.live.push(room.name.clone());
         }
         if has_new_live_room || renews {
+            if !self.has_replay_ahead() {
+                (self.past.left, self.past.left_from) = Default::default();
+            }
             self.position = self.position.max(cx.position);
             self.control.position = Some(Offset { origin: cx.own, number: self.position.0 });
             self.control.emitters = cx.covered.map(|until| (until, self.retire_emitters(until, cx)));
@@ -288,7 +303,7 @@ impl SessionState {
 
     /// Drops the emitters whose messages a stamp covers from the cursors of the live rooms. Returns the others.
     fn retire_emitters(&mut self, covered: Stamp, cx: &Context<'_>) -> Vec<InstanceId> {
-        let lists = self.rooms.keys().flat_map(|key| cx.log.lists(*key));
+        let lists = self.rooms.keys().flat_map(|key| cx.log.lists(key.key));
         let recent = lists.filter(|list| list.emitter_arrival() > Some(covered.minus_us(ARRIVAL_SPREAD_US)));
         let mut keep: Vec<_> = recent.map(|list| list.origin).collect();
         keep.sort_unstable();
@@ -311,6 +326,18 @@ impl SessionState {
             self.control.progress.insert(room.name.clone(), room.range.sent.clone());
         }
     }
+}
+
+/// The sorted `rooms` whose logs list a message. That is by their keys, so it may be for another room.
+fn listing(rooms: &[RoomId], message: &Message) -> impl Iterator<Item = RoomId> {
+    let (walked, searched) =
+        if rooms.len() <= message.rooms.len() { (rooms, &[][..]) } else { (&[][..], &message.rooms[..]) };
+    let with_key = |key: &u64| {
+        let (key, first) = (*key, rooms.partition_point(|room| room.key.0 < *key));
+        rooms[first..].iter().take_while(move |room| room.key.0 == key)
+    };
+    let listed = walked.iter().filter(|room| message.rooms.binary_search(&room.key.0).is_ok());
+    listed.chain(searched.iter().flat_map(with_key)).copied()
 }
 
 /// The first `limit` of some messages: exactly in the order of each origin, and otherwise in the order of their stamps.

@@ -6,13 +6,15 @@ use ring::hmac;
 
 use super::budget::Budget;
 use super::protocol::{Control, RoomName, Version};
-use super::ticket::{Since, Ticket};
+use super::ticket::{Body, Past, Since, Ticket};
 use super::{Room, ticket};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::ReplayLog;
 use crate::engine::replay::log::emitters::Emitters;
+use crate::engine::replay::removals::Removals;
+use crate::engine::replay::room_id::Digest;
 use crate::engine::replay::verdict::Incomplete;
 use crate::peers::peer::count;
 
@@ -32,19 +34,38 @@ pub(crate) struct Context<'a> {
     pub(crate) covered: Option<Stamp>,
     pub(crate) emitters: &'a Emitters,
     pub(crate) has_legacy_peer: bool,
+    pub(crate) ticket_format: TicketFormat,
+    pub(crate) removals: &'a Removals,
     pub(crate) keys: &'a [hmac::Key],
     pub(crate) verdicts: &'a [AtomicU64],
     pub(crate) budget: &'a Budget,
 }
 
+/// The format of new tickets. A server of 0.10.0 reads only its own.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TicketFormat {
+    pub(crate) is_of_0_10: bool,
+    /// Earlier tickets have the other format.
+    pub(crate) changed: Stamp,
+}
+
 impl Context<'_> {
-    pub(crate) fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room) -> String {
-        let (issuer, since) = if version.has_legacy_formats() || self.has_legacy_peer {
-            (self.own, Since::IssuerClock(room.range.since.on_clock(self.epoch.as_epoch())))
-        } else {
-            (if room.is_marked { ticket::MARKED } else { self.own }, Since::Stamp(room.range.since))
+    pub(crate) fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room, past: &Past) -> String {
+        let (name, since) = (room.name.as_deref(), room.range.since);
+        if version.has_legacy_formats() || self.has_legacy_peer {
+            let since = Since::IssuerClock(since.on_clock(self.epoch.as_epoch()));
+            return Ticket { issuer: self.own, since }.sign(self.keys, ns.path(), name);
+        }
+        let issuer = match room.redeemed {
+            _ if room.is_marked => ticket::MARKED,
+            Some(_) => room.range.joined_on,
+            None => self.own,
         };
-        Ticket { issuer, since }.sign(self.keys, ns.path(), room.name.as_deref())
+        if self.ticket_format.is_of_0_10 {
+            return Ticket { issuer, since: Since::Stamp(since) }.sign(self.keys, ns.path(), name);
+        }
+        let past = name.is_none().then(|| past.clone());
+        Body::new(issuer, since, room.standing, past).sign(self.keys, Digest::of(ns, name))
     }
 
     pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {

@@ -4,18 +4,21 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
+use super::claims::Claim;
+use super::exclusion::Exclusion;
 use super::needs::Need;
 use super::proof::{Relayed, Route};
 use super::ticket::Since;
-use super::{Claim, Room, SessionState, Stage};
+use super::{Room, SessionState, Stage};
 use crate::base::hash::HashSet;
-use crate::base::ids::{InstanceId, RoomKey};
+use crate::base::ids::InstanceId;
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
-use crate::engine::replay::log::{List, Message, shared};
+use crate::engine::replay::log::{List, Message};
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::range::Floor;
+use crate::engine::replay::room_id::{Named, RoomId};
 use crate::engine::replay::verdict::{Incomplete, Missing, Phase};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
@@ -36,12 +39,19 @@ pub(crate) enum Admission {
 impl SessionState {
     /// Decides on a live message for which the adapter has selected this client. `is_late` is whether it may be older than a join.
     pub(crate) fn admit(&self, message: &Message, is_late: bool) -> Admission {
+        // The adapter knows only the rooms that the client is in now.
+        if self.gap_end.is_some_and(|end| message.stamp < end)
+            && self.exclusion(message) == Exclusion::Certain
+            && message.named().among(&self.rooms).next().is_some()
+        {
+            return Admission::Held;
+        }
         let mut admission = Admission::Plain;
-        for (_, room) in shared(&message.rooms, &self.rooms) {
+        for (_, room) in message.named().among(&self.rooms) {
             if room.range.is_claimed(message.offset) {
                 return Admission::Held;
             }
-            let is_too_old = is_late && message.stamp < room.range.first_readable();
+            let is_too_old = is_late && !message.is_readable_in(&room.range);
             admission = match admission {
                 Admission::Always => Admission::Always,
                 _ if !room.proof.holds(message.offset.origin) && room.is_resumed && !is_too_old => {
@@ -67,7 +77,7 @@ impl SessionState {
                 && (room.range.first_readable()..=room.joined).contains(&message.stamp)
         };
         self.version.drops_duplicates()
-            && shared(&message.rooms, &self.rooms).any(|(_, room)| is_covered(room))
+            && message.named().among(&self.rooms).any(|(_, room)| is_covered(room))
     }
 
     /// Sends a live message. Returns false if the client's buffer is full: then the caller has to [`hold`](Self::hold).
@@ -81,37 +91,24 @@ impl SessionState {
             let is_checked =
                 room.stage == Stage::Live && message.offset.stamp().is_some_and(|it| it <= self.position);
             !room.proof.holds(message.offset.origin)
-                && message.stamp >= room.range.first_readable()
+                && message.is_readable_in(&room.range)
                 && !is_checked
                 && !room.range.had_at_connect(message.offset, message.arrival)
         };
-        let mut rooms = shared(&message.rooms, &self.rooms).map(|(_, room)| room);
+        let mut rooms = message.named().among(&self.rooms).map(|(_, room)| room);
         self.connected_ms.is_some() && rooms.any(is_lacking) && self.is_addressed(message)
     }
 
     /// Whether one of these sorted rooms needs [`hold_origins`](Self::hold_origins) before this server logs something that was relayed.
     pub(crate) fn is_at_risk(&self, rooms: &[u64], relayed: Relayed) -> bool {
-        shared(rooms, &self.rooms)
+        Named::by_keys(rooms)
+            .among(&self.rooms)
             .any(|(_, room)| room.proof.is_at_risk(&room.range, self.position_in(room), relayed))
     }
 
     /// The position of a room on this connection.
     pub(super) fn position_in(&self, room: &Room) -> Stamp {
         if room.stage == Stage::Live { self.position } else { Stamp::ZERO }
-    }
-
-    /// Whether a logged message is addressed to this client. A room that the client was in a moment ago still excludes it from the messages
-    /// in its gap, because the application may join that room later.
-    pub(crate) fn is_addressed(&self, message: &Message) -> bool {
-        let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end);
-        let is_excepted = || {
-            self.own_ids.iter().any(|id| message.except.binary_search(id).is_ok())
-                || shared(&message.except, &self.rooms).next().is_some()
-                || (is_from_gap && shared(&message.except, &self.claims).any(|(_, claim)| claim.is_recent))
-        };
-        !self.early.contains(&message.offset)
-            && !self.own_ids.contains(&message.sender)
-            && (message.except.is_empty() || !is_excepted())
     }
 
     /// Whether the client's parser may be able to read an event.
@@ -124,7 +121,7 @@ impl SessionState {
         let is_readable = self.can_read(message.kind, &message.payload);
         if !is_readable {
             self.cause = Some(Cause::Undeliverable);
-            self.report_loss(Incomplete::Lost, |key, _| message.rooms.binary_search(&key.0).is_ok(), cx);
+            self.report_loss(Incomplete::Lost, |key, _| message.named().contains(key), cx);
         }
         is_readable
     }
@@ -137,7 +134,7 @@ impl SessionState {
         let is_legacy = !self.version.drops_duplicates();
         // An adapter that delivers by itself selects the clients later, when this one may have left the room.
         let may_be_queued = local.is_some() && self.gap_end.is_some_and(|end| message.stamp >= end);
-        let has = |key: RoomKey| match (self.claims.get(&key), self.rooms.get(&key)) {
+        let has = |key: RoomId| match (self.claims.get(&key), self.rooms.get(&key)) {
             (Some(Claim { range, ticket, .. }), _) => {
                 is_legacy
                     && matches!(ticket.since, Since::Stamp(since) if since < message.stamp)
@@ -158,12 +155,12 @@ impl SessionState {
             }
             (None, None) => false,
         };
-        let is_intact = |key: &RoomKey| {
+        let is_intact = |key: &RoomId| {
             message.stamp > cx.ledger.horizon().lost_until
-                && cx.log.losses(*key).all(|loss| loss.stamp < message.stamp)
+                && cx.log.losses(key.key).all(|loss| loss.stamp < message.stamp)
         };
-        let joined = shared(&message.rooms, &self.rooms).map(|(key, _)| key);
-        let claimed = shared(&message.rooms, &self.claims).map(|(key, _)| key);
+        let joined = message.named().among(&self.rooms).map(|(key, _)| key);
+        let claimed = message.named().among(&self.claims).map(|(key, _)| key);
         message.rooms.len() > 1 && joined.chain(claimed).filter(is_intact).any(has)
     }
 
@@ -186,7 +183,9 @@ impl SessionState {
                     .as_ref()
                     .is_none_or(|it| !matches!(it.review.phase, Phase::JoinTimeUnknown { .. }))
             {
-                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                self.control
+                    .renewed
+                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
             }
         }
     }
@@ -202,7 +201,7 @@ impl SessionState {
     pub(crate) fn report_loss(
         &mut self,
         reason: Incomplete,
-        is_affected: impl Fn(RoomKey, &Room) -> bool,
+        is_affected: impl Fn(RoomId, &Room) -> bool,
         cx: &Context<'_>,
     ) {
         for (_, room) in
@@ -221,7 +220,9 @@ impl SessionState {
                 }
             }
             if !self.version.has_controls() {
-                self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+                self.control
+                    .renewed
+                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
             }
             cx.give_verdict(&mut self.control, &room.name, Some(reason));
         }
@@ -230,8 +231,8 @@ impl SessionState {
 
     /// Tells the client "lost" in these sorted rooms, and in all of its own if one is its id.
     pub(crate) fn report_rooms(&mut self, rooms: &[u64], cx: &Context<'_>) {
-        let is_named = self.own_ids.iter().any(|id| rooms.binary_search(id).is_ok());
-        self.report_loss(Incomplete::Lost, |key, _| is_named || rooms.binary_search(&key.0).is_ok(), cx);
+        let is_named = self.own_keys.iter().any(|id| rooms.binary_search(id).is_ok());
+        self.report_loss(Incomplete::Lost, |key, _| is_named || rooms.binary_search(&key.key.0).is_ok(), cx);
     }
 
     /// Backpressure: gates all rooms from the message `first` on. The client catches up from the log when it reads again.
@@ -293,7 +294,7 @@ impl SessionState {
         self.control.position = None;
         self.control.emitters = None;
         for (key, room) in &mut self.rooms {
-            room.follow_log(*key, cx.log, local);
+            room.follow_log(key.key, cx.log, local);
             if !gate(room) {
                 continue;
             }
@@ -320,7 +321,7 @@ impl SessionState {
                 let mut after = list.after(room.range.cursor(list.origin), floor);
                 after.rfind(|entry| !entry.message.except.is_empty()).map(|entry| entry.message.offset)
             };
-            let passed: Vec<Offset> = cx.log.lists(*key).iter().filter_map(excepts).collect();
+            let passed: Vec<Offset> = cx.log.lists(key.key).iter().filter_map(excepts).collect();
             if !passed.is_empty() {
                 passed.into_iter().for_each(|offset| room.proof.pass_live(&mut room.range, offset));
                 self.control.progress.insert(room.name.clone(), room.range.sent.clone());

@@ -6,11 +6,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use smallvec::SmallVec;
+
 use super::protocol::{ResumeRequest, RoomName, Version};
 use super::{ReplayTarget, SessionState, Waiter};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::room_id::Digest;
 use crate::engine::replay::verdict::Incomplete;
 use crate::engine::replay::{Context, Replay, ReplayState, SessionId};
 use crate::peers::peer::count;
@@ -47,9 +50,8 @@ impl Session {
             sessions.insert(SessionState::new(ns, client, request, target, &cx))
         });
         let session = Self { replay: Arc::clone(replay), id, version };
-        let is_gated = !session.rejoin(&[None], None, |_| ()).is_empty();
-        session.joined(&[None]);
-        (session, is_gated)
+        let is_gated = session.change(&[None], SessionState::enter_namespace);
+        (session, is_gated == Some(true))
     }
 
     /// The client has got these messages as plain events, before the adapter saw its handshake. Call it before [`connected`](Self::connected).
@@ -68,7 +70,7 @@ impl Session {
     #[cfg(feature = "bridge")]
     pub(crate) fn report_overflow(&self, rooms: &[RoomName]) {
         self.change(&[], |session, cx| {
-            let keys = rooms.iter().map(|room| session.key(room)).collect();
+            let keys = rooms.iter().map(|room| session.key(room).key).collect();
             session.cause = Some(super::Cause::Undeliverable);
             session.report_overflow(
                 &keys,
@@ -90,13 +92,34 @@ impl Session {
     /// The client has received its CONNECT packet. Returns the result of [`SessionState::resume_namespace`]. An adapter with a local origin
     /// must have published everything that it has emitted.
     pub(crate) fn connected(&self) -> Option<Vec<socketioxide_core::Value>> {
+        self.advance(|session| session.connected_ms.is_none(), SessionState::connect)
+    }
+
+    /// The application's connection handlers have ended, and have not disconnected the client. It may precede
+    /// [`connected`](Self::connected), and is otherwise like that.
+    pub(crate) fn admitted(&self) -> Option<Vec<socketioxide_core::Value>> {
+        self.advance(|session| !session.is_admitted, SessionState::admit_to_namespace)
+    }
+
+    /// Takes one of the two steps after which the namespace is replayed, if it is due.
+    fn advance(
+        &self,
+        is_due: fn(&SessionState) -> bool,
+        advance: fn(&mut SessionState, &Context<'_>),
+    ) -> Option<Vec<socketioxide_core::Value>> {
         let events = self.replay.with_state(|state, now| {
+            let was_connected =
+                state.sessions.get_mut(self.id).filter(|it| is_due(it))?.connected_ms.is_some();
             let held = state.held_at_connect(self.id, now);
-            state.with_session(self.id, |session, cx| {
-                session.connect(cx);
+            let events = state.with_session(self.id, |session, cx| {
+                advance(session, cx);
                 session.flush();
                 session.resume_namespace(held?, cx)
-            })
+            });
+            if !was_connected {
+                state.sessions.add_deadlines(self.id);
+            }
+            events
         });
         self.step();
         events.flatten()
@@ -169,15 +192,22 @@ impl Session {
     /// Unless it is disconnecting, it first gets the live messages that a gate [holds back](super::held). The rest of a replay is discarded.
     pub(crate) fn leave(&self, rooms: &[RoomName], is_disconnecting: bool) -> bool {
         let had_ticket = self.change(rooms, |session, cx| {
+            let ns = session.ns.clone();
             session.pass_excepted(cx);
             let has_sent = !is_disconnecting && session.before_leave(rooms, cx);
-            let tickets = rooms.iter().filter(|room| session.leave(room)).count();
+            let left = rooms.iter().filter(|room| session.leave(room, cx));
+            let left: SmallVec<_, 1> = left.map(|room| Digest::of(&ns, room.as_deref())).collect();
+            let had_ticket = !left.is_empty();
+            // Applications often leave rooms when a connection has dropped. The client does not hear of that, and may return.
+            if had_ticket && !is_disconnecting {
+                session.record_removal(left, cx);
+            }
             if has_sent {
                 // The messages may have filled the buffer, and a disconnect would not wait for the end of the tickets.
                 session.flush_anyway();
             }
             session.wake_waiters(cx);
-            tickets > 0
+            had_ticket
         });
         had_ticket.unwrap_or(false)
     }
@@ -188,7 +218,7 @@ impl Session {
         self.leave(&rooms.unwrap_or_default(), is_disconnecting);
     }
 
-    /// The server is about to disconnect the client. Returns the result of [`SessionState::before_disconnect`]. If that is not `None`, the
+    /// The server is about to disconnect the client, which ends its tickets. Returns the result of [`SessionState::before_disconnect`]. If that is not `None`, the
     /// disconnect must follow.
     pub(crate) fn before_disconnect(&self) -> Option<Vec<socketioxide_core::Value>> {
         self.change(&[], SessionState::before_disconnect).flatten()
@@ -253,9 +283,10 @@ impl ReplayState {
     /// The origins whose broadcasts to the whole namespace only a backfill can replay for a client that connects. `None` if it needs no
     /// replay, or if this server does not know the cluster yet.
     fn held_at_connect(&mut self, id: SessionId, now: Stamp) -> Option<HashSet<InstanceId>> {
-        let session = self.sessions.get_mut(id).filter(|session| session.connected_ms.is_none())?;
-        let key = session.ns.everyone();
-        let range = &session.rooms.get(&key).filter(|room| room.is_resumed)?.range;
+        let session = self.sessions.get_mut(id)?;
+        let key = session.everyone.key;
+        let range =
+            &session.rooms.get(&session.everyone).filter(|it| it.is_resumed && it.proof.is_closed())?.range;
         let position = range.position.max(range.since);
         let whole_after = self.log.whole_after;
         if position >= whole_after.max(self.clock.epoch) || self.preload.covers(key, position, whole_after) {

@@ -15,10 +15,11 @@ use super::catch_up::{awaits_local, encode_for_client, in_order};
 use super::proof::Route;
 use super::protocol::RoomName;
 use super::{Room, SessionState};
-use crate::base::ids::{InstanceId, RoomKey};
+use crate::base::ids::InstanceId;
 use crate::engine::replay::Context;
-use crate::engine::replay::log::{Entry, Message, shared};
+use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::range::Cursor;
+use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::verdict::{Incomplete, Phase};
 
 /// A message counts as at least this.
@@ -38,7 +39,7 @@ pub(crate) struct Unread {
 struct Held {
     entries: Vec<Arc<Entry>>,
     /// The rooms that have any.
-    rooms: Vec<RoomKey>,
+    rooms: Vec<RoomId>,
     /// Whether the oldest ones are left out, because of the [`Budget`](super::budget::Budget) or [`MAX_MESSAGES`].
     is_cut: bool,
     /// Whether the client may lack an older message of the same origin.
@@ -48,11 +49,12 @@ struct Held {
 impl SessionState {
     /// The client is about to leave rooms. Returns whether it was sent anything.
     pub(super) fn before_leave(&mut self, names: &[RoomName], cx: &Context<'_>) -> bool {
-        let is_gated = |key: &RoomKey| self.rooms.get(key).is_some_and(|room| room.catch_up.is_some());
+        let is_gated = |key: &RoomId| self.rooms.get(key).is_some_and(|room| room.catch_up.is_some());
         let keys: Vec<_> = names.iter().map(|name| self.key(name)).filter(is_gated).collect();
         if keys.is_empty() {
             return false;
         }
+        self.check_removals(cx);
         let unread = Unread { replayed: Vec::new(), ..self.target.unread() };
         let Some(held) = self.held(keys, &unread, cx) else { return false };
         if held.has_hole {
@@ -66,6 +68,13 @@ impl SessionState {
     /// The client is about to be disconnected. Returns `None` if there is nothing to send. An adapter with a local origin gets the events, and
     /// writes them itself.
     pub(super) fn before_disconnect(&mut self, cx: &Context<'_>) -> Option<Vec<Value>> {
+        self.record_removal(Default::default(), cx);
+        self.check_removals(cx);
+        if !self.is_admitted {
+            // The application rejects the client, which gets no broadcast from before it connected.
+            self.end_ticket(self.everyone);
+            self.is_rejected = true;
+        }
         let held = self.held(self.rooms.keys().copied().collect(), &self.target.unread(), cx)?;
         self.has_sent_last = true;
         // Also without a hole, because the adapter may discard the unread broadcasts to live rooms.
@@ -93,7 +102,9 @@ impl SessionState {
         for key in held.rooms.iter().filter(|_| held.has_hole) {
             let Some(room) = self.rooms.get_mut(key).filter(|room| room.has_ticket) else { continue };
             room.is_marked = true;
-            self.control.renewed.insert(room.name.clone(), cx.ticket(self.version, &self.ns, room));
+            self.control
+                .renewed
+                .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
             if held.is_cut {
                 cx.give_verdict(&mut self.control, &room.name, Some(Incomplete::Evicted));
             }
@@ -115,7 +126,7 @@ impl SessionState {
     }
 
     /// Selects the messages to some rooms, and charges them to the budget.
-    fn held(&self, mut keys: Vec<RoomKey>, unread: &Unread, cx: &Context<'_>) -> Option<Held> {
+    fn held(&self, mut keys: Vec<RoomId>, unread: &Unread, cx: &Context<'_>) -> Option<Held> {
         let takes_messages =
             !self.has_sent_last && (self.connected_ms.is_some() || self.target.sends_early());
         // A client of 0.2.0 has one cursor for all rooms, which every message moves.
@@ -141,9 +152,7 @@ impl SessionState {
                 held.has_hole |= !self.has_all_before(room, message.offset.origin, cx);
             }
             let is_from_gap = self.gap_end.is_none_or(|end| message.stamp < end);
-            if !self.can_read(message.kind, &message.payload)
-                || (is_from_gap && self.awaits_excepted_rooms(message, cx))
-            {
+            if !self.is_sendable(message) || (is_from_gap && self.awaits_excepted_rooms(message, cx)) {
                 held.has_hole = true;
                 continue;
             }
@@ -171,7 +180,7 @@ impl SessionState {
     /// than `limit` of one origin.
     fn find_held<'a>(
         &self,
-        keys: &[RoomKey],
+        keys: &[RoomId],
         unread: &'a Unread,
         limit: usize,
         cx: &Context<'a>,
@@ -182,14 +191,14 @@ impl SessionState {
         let newest_first = || {
             let rooms = keys.iter().filter_map(|key| Some((*key, self.rooms.get(key)?)));
             rooms.flat_map(move |(key, room)| {
-                let lists = cx.log.lists(key).iter().filter(move |list| holds(room, list.origin));
+                let lists = cx.log.lists(key.key).iter().filter(move |list| holds(room, list.origin));
                 lists.map(|list| list.after(room.range.cursor(list.origin), room.range.floor()).rev())
             })
         };
         // A gated room that the client stays in sends the message itself, in its order.
         let is_wanted = |message: &Message| {
             let mut others =
-                shared(&message.rooms, &self.rooms).filter(|(key, _)| keys.binary_search(key).is_err());
+                message.named().among(&self.rooms).filter(|(key, _)| keys.binary_search(key).is_err());
             self.wants(keys, message, cx) && !others.any(|(_, room)| holds(room, message.offset.origin))
         };
         let is_live = |entry: &&Arc<Entry>| entry.at_ms >= self.began_ms.cast_signed();

@@ -7,6 +7,7 @@ use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
+use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::verdict::{
     Backfill, ConnectedRoom, Delivery, Facts, Finding, Incomplete, Issuer, KnownLoss, Phase, Verdict, judge,
     judge_connected,
@@ -14,7 +15,8 @@ use crate::engine::replay::verdict::{
 
 impl SessionState {
     /// Judges the replays whose backfill has responses. Returns the rooms that are ready for messages, sorted.
-    pub(super) fn judge_replays(&mut self, cx: &Context<'_>) -> Vec<RoomKey> {
+    pub(super) fn judge_replays(&mut self, cx: &Context<'_>) -> Vec<RoomId> {
+        self.check_removals(cx);
         let local = self.target.local_origin();
         let mut ready = Vec::new();
         for (key, room) in &mut self.rooms {
@@ -24,12 +26,15 @@ impl SessionState {
                 && room.name.is_some()
                 && room.catch_up.as_ref().is_some_and(|it| it.review.phase == Phase::Judged)
                 && !self.waiters.iter().any(|waiter| waiter.rooms.contains(key));
-            let Some(progress) = room.proof.progress.clone().filter(|_| !can_wait) else { continue };
-            room.follow_log(*key, cx.log, local);
+            let must_wait = !self.is_admitted && room.name.is_none();
+            let Some(progress) = room.proof.progress.clone().filter(|_| !can_wait && !must_wait) else {
+                continue;
+            };
+            room.follow_log(key.key, cx.log, local);
             room.note_clock_jump(&progress, cx);
             self.cause = room.resolve_join_time(&progress, cx).or(self.cause);
 
-            let verdict = room.verdict(*key, &progress, cx);
+            let verdict = room.verdict(key.key, &progress, cx);
             let Some(catch_up) = room.catch_up.as_mut() else { continue };
             catch_up.verdict = verdict;
             if verdict == Verdict::Blocked {

@@ -4,11 +4,14 @@
 //! while older messages are outstanding, and nothing is sent while a [`Control`] waits for space in the client's buffer.
 //! [`proof`](self::proof) has the rules, [`delivery`](self::delivery) applies the gates, [`judging`](self::judging) obtains the verdicts, and
 //! [`catch_up`](self::catch_up) opens the gates. A leave or a disconnect does not wait for that: see [`held`](self::held).
+//! [`claims`](self::claims), [`rights`](self::rights) and [`exclusion`](self::exclusion) decide what the client may read.
 
 pub(super) mod budget;
 pub(super) mod catch_up;
+mod claims;
 pub(super) mod context;
 pub(super) mod delivery;
+mod exclusion;
 pub(super) mod gate;
 pub(super) mod handle;
 pub(super) mod held;
@@ -19,6 +22,7 @@ pub(super) mod overflow;
 pub(super) mod prefetch;
 pub(super) mod proof;
 pub(super) mod protocol;
+mod rights;
 pub(super) mod table;
 #[cfg(test)]
 mod tests;
@@ -28,31 +32,28 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
+use self::claims::{Claim, Presented};
 use self::held::Unread;
 use self::needs::{Need, RoundId};
 use self::proof::Proof;
 use self::protocol::{Control, ResumeRequest, RoomName, Version};
-use self::ticket::{MARKED, Since, Ticket};
+use self::ticket::{Past, Standing};
 use super::clock::Stamp;
 use super::ledger::Cause;
 use super::log::{Entry, ReplayLog};
 use super::offset::Offset;
 use super::range::ReplayRange;
-use super::verdict::{Finding, Incomplete, Missing, Phase, Review, Verdict};
+use super::removals::Removal;
+use super::room_id::{ByRoom, Digest, RoomId};
+use super::verdict::{Finding, Incomplete, Missing, Review, Verdict};
 use super::{Context, client_hash};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::quic::wire::PayloadKind;
-use crate::rooms::RoomMap;
 
-/// After a plain join, `rejoin` can still request the replay for at least this time. A command from another server can overtake the
-/// application's handler.
+/// After the connect, `rejoin` can request a room's replay for this time, and again after a plain join: a command from another server can
+/// overtake the application's handler.
 const REDEEM_MS: u64 = 10_000;
-/// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
-/// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
-const RECENT_US: u64 = 100_000_000;
-/// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
-const STOPWATCH_SLACK_US: u64 = 500_000;
 
 /// The connection of a client, as its adapter provides it. The methods are called under the replay lock, and must not wait.
 pub(crate) trait ReplayTarget: Send + Sync + 'static {
@@ -108,22 +109,10 @@ pub(crate) trait ReplayTarget: Send + Sync + 'static {
 
 /// A call of `rejoin` that waits for its verdict.
 pub(crate) struct Waiter {
-    pub(crate) rooms: HashSet<RoomKey>,
+    pub(crate) rooms: HashSet<RoomId>,
     /// The verdict of the rooms that are finished.
     pub(crate) reason: Option<Incomplete>,
     pub(crate) end: Box<dyn FnOnce(Result<(), Incomplete>) + Send>,
-}
-
-/// A valid ticket that the client has not redeemed yet, with the client's state in that room.
-#[derive(Clone)]
-pub(crate) struct Claim {
-    name: RoomName,
-    pub(crate) range: ReplayRange,
-    pub(crate) ticket: Ticket,
-    /// The server that gave the position, or else the ticket. A mark overrides both.
-    issuer: InstanceId,
-    /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
-    pub(crate) is_recent: bool,
 }
 
 /// A room's progress towards being live on the client. It needs a backfill that began after the join was announced to the cluster.
@@ -182,6 +171,10 @@ pub(crate) struct Room {
     pub(crate) has_join_at_clock_jump: bool,
     /// See [`SessionState::mark_tickets`].
     pub(crate) is_marked: bool,
+    /// What the client's ticket says.
+    standing: Standing,
+    /// When the client redeemed a ticket, until every server has responded to its backfill.
+    redeemed: Option<Stamp>,
 }
 
 pub(crate) struct SessionState {
@@ -189,17 +182,33 @@ pub(crate) struct SessionState {
     pub(crate) ns: NamespaceId,
     pub(crate) version: Version,
     pub(crate) target: Box<dyn ReplayTarget>,
-    pub(crate) rooms: RoomMap<Room>,
-    claims: RoomMap<Claim>,
+    pub(crate) rooms: ByRoom<Room>,
+    claims: ByRoom<Claim>,
     /// The rooms for which the client has sent a ticket that is not valid, with their verdicts.
-    refused: RoomMap<Incomplete>,
+    refused: ByRoom<Incomplete>,
     is_partial: bool,
-    /// The hashes of the client's ids, as senders and as rooms.
-    own_ids: HashSet<u64>,
+    /// The room of the whole namespace.
+    everyone: RoomId,
+    /// The client, and the number of this connection.
+    standing: Standing,
+    past: Past,
+    /// The rooms of the client's socket ids: those that it has named, and those in its [`Past`].
+    ids: Box<[Digest]>,
+    /// The hashes of the named ones, as senders and as rooms, for messages without digests.
+    own_keys: Box<[u64]>,
+    /// The room of the socket id of its previous connection.
+    previous_id: Option<Digest>,
+    /// See [`admit_to_namespace`](Self::admit_to_namespace).
+    is_admitted: bool,
+    /// Whether the server has begun to disconnect the client before its admission.
+    is_rejected: bool,
+    /// The client's new removals, for the server's table.
+    pub(crate) removals: Vec<Removal>,
     /// Messages that the client got as plain events before its session began.
     early: Vec<Offset>,
     /// When the session began. Later messages are live for the client, and earlier ones missed.
     began_ms: u64,
+    began: Stamp,
     /// When the client was connected. Nothing can be sent before.
     connected_ms: Option<u64>,
     /// The stamp at which the client was connected.
@@ -208,7 +217,7 @@ pub(crate) struct SessionState {
     pub(crate) position: Stamp,
     pub(crate) control: Control,
     /// For an adapter with a local origin: the new memberships since [`take_new_tickets`](Self::take_new_tickets).
-    new_rooms: Vec<RoomKey>,
+    new_rooms: Vec<RoomId>,
     waiters: Vec<Waiter>,
     wants_checkpoint: bool,
     /// The number of replayed messages since the last progress report, weighted by their size.
@@ -225,34 +234,8 @@ pub(crate) struct SessionState {
     has_sent_last: bool,
 }
 
-impl Claim {
-    /// The gated room, with a replay from the stamp `earliest` on.
-    fn redeem(self, earliest: Stamp) -> Room {
-        let Self { name, range, ticket, issuer, .. } = self;
-        let (since, phase) = match ticket.since {
-            Since::Stamp(since) => (since, Phase::Open),
-            Since::IssuerClock(time_us) => {
-                (Stamp::ZERO, Phase::JoinTimeUnknown { issuer: ticket.issuer, time_us })
-            }
-        };
-        let review = Review { phase, ..Review::default() };
-        let catch_up =
-            CatchUp { issuer: Some(issuer), report: Report::Verdict, review, ..CatchUp::default() };
-        let mut room = Room {
-            range: ReplayRange { since: since.max(earliest), ..range },
-            catch_up: Some(Box::new(catch_up)),
-            is_resumed: true,
-            has_ticket: true,
-            ..Room::new(name, Stamp::ZERO)
-        };
-        room.proof.close();
-        room
-    }
-}
-
 impl Room {
-    fn new(name: RoomName, since: Stamp) -> Self {
-        let range = ReplayRange { since, ..ReplayRange::default() };
+    fn new(name: RoomName, range: ReplayRange, standing: Standing) -> Self {
         Self {
             name,
             range,
@@ -265,13 +248,22 @@ impl Room {
             skipped: None,
             has_join_at_clock_jump: false,
             is_marked: false,
+            standing,
+            redeemed: None,
         }
     }
 
     /// A room that the client joins for the first time. A client of 0.2.0 would get messages twice if its cursor stayed behind.
-    fn first_join(name: RoomName, since: Stamp, version: Version, cx: &Context<'_>) -> Self {
+    fn first_join(
+        name: RoomName,
+        since: Stamp,
+        standing: Standing,
+        version: Version,
+        cx: &Context<'_>,
+    ) -> Self {
         let proof = if version.drops_duplicates() { Proof::first_join(cx.own) } else { Proof::default() };
-        Self { proof, ..Self::new(name, since) }
+        let range = ReplayRange { since, joined_on: cx.own, ..ReplayRange::default() };
+        Self { proof, ..Self::new(name, range, standing) }
     }
 
     /// Holds back some origins, until a backfill has brought their earlier messages.
@@ -304,63 +296,35 @@ impl SessionState {
         cx: &Context<'_>,
     ) -> Self {
         let ResumeRequest { version, was, groups, is_partial, .. } = request;
-        let mut claims = RoomMap::default();
-        let mut refused = RoomMap::default();
-        for (index, group) in groups.into_iter().enumerate() {
-            let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
-            let range = ReplayRange {
-                position: Stamp(group.position.map_or(0, |position| position.number)),
-                estimate: away_us.map_or(Stamp::ZERO, |away_us| cx.now.minus_us(away_us)),
-                claimed: group.cursor,
-                ..ReplayRange::default()
-            };
-            for (room, text) in group.tickets {
-                let key = key_of(ns, room.as_deref());
-                let Some(ticket) = Ticket::read(cx.keys, &text, ns.path(), room.as_deref()) else {
-                    // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
-                    let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
-                    let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
-                    refused.insert(key, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
-                    continue;
-                };
-                let issuer = group
-                    .position
-                    .filter(|_| ticket.issuer != MARKED)
-                    .map_or(ticket.issuer, |position| position.origin);
-                claims.insert(
-                    key,
-                    Claim {
-                        name: room.map(Arc::from),
-                        range: range.clone(),
-                        ticket,
-                        issuer,
-                        is_recent: index == 0,
-                    },
-                );
-            }
-        }
-        let last_known = |claim: &Claim| match claim.ticket.since {
-            Since::Stamp(since) => claim.range.position.max(since),
-            Since::IssuerClock(_) => claim.range.position,
-        };
-        let newest = claims.values().map(last_known).max().unwrap_or_default();
-        for claim in claims.values_mut() {
-            claim.is_recent |= newest.us_since(last_known(claim)) < RECENT_US;
-        }
-        let ids = was.iter().map(String::as_str).chain([id]);
+        let Presented { claims, refused, standing, past, previous_id } = Presented::read(ns, id, groups, cx);
+        let named = || was.iter().map(String::as_str).chain([id]);
+        let mut ids: Vec<_> =
+            named().map(|id| Digest::of(ns, Some(id))).chain(past.ids.iter().copied()).collect();
+        let previous_id = previous_id.or(was.len().checked_sub(1).map(|last| ids[last]));
+        ids.sort_unstable();
+        ids.dedup();
         Self {
             id: id.into(),
             ns: ns.clone(),
             version,
             target,
-            rooms: RoomMap::default(),
+            rooms: ByRoom::default(),
             claims,
             cause: refused.values().any(|reason| *reason == Incomplete::Lost).then_some(Cause::UnknownIssuer),
             refused,
             is_partial,
-            own_ids: ids.flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
+            everyone: RoomId::of(ns, None),
+            standing,
+            past,
+            ids: ids.into(),
+            own_keys: named().flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
+            previous_id,
+            is_admitted: false,
+            is_rejected: false,
+            removals: Vec::new(),
             early: Vec::new(),
             began_ms: cx.now_ms,
+            began: cx.now,
             connected_ms: None,
             gap_end: None,
             position: Stamp::ZERO,
@@ -376,8 +340,22 @@ impl SessionState {
         }
     }
 
-    pub(crate) fn key(&self, name: &RoomName) -> RoomKey {
-        key_of(&self.ns, name.as_deref())
+    pub(crate) fn key(&self, name: &RoomName) -> RoomId {
+        if name.is_none() { self.everyone } else { RoomId::of(&self.ns, name.as_deref()) }
+    }
+
+    /// Joins the whole namespace. Returns whether it is gated for a replay. A first join gets its ticket with the client's admission.
+    fn enter_namespace(&mut self, cx: &Context<'_>) -> bool {
+        let room = match self.claims.remove(&self.everyone) {
+            Some(claim) => claim.redeem(Stamp::ZERO, cx),
+            None => Room::first_join(None, cx.now, self.standing_now(cx), self.version, cx),
+        };
+        let is_gated = room.is_resumed;
+        self.rooms.insert(self.everyone, room);
+        if is_gated {
+            self.joined(&None);
+        }
+        is_gated
     }
 
     /// The client can get messages now. Plain joins from a middleware begin now, because it has got nothing so far.
@@ -386,13 +364,14 @@ impl SessionState {
             return;
         }
         self.gap_end = Some(cx.now);
-        let is_new = |(key, room): (&RoomKey, &Room)| (room.has_ticket && !room.is_resumed).then_some(*key);
-        for key in self.rooms.iter().filter_map(is_new).collect::<Vec<_>>() {
-            let Some(room) = self.rooms.get_mut(&key) else { continue };
+        let is_new = |room: &&mut Room| !room.is_resumed && (room.has_ticket || room.name.is_none());
+        for room in self.rooms.values_mut().filter(is_new) {
             room.range.since = cx.now;
-            let (name, ticket) = (room.name.clone(), cx.ticket(self.version, &self.ns, room));
-            self.control.renewed.insert(name.clone(), ticket.clone());
-            self.control.tickets.insert(name, Some(ticket));
+            if room.has_ticket {
+                let ticket = cx.ticket(self.version, &self.ns, room, &self.past);
+                self.control.renewed.insert(room.name.clone(), ticket.clone());
+                self.control.tickets.insert(room.name.clone(), Some(ticket));
+            }
         }
     }
 
@@ -402,14 +381,15 @@ impl SessionState {
         if self.rooms.contains_key(&key) {
             return;
         }
-        let mut room = Room { joined: cx.now, ..Room::first_join(name.clone(), since, self.version, cx) };
+        let first = Room::first_join(name.clone(), since, self.standing_now(cx), self.version, cx);
+        let mut room = Room { joined: cx.now, ..first };
         if !self.version.has_controls() {
             room.stage = Stage::Live;
         } else if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
         } else {
             room.has_ticket = true;
-            self.control.set_ticket(name, Some(cx.ticket(self.version, &self.ns, &room)));
+            self.control.set_ticket(name, Some(cx.ticket(self.version, &self.ns, &room, &self.past)));
             self.new_rooms.extend(self.target.local_origin().map(|_| key));
         }
         self.rooms.insert(key, room);
@@ -426,25 +406,28 @@ impl SessionState {
     ) -> Result<bool, Incomplete> {
         let key = self.key(name);
         let is_member = self.rooms.contains_key(&key);
-        let room =
-            self.rooms.entry(key).or_insert_with(|| Room::first_join(name.clone(), cx.now, self.version, cx));
-        if let Some(catch_up) = &mut room.catch_up {
+        let standing = self.standing_now(cx);
+        let first_join = || Room::first_join(name.clone(), cx.now, standing, self.version, cx);
+        let room = self.rooms.entry(key).or_insert_with(first_join);
+        // The namespace can be gated before it has its ticket.
+        if let Some(catch_up) = room.catch_up.as_mut().filter(|_| room.has_ticket || name.is_some()) {
             catch_up.report = Report::Verdict;
             if let Some(reason) = room.skipped.take() {
                 catch_up.review.finding = Finding::Unreported(reason);
             }
-            room.range.since = room.range.since.max(earliest);
+            room.range.raise_start(earliest);
             return Ok(false);
         }
         if let Some(claim) = self.claims.remove(&key) {
-            *room = claim.redeem(earliest);
+            *room = claim.redeem(earliest, cx);
             return Ok(true);
         }
+        room.range.earliest = room.range.earliest.max(earliest);
         let is_new = !std::mem::replace(&mut room.has_ticket, true);
         let missing = self.is_partial.then_some(Incomplete::Invalid);
         let reason = if is_new { self.refused.remove(&key).or(missing) } else { None };
         let reason = reason.or(room.skipped.take());
-        let ticket = cx.ticket(self.version, &self.ns, room);
+        let ticket = cx.ticket(self.version, &self.ns, room, &self.past);
         if is_new {
             room.stage = Stage::Joining;
             self.control.set_ticket(name, Some(ticket.clone()));
@@ -477,7 +460,9 @@ impl SessionState {
         self.connected_ms?;
         let mut control = Control::default();
         for room in std::mem::take(&mut self.new_rooms).iter().filter_map(|key| self.rooms.get(key)) {
-            control.tickets.insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room)));
+            control
+                .tickets
+                .insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room, &self.past)));
         }
         let event = std::cell::Cell::new(None);
         if self.version.has_controls() {
@@ -498,13 +483,17 @@ impl SessionState {
 
     /// The client leaves a room, or was to leave one that it has not rejoined yet. Either ends its right to read there. Returns whether the
     /// client is notified.
-    fn leave(&mut self, name: &RoomName) -> bool {
+    fn leave(&mut self, name: &RoomName, cx: &Context<'_>) -> bool {
         let key = self.key(name);
-        let had_ticket = self.rooms.remove(&key).is_some_and(|room| room.has_ticket);
-        let is_notified = had_ticket
-            | self.claims.remove(&key).is_some()
-            | self.refused.remove(&key).is_some()
-            | self.is_partial;
+        let (room, claim) = (self.rooms.remove(&key), self.claims.remove(&key));
+        let had_ticket = claim.is_some() || room.as_ref().is_some_and(|room| room.has_ticket);
+        let until = if room.is_some() { cx.now } else { self.gap_end.unwrap_or(cx.now) };
+        let ranges =
+            room.map(|it| it.range).into_iter().chain(claim.filter(|it| it.is_recent).map(|it| it.range));
+        if let Some(since) = ranges.map(|range| range.first_readable()).min() {
+            self.remember_left(key, since, until, cx);
+        }
+        let is_notified = had_ticket | self.refused.remove(&key).is_some() | self.is_partial;
         if is_notified {
             self.control.set_ticket(name, None);
         }
@@ -525,7 +514,8 @@ impl SessionState {
                 let unclaimed = self.refused.remove(key).unwrap_or(Incomplete::Invalid);
                 room.skipped = Some(self.claims.remove(key).map_or(unclaimed, |_| Incomplete::Expired));
                 (room.stage, room.has_ticket) = (Stage::Due, true);
-                self.control.set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room)));
+                self.control
+                    .set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room, &self.past)));
                 self.need = self.need.max(Some(Need::Position));
             }
         }
@@ -538,8 +528,4 @@ impl SessionState {
             || (self.connected_ms.is_some()
                 && control.flush(*version, target.kind(), |event| target.send(event, true)))
     }
-}
-
-fn key_of(ns: &NamespaceId, room: Option<&str>) -> RoomKey {
-    room.map_or(ns.everyone(), |room| ns.room(room))
 }

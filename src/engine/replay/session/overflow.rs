@@ -4,10 +4,11 @@
 
 use std::num::NonZeroU32;
 
-use super::{SessionState, Stage};
+use super::{Room, SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::engine::replay::ledger::Cause;
+use crate::engine::replay::room_id::Named;
 use crate::engine::replay::{Admission, Context, Gate, Incomplete, ReplayState, SessionId};
 
 /// The circumstances of a drop.
@@ -30,7 +31,10 @@ impl ReplayState {
     ) {
         self.report_overflow(direct, &HashSet::from_iter([ns.everyone()]), overflow);
         let unreported = |room: &u64| {
-            self.sessions.members_where(&[*room], |it| it.is_unreported(RoomKey(*room), overflow))
+            let key = [*room];
+            self.sessions.members_where(&key, |session| {
+                Named::by_keys(&key).among(&session.rooms).any(|(_, room)| is_unreported(room, overflow))
+            })
         };
         let mut ids: Vec<_> = unlogged.iter().flat_map(unreported).collect();
         ids.sort_unstable();
@@ -70,12 +74,9 @@ impl Gate<'_> {
 impl SessionState {
     /// Gives a verdict for those of the rooms that have had none for this overflow.
     pub(crate) fn report_overflow(&mut self, rooms: &HashSet<RoomKey>, overflow: Overflow, cx: &Context<'_>) {
-        let unreported: HashSet<_> = self
-            .rooms
-            .keys()
-            .copied()
-            .filter(|key| rooms.contains(key) && self.is_unreported(*key, overflow))
-            .collect();
+        let unreported =
+            self.rooms.iter().filter(|(id, room)| rooms.contains(&id.key) && is_unreported(room, overflow));
+        let unreported: HashSet<_> = unreported.map(|(id, _)| *id).collect();
         let mut lacks_ticket = false;
         for (_, room) in self.rooms.iter_mut().filter(|(key, _)| unreported.contains(*key)) {
             room.proof.reported_overflow = overflow.number;
@@ -86,8 +87,8 @@ impl SessionState {
         }
         self.report_loss(overflow.reason, |key, _| unreported.contains(&key), cx);
     }
+}
 
-    fn is_unreported(&self, room: RoomKey, Overflow { number, .. }: Overflow) -> bool {
-        self.rooms.get(&room).is_some_and(|room| number.is_none() || room.proof.reported_overflow != number)
-    }
+fn is_unreported(room: &Room, Overflow { number, .. }: Overflow) -> bool {
+    number.is_none() || room.proof.reported_overflow != number
 }

@@ -13,7 +13,6 @@ use socketioxide_core::Value;
 use super::needs::Progress;
 use super::protocol::{ResumeRequest, RoomName, Version};
 use super::{ReplayTarget, Room, SessionState, Stage};
-use crate::base::ids::RoomKey;
 use crate::engine::replay::boundary::Output;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::{Context, ReplayState, SessionId};
@@ -52,7 +51,7 @@ impl ReplayState {
         let prefetch = Prefetch { prefetch_session: sessions.insert(prefetch_session), began: cx.now };
         for (key, _) in &rooms {
             self.sessions.set_member(*key, prefetch.prefetch_session, true);
-            self.output(Output::Subscribe(*key));
+            self.output(Output::Subscribe(key.key));
         }
         self.prefetches.insert(id, prefetch);
         self.with_session(prefetch.prefetch_session, |prefetch_session, _| {
@@ -67,7 +66,7 @@ impl ReplayState {
         let Some(session) = sessions.get_mut(id) else { return };
         let is_due = |room: &Room| room.stage == Stage::Joining && room.catch_up.is_some();
         let keys = names.iter().map(|name| session.key(name));
-        let keys: Vec<RoomKey> = keys.filter(|key| session.rooms.get(key).is_some_and(is_due)).collect();
+        let keys: Vec<_> = keys.filter(|key| session.rooms.get(key).is_some_and(is_due)).collect();
         let mut is_spoiled = cx.ledger.missed_until() >= began;
         let mut proofs = Vec::new();
         let mut taken = Vec::new();
@@ -80,7 +79,7 @@ impl ReplayState {
             is_spoiled |= room.proof.has_holes();
             proofs.extend(room.proof.progress.filter(|progress| is_current(progress, &cx)));
         }
-        taken.into_iter().for_each(|key| self.output(Output::Unsubscribe(key)));
+        taken.into_iter().for_each(|key| self.output(Output::Unsubscribe(key.key)));
         if is_spoiled {
             return self.end_prefetch(id);
         }
@@ -115,7 +114,7 @@ impl ReplayState {
         let prefetch_session =
             self.prefetches.remove(&id).and_then(|it| self.sessions.remove(it.prefetch_session));
         for key in prefetch_session.iter().flat_map(|session| session.rooms.keys()) {
-            self.output(Output::Unsubscribe(*key));
+            self.output(Output::Unsubscribe(key.key));
         }
     }
 }
@@ -123,9 +122,7 @@ impl ReplayState {
 impl SessionState {
     /// Records a call of `rejoin` that has gated rooms. Returns whether it is part of a loop. Calls that overlap share a round anyway.
     pub(super) fn note_rejoin(&mut self, now_ms: u64) -> bool {
-        let everyone = self.ns.everyone();
-        let is_loop =
-            self.has_recent_rejoin(now_ms) && self.waiters.iter().all(|it| it.rooms.contains(&everyone));
+        let is_loop = self.has_recent_rejoin(now_ms) && self.waiters.is_empty();
         self.last_rejoin_ms = Some(now_ms);
         is_loop
     }
@@ -146,7 +143,7 @@ impl SessionState {
         let mut prefetch_session = Self::new(&self.ns, "", request, Box::new(target), cx);
         prefetch_session.is_prefetch = true;
         prefetch_session.rooms =
-            self.claims.iter().map(|(key, claim)| (*key, claim.clone().redeem(Stamp::ZERO))).collect();
+            self.claims.iter().map(|(key, claim)| (*key, claim.clone().redeem(Stamp::ZERO, cx))).collect();
         prefetch_session
     }
 }

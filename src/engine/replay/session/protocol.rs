@@ -116,6 +116,8 @@ pub(crate) struct Control {
     pub(crate) is_hello: bool,
     /// New memberships, and `None` for rooms that the client has left.
     pub(crate) tickets: BTreeMap<RoomName, Option<String>>,
+    /// The rooms whose tickets the client has not redeemed in time.
+    pub(crate) ended: Vec<RoomName>,
     pub(crate) renewed: BTreeMap<RoomName, String>,
     pub(crate) progress: BTreeMap<RoomName, Cursor>,
     pub(crate) live: Vec<RoomName>,
@@ -127,6 +129,8 @@ pub(crate) struct Control {
 
 #[derive(Serialize)]
 struct WireControl<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ended: Vec<Option<&'a str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tickets: Vec<(Option<&'a str>, Option<&'a str>)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -157,10 +161,11 @@ struct WireProgress<'a> {
 
 impl Control {
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { is_hello, tickets, renewed, progress, live, position, rejoined, emitters: _ } = self;
+        let Self { is_hello, tickets, ended, renewed, progress, live, position, rejoined, emitters: _ } =
+            self;
         !is_hello
             && position.is_none()
-            && tickets.len() + renewed.len() + progress.len() + live.len() + rejoined.len() == 0
+            && tickets.len() + ended.len() + renewed.len() + progress.len() + live.len() + rejoined.len() == 0
     }
 
     /// Replaces all pending updates for a room with the start or the end of a membership.
@@ -199,6 +204,7 @@ impl Control {
             progress.entry(seen).or_default().push(room.as_deref());
         }
         WireControl {
+            ended: self.ended.iter().map(Option::as_deref).collect(),
             tickets: self.tickets.iter().map(|(room, ticket)| (room.as_deref(), ticket.as_deref())).collect(),
             renewed: self.renewed.iter().map(|(room, ticket)| (room.as_deref(), &**ticket)).collect(),
             progress: progress.into_iter().map(|(seen, rooms)| WireProgress { rooms, seen }).collect(),

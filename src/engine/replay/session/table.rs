@@ -12,6 +12,8 @@ use crate::engine::replay::SessionId;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, Ledger};
 use crate::engine::replay::log::ReplayLog;
+use crate::engine::replay::removals::Removal;
+use crate::engine::replay::room_id::{Digest, RoomId};
 use crate::engine::replay::verdict::Incomplete;
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
@@ -27,7 +29,10 @@ pub(crate) struct Sessions {
     last_id: u64,
     /// The number of sessions by their event format, and by whether they may read the events of a custom parser.
     formats: Vec<(Format, usize)>,
-    members: RoomMap<BTreeSet<SessionId>>,
+    /// A session can be in several rooms with one key.
+    members: RoomMap<BTreeSet<(SessionId, Digest)>>,
+    /// The steps that are due at a time: see [`SessionState::deadlines`].
+    deadlines: BTreeSet<(u64, SessionId)>,
     /// The sessions that need a step now.
     ready: BTreeSet<SessionId>,
     /// The sessions whose buffer is full.
@@ -49,6 +54,7 @@ pub(crate) struct FollowUp {
     pub(crate) need: Option<Need>,
     pub(crate) cause: Option<Cause>,
     pub(crate) has_new_retry: bool,
+    pub(crate) removals: Vec<Removal>,
 }
 
 impl Sessions {
@@ -88,13 +94,19 @@ impl Sessions {
         })
     }
 
-    pub(super) fn set_member(&mut self, room: RoomKey, id: SessionId, is_member: bool) {
+    pub(super) fn set_member(&mut self, RoomId { key, digest }: RoomId, id: SessionId, is_member: bool) {
         if is_member {
-            self.members.entry(room).or_default().insert(id);
-        } else if self.members.get_mut(&room).is_some_and(|members| members.remove(&id) && members.is_empty())
-        {
-            self.members.remove(&room);
+            self.members.entry(key).or_default().insert((id, digest));
+        } else if self.members.get_mut(&key).is_some_and(|it| it.remove(&(id, digest)) && it.is_empty()) {
+            self.members.remove(&key);
         }
+    }
+
+    /// Schedules the deadlines of a session, if it is connected.
+    pub(super) fn add_deadlines(&mut self, id: SessionId) {
+        let deadlines =
+            self.by_id.get(&id).and_then(|session| Some(session.deadlines(session.connected_ms?)));
+        self.deadlines.extend(deadlines.into_iter().flatten().map(|at_ms| (at_ms, id)));
     }
 
     /// Changes a session, and notes what it waits for. `None` if it is closed.
@@ -115,7 +127,8 @@ impl Sessions {
         if has_new_retry {
             self.retries.insert(id, Retry { at_ms: now_ms + RETRY_MS, pause_ms: RETRY_MS });
         }
-        Some((result, FollowUp { need, cause: session.cause.take(), has_new_retry }))
+        let (cause, removals) = (session.cause.take(), std::mem::take(&mut session.removals));
+        Some((result, FollowUp { need, cause, has_new_retry, removals }))
     }
 
     /// For a live message, which leaves no work for the driver.
@@ -169,13 +182,18 @@ impl Sessions {
     pub(super) fn members_of(&self, rooms: &[u64]) -> impl Iterator<Item = (SessionId, &SessionState)> {
         let members = rooms.iter().filter_map(|room| self.members.get(&RoomKey(*room))).flatten();
         let mut seen = (rooms.len() > 1).then(HashSet::default);
-        let members = members.filter(move |id| seen.as_mut().is_none_or(|seen| seen.insert(**id)));
-        members.filter_map(|id| Some((*id, self.by_id.get(id)?)))
+        let mut previous = None;
+        let members = members.map(|(id, _)| *id).filter(move |id| {
+            previous.replace(*id) != Some(*id) && seen.as_mut().is_none_or(|seen| seen.insert(*id))
+        });
+        members.filter_map(|id| Some((id, self.by_id.get(&id)?)))
     }
 
     /// The rooms with members.
     pub(crate) fn rooms(&self) -> impl Iterator<Item = (RoomKey, &NamespaceId)> {
-        self.members.iter().filter_map(|(room, members)| Some((*room, &self.by_id.get(members.first()?)?.ns)))
+        self.members
+            .iter()
+            .filter_map(|(room, members)| Some((*room, &self.by_id.get(&members.first()?.0)?.ns)))
     }
 
     /// The sessions with a room that waits for a round.
@@ -189,7 +207,7 @@ impl Sessions {
         sessions
             .flat_map(|session| &session.rooms)
             .filter(move |(_, room)| room.stage == Stage::Requested(round))
-            .map(|(key, _)| *key)
+            .map(|(id, _)| id.key)
     }
 
     /// Assigns the due rooms to a round, and returns their queries.
@@ -208,8 +226,8 @@ impl Sessions {
                 }
                 room.stage = Stage::Requested(round);
                 if room.catch_up.is_some() {
-                    room.follow_log(*key, log, local);
-                    queries.add(&session.ns, *key, &room.range);
+                    room.follow_log(key.key, log, local);
+                    queries.add(&session.ns, key.key, &room.range);
                 }
             }
         }
@@ -248,6 +266,8 @@ impl Sessions {
     /// Takes the sessions that need a step. [`stepped`](Self::stepped) must follow for each.
     pub(crate) fn take_ready(&mut self, now_ms: u64) -> BTreeSet<SessionId> {
         self.ready.extend(self.retries.iter().filter(|(_, retry)| retry.at_ms <= now_ms).map(|(id, _)| *id));
+        let due = self.deadlines.extract_if(..=(now_ms, SessionId(u64::MAX)), |_| true);
+        self.ready.extend(due.map(|(_, id)| id));
         std::mem::take(&mut self.ready)
     }
 
@@ -269,7 +289,11 @@ impl Sessions {
     }
 
     pub(crate) fn next_retry_ms(&self) -> Option<u64> {
-        self.retries.values().map(|retry| retry.at_ms).min()
+        self.retries
+            .values()
+            .map(|retry| retry.at_ms)
+            .chain(self.deadlines.first().map(|(at_ms, _)| *at_ms))
+            .min()
     }
 
     fn take_round(&mut self, round: RoundId, change: impl Fn(&mut Room)) -> BTreeSet<SessionId> {

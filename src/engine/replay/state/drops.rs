@@ -9,6 +9,7 @@ use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
+use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::session::needs::Need;
 use crate::engine::replay::session::{Room, SessionState};
 use crate::engine::replay::timers::Timer;
@@ -94,7 +95,7 @@ impl ReplayState {
         let rooms: HashSet<_> = rooms.iter().copied().map(RoomKey).collect();
         for id in ids {
             self.with_session(id, |session, cx| {
-                session.report_loss(reason, |key, _| rooms.contains(&key), cx)
+                session.report_loss(reason, |id, _| rooms.contains(&id.key), cx)
             });
         }
     }
@@ -107,8 +108,9 @@ impl ReplayState {
         loss: Loss,
         is_dropped: impl Fn(&SessionState) -> bool,
     ) {
-        let is_affected = |key: RoomKey, room: &Room| {
-            rooms.binary_search(&key.0).is_ok() && room.proof.reported_at.max(room.range.since) < loss.stamp
+        let is_affected = |id: RoomId, room: &Room| {
+            rooms.binary_search(&id.key.0).is_ok()
+                && room.proof.reported_at.max(room.range.since) < loss.stamp
         };
         for id in self.sessions.members_where(rooms, is_dropped) {
             self.with_session(id, |session, cx| session.report_loss(loss.reason, is_affected, cx));

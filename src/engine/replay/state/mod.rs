@@ -14,6 +14,7 @@ use super::boundary::{Output, Settings};
 use super::clock::{LogicalClock, Stamp};
 use super::ledger::{Cause, Horizon, Ledger, PossibleLoss, Scope};
 use super::log::ReplayLog;
+use super::removals::Removals;
 use super::session::SessionState;
 use super::session::table::Sessions;
 use super::{ClockSync, Context, MissedConfig, ReplayState, SessionId};
@@ -33,7 +34,8 @@ impl ReplayState {
         verdicts: Arc<[AtomicU64; REPLAY_VERDICTS.len()]>,
     ) -> Self {
         let log = ReplayLog::new(MissedConfig::default().memory_bytes);
-        Self { settings, verdicts, own, clock, log, ledger: Ledger::at(place), ..Self::default() }
+        let removals = Removals::new(MissedConfig::default().removal_bytes());
+        Self { settings, verdicts, own, clock, log, removals, ledger: Ledger::at(place), ..Self::default() }
     }
 
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
@@ -142,6 +144,14 @@ impl ReplayState {
         if let Some(need) = follow_up.need {
             self.apply(Input::Request(need));
         }
+        for removal in &follow_up.removals {
+            // A later ticket must not be older than the removal.
+            self.next_stamp();
+            if !self.removals.has_unsent() {
+                self.wake();
+            }
+            self.removals.add_own(removal);
+        }
         if follow_up.has_new_retry {
             self.wake();
         }
@@ -160,6 +170,8 @@ impl ReplayState {
             covered: self.emitters.covered(),
             emitters: &self.emitters,
             has_legacy_peer: !self.legacy_peers.is_empty(),
+            ticket_format: self.ticket_format,
+            removals: &self.removals,
             keys: self.settings.keys.as_deref().unwrap_or_default(),
             verdicts: &*self.verdicts,
             budget: &self.held_budget,

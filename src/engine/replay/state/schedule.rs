@@ -12,7 +12,7 @@ use crate::engine::replay::ledger::Lookup;
 use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::timers::Timer;
-use crate::engine::replay::{ReplayState, SessionId};
+use crate::engine::replay::{CHECKPOINT_MS, ReplayState, SessionId};
 
 /// The longest pause of the driver, and the pause while a round waits.
 const IDLE_MS: u64 = 1_000;
@@ -73,9 +73,11 @@ impl ReplayState {
             return 0;
         }
         let retry_ms = self.sessions.next_retry_ms().unwrap_or(u64::MAX);
+        let removals_ms =
+            if self.removals.has_unsent() { self.timers.due_ms(Timer::Removals) } else { u64::MAX };
         let (rounds, now) = self.rounds();
         let longest_ms = if rounds.is_idle() { IDLE_MS } else { BUSY_MS };
-        retry_ms.min(rounds.next_ms(&now)).saturating_sub(now.ms).clamp(1, longest_ms)
+        retry_ms.min(removals_ms).min(rounds.next_ms(&now)).saturating_sub(now.ms).clamp(1, longest_ms)
     }
 
     /// The origins whose messages to some rooms must wait while servers are `outstanding`: see [`Progress::waiting`].
@@ -181,6 +183,8 @@ impl ReplayState {
             let now = self.now();
             self.log.expire(self.log_time_ms() - self.retention_ms());
             self.log.age_losses(now);
+            // A client's tickets can be as old as a checkpoint when its connection ends.
+            self.removals.forget(now.minus_us(self.retention_us() + CHECKPOINT_MS * 1000));
             self.emitters.expire();
             self.expire_prefetches();
             if self.emitters.new_origins >= EMITTERS_PER_CHECKPOINT {

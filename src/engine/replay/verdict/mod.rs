@@ -184,8 +184,9 @@ pub(super) enum Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Incomplete {
-    /// The client was disconnected for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time).
-    #[error("messages expired from the replay log")]
+    /// The client was disconnected for longer than [`MissedConfig::time`](crate::node::config::MissedConfig::time). Or its ticket has ended,
+    /// as after a disconnect by the server, or does not show whether `except` has excluded it from a message.
+    #[error("messages expired from the replay log, or the ticket has ended")]
     Expired,
     /// Messages of the room were evicted at the memory limit.
     #[error("messages were evicted at the memory limit")]

@@ -7,6 +7,7 @@ import { wrap } from "../internals/wrap";
 import type { NativeSession } from "../native";
 import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
+import { afterConnectionHandlers } from "../shutdown/handlers";
 import { closeOnDrop } from "./dropped-writes";
 import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
 import { interleavePings } from "./heartbeats";
@@ -32,7 +33,7 @@ export class Session {
   private readonly gated = new Set<RoomName>();
   /** Rooms that are or were gated. The engine decides which of their kept messages the client gets, whenever they were sent. */
   private readonly replayed = new Set<RoomName>();
-  /** Whether the whole namespace was replayed at the connect. Its gate then holds only the older broadcasts in the queue of the engine. */
+  /** Whether the whole namespace was replayed at the connect or the admission. Its gate then holds only the older broadcasts in the queue of the engine. */
   private isResumed = false;
   /** Rooms that were left, while the control that ends their tickets is still in the queue of the engine. */
   private readonly revoked = new Set<string>();
@@ -87,10 +88,16 @@ export class Session {
     } else {
       escapeEmits(socket);
     }
+    this.advance("connected");
+    afterConnectionHandlers(socket, () => this.stage === "connected" && this.advance("admitted"));
+  }
+
+  /** Reports one of the two steps after which the engine replays the whole namespace. */
+  private advance(step: "connected" | "admitted"): void {
     if (this.gated.has(null)) {
       this.host.flush();
     }
-    const missed = this.native.connected();
+    const missed = this.native[step]();
     this.writeNewTickets();
     if (missed) {
       this.isResumed = true;

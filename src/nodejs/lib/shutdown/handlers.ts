@@ -33,12 +33,19 @@ type Listener = (...args: unknown[]) => unknown;
 
 /** The key of each session that has one. */
 export const sessionKeys = new WeakMap<object, string>();
+/** The promises of the connection handlers that are being called for a socket, and what follows them. */
+const connecting = new WeakMap<Socket, { ends: Promise<unknown>[]; done: () => void }>();
 const byServer = new WeakMap<object, Handlers>();
 
 export function handlersOf(io: object): Handlers {
   const handlers = byServer.get(io) ?? new Handlers();
   byServer.set(io, handlers);
   return handlers;
+}
+
+/** Calls `done` when the connection handlers of a socket have ended. Call it before they begin. */
+export function afterConnectionHandlers(socket: Socket, done: () => void): void {
+  connecting.set(socket, { ends: [], done });
 }
 
 /** Follows the connection handlers of a namespace, and the event and disconnect handlers of its sockets. */
@@ -56,7 +63,14 @@ export function followHandlers(nsp: Namespace): void {
         if (name in socket && !Object.hasOwn(socket, name)) Object.assign(socket, { [name]: method });
       }
     }
-    return handlersOf(nsp.server).during(nsp, event, socket, () => emit(event, socket));
+    const result = handlersOf(nsp.server).during(nsp, event, socket, () => emit(event, socket));
+    const waiter = event === "connection" && connecting.get(socket);
+    if (waiter) {
+      connecting.delete(socket);
+      if (waiter.ends.length === 0) waiter.done();
+      else void Promise.all(waiter.ends).then(waiter.done);
+    }
+    return result;
   });
 }
 
@@ -193,8 +207,18 @@ class Handlers {
       return result;
     }
     const running = this.add(result, HANDLER_MS, socket);
+    const ends = connecting.get(socket)?.ends;
     // Only the promise of an async function is sure to have no other reaction, so that the derived one can take its place.
-    return types.isAsyncFunction(listener) ? result.finally(() => this.running.delete(running)) : result;
+    if (!types.isAsyncFunction(listener)) {
+      ends?.push(pollUntilSettled(result));
+      return result;
+    }
+    const end = ends && Promise.withResolvers<void>();
+    if (end) ends.push(end.promise);
+    return result.finally(() => {
+      this.running.delete(running);
+      end?.resolve();
+    });
   }
 
   private add(promise: Promise<unknown> | undefined, longestMs: number, socket: Socket): Running {
@@ -226,6 +250,15 @@ class Handlers {
       const hasEnded = running.endsAt <= now || (running.promise && !isPending(running.promise.deref()));
       return !hasEnded || !this.running.delete(running);
     });
+  }
+}
+
+/** Gives up after a few seconds, as the engine does with a connection handler. */
+async function pollUntilSettled(promise: Promise<unknown>): Promise<void> {
+  const began = performance.now();
+  while (isPending(promise) && performance.now() < began + CALLBACK_MS) {
+    // The pause grows, because thousands of clients may be waiting.
+    await sleep(1 + (performance.now() - began) / 8, { ref: false });
   }
 }
 

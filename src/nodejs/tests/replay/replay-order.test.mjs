@@ -2,13 +2,19 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { rejoin } from "../../dist/index.js";
 import { until } from "../cluster.mjs";
 import { Page, rejoinRooms, startReplayCluster } from "../support/page.mjs";
 
-for (const missed of [[], ["missed"]]) {
+// A handler may still reject the page, so its own messages do not wait for the missed broadcasts.
+for (const [missed, place, expected] of [
+  [[], "in", [1, 2, 3, 4]],
+  [["missed"], "in", [1, 3, 4, "missed", 2]],
+  [["missed"], "after", ["missed", 1, 2, 3, 4]],
+]) {
   test(
-    `later messages do not overtake a broadcast to the namespace, with ${missed.length} missed`,
+    `messages ${place} the connection handler have their order, with ${missed.length} missed in the namespace`,
     { timeout: 120_000 },
     async (t) => {
       const [server] = await startReplayCluster(t, 2);
@@ -16,18 +22,16 @@ for (const missed of [[], ["missed"]]) {
       await until("the page has a position", () => page.live.has(null));
       await page.drop(server);
       missed.forEach((text) => server.io.emit("said", text));
-      server.io.on("connection", (socket) => {
+      const greet = (socket) => {
         socket.join("room");
         socket.emit("said", 1);
         server.io.emit("said", 2);
         server.io.to("room").emit("said", 3);
         socket.emit("said", 4);
-      });
+      };
+      server.io.on("connection", place === "in" ? greet : (socket) => process.nextTick(greet, socket));
       await page.connect(server);
-      assert.deepEqual(
-        [await page.receives(missed.length + 4), page.verdicts.get(null)],
-        [[...missed, 1, 2, 3, 4], true],
-      );
+      assert.deepEqual([await page.receives(missed.length + 4), page.verdicts.get(null)], [expected, true]);
     },
   );
 }
@@ -76,8 +80,32 @@ for (const commands of [["disconnect"], ["leave", "disconnect"]]) {
       assert.deepEqual([page.texts, isConnected], [["missed", "reason"], false]);
 
       server.io.once("connection", rejoinRooms);
-      assert.deepEqual(await page.connect(server, ["room"]), [true]);
+      const verdict = commands.includes("leave") ? true : "expired";
+      assert.deepEqual(await page.connect(server, ["room"]), [verdict]);
       assert.deepEqual(page.texts, ["missed", "reason"]);
     },
   );
+}
+
+for (const [kind, handler] of Object.entries({
+  "an async handler": async (socket) => void (await reject(socket)),
+  "a handler that returns a promise": (socket) => reject(socket),
+})) {
+  test(`a page that ${kind} rejects gets no missed broadcast`, { timeout: 120_000 }, async (t) => {
+    const [server] = await startReplayCluster(t, 1);
+    const page = await Page.open(t, server, []);
+    await until("the page has a position", () => page.live.has(null));
+    await page.drop(server);
+    server.io.emit("said", "for members");
+    server.io.on("connection", handler);
+    page.client.connect();
+    await until("the page is disconnected", () => !page.client.active);
+    assert.deepEqual(page.texts, []);
+  });
+}
+
+async function reject(socket) {
+  await rejoin(socket, "lobby");
+  await sleep(100);
+  socket.disconnect();
 }

@@ -369,7 +369,8 @@ test(
     const alone = await startProcess(t, "alone", { node: { address: "" } });
     const client = keepUp(startConnecting(alone.url, { autoConnect: false, auth: { rooms: ["lobby"] } }));
     t.after(() => client.disconnect());
-    await once(client.connect(), "joined");
+    const first = listen(client.connect(), "rejoined");
+    await until("it has its tickets", () => first.length === 2);
     client.disconnect();
     const emitter = new Emitter({ seeds: [alone.address], secret: SECRET, keepMissed: true });
     emitter.to("lobby").emit("other", 1);

@@ -15,6 +15,9 @@ REPLAY_EVENT = "~rc"
 # The number of earlier socket ids that are sent, so that a replay excludes the client's own
 # broadcasts.
 MAX_SOCKET_IDS = 16
+# The number of rooms with ended tickets that are remembered. A return to an older one counts as a
+# first join.
+MAX_EXPIRED = 4096
 
 
 @dataclasses.dataclass
@@ -54,6 +57,8 @@ class ReplayState:
         self._reported_since_untracked: set[Room] | None = None
         # Rooms that may lack a refused message, until the application is told.
         self._refused_in: set[Room] = set()
+        # Rooms whose tickets a server has ended, oldest first, until their next verdict.
+        self._expired: dict[Room, bool] = {}
         self._is_interrupted = False
         # Rooms that have not been live since an interruption.
         self._suspects: set[Room] = set()
@@ -119,6 +124,8 @@ class ReplayState:
     def _apply_control(self, control: dict[str, Any]) -> list[Event]:
         events = []
         start = ResumePoint(None, Cursor(), next(self._recency))
+        for room in _rooms_of(control.get("ended")):
+            self._discard_ticket(room)
         for room, ticket in _pairs_of(control.get("tickets")):
             if ticket is None:
                 events.append(self._leave(room))
@@ -180,11 +187,19 @@ class ReplayState:
             self._unreported_gaps.add(room)
         self._rooms[room] = membership
 
+    def _discard_ticket(self, room: Room) -> None:
+        """If the client ever joins the room again, it has missed messages there."""
+        if self._rooms.pop(room, None):
+            self._expired[room] = True
+            if len(self._expired) > MAX_EXPIRED:
+                del self._expired[next(iter(self._expired))]
+
     def _leave(self, room: Room) -> Event:
         self._rooms.pop(room, None)
         self._first_joins.discard(room)
         self._unreported_gaps.discard(room)
         self._refused_in.discard(room)
+        self._expired.pop(room, None)
         self._suspects.discard(room)
         self._sent.omitted.discard(room)
         return _rejoined(room, None, None)
@@ -196,6 +211,8 @@ class ReplayState:
             reason = None
         has_gap = self._take_gap(room)
         is_refused = _take(self._refused_in, room)
+        if self._expired.pop(room, False):
+            reason = reason or "expired"
         if reason is None:
             reason = "invalid" if has_gap else "lost" if is_refused else None
         membership = self._rooms.get(room)

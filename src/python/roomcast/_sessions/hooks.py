@@ -83,6 +83,9 @@ class ServerHooks:
         )
         if found and found[1].is_leaving:
             await found[0].send_away(found[1])
+        elif found and self._core.options.keep_missed and self._internals.server.always_connect:
+            with self._adapter.locked():
+                found[0].native.admitted(found[1].number)
 
     def on_handler(self, event: object) -> contextlib.AbstractContextManager[None]:
         serving = self._serving
@@ -151,6 +154,8 @@ class ServerHooks:
                 self._internals.connect_early(found[1].sid, sent.namespace)
             session.write(frames)
             if found:
+                if not self._internals.server.always_connect and not found[1].is_leaving:
+                    found[0].native.admitted(found[1].number)
                 found[0].native.connected(found[1].number)
             if leaving:
                 leaving[1].is_leaving = True

@@ -419,7 +419,7 @@ impl<'c> Stage<'c> {
             return self.emitter.as_ref().unwrap().send((id, rooms)).unwrap();
         }
         let source = if id.is_multiple_of(7) { Source::Event } else { Source::Adapter };
-        self.command(server, Command::Say { rooms, id, bytes, source });
+        self.command(server, Command::Say { rooms, except: None, id, bytes, source });
         self.command(server, Command::Flush { until: id, results: Arc::clone(&self.flushes) });
     }
 

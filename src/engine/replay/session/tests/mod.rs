@@ -1,5 +1,7 @@
 //! One session against a log, without a server: [`session`](super), [`delivery`](super::delivery) and [`catch_up`](super::catch_up).
 
+mod rights;
+
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
@@ -9,12 +11,14 @@ use socketioxide_core::Value;
 
 use super::catch_up::Next;
 use super::needs::Progress;
+use super::ticket::{MARKED, Since, Ticket};
 use super::*;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::Message;
 use crate::engine::replay::log::emitters::Emitters;
 use crate::engine::replay::log::tests::message;
 use crate::engine::replay::offset::origin_name;
+use crate::engine::replay::removals::Removals;
 use crate::engine::replay::{Admission, clock, log, offset};
 use crate::engine::stats::counters::REPLAY_VERDICTS;
 use crate::quic::wire::PayloadKind;
@@ -57,6 +61,9 @@ struct Server {
     log: ReplayLog,
     ledger: Ledger,
     emitters: Emitters,
+    removals: Removals,
+    /// In seconds after the join.
+    second: u64,
     keys: [hmac::Key; 1],
     verdicts: [AtomicU64; REPLAY_VERDICTS.len()],
     budget: budget::Budget,
@@ -70,6 +77,8 @@ impl Server {
             log: ReplayLog::new(usize::MAX),
             ledger: Ledger::default(),
             emitters: Emitters::default(),
+            removals: Removals::new(usize::MAX),
+            second: 10,
             keys: [hmac::Key::new(hmac::HMAC_SHA256, b"key")],
             verdicts: Default::default(),
             budget: budget::Budget::default(),
@@ -78,12 +87,12 @@ impl Server {
     }
 
     fn cx(&self) -> Context<'_> {
-        let now = JOINED.plus_us(10 * SECOND);
+        let now = JOINED.plus_us(self.second * SECOND);
         let Self { log, ledger, keys, verdicts, .. } = self;
         Context {
             own: OWN,
             now,
-            now_ms: 0,
+            now_ms: (self.second - 10) * 1000,
             epoch: JOINED,
             log,
             ledger,
@@ -91,6 +100,8 @@ impl Server {
             covered: Some(now),
             emitters: &self.emitters,
             has_legacy_peer: false,
+            ticket_format: Default::default(),
+            removals: &self.removals,
             keys,
             verdicts,
             budget: &self.budget,
@@ -117,8 +128,8 @@ impl Server {
         );
         let mut session =
             SessionState::new(&self.ns, "id", request, Box::new(Arc::clone(&self.buffer)), &self.cx());
-        assert_eq!(session.rejoin(&None, Stamp::ZERO, false, &self.cx()), Ok(true));
-        session.joined(&None);
+        assert!(session.enter_namespace(&self.cx()));
+        session.admit_to_namespace(&self.cx());
         session.connect(&self.cx());
         session
     }
@@ -130,7 +141,7 @@ impl Server {
             is_complete: waiting.is_empty(),
             ..Progress::default()
         };
-        session.rooms.get_mut(&self.ns.everyone()).unwrap().proof.progress = Some(Arc::new(progress));
+        session.rooms.get_mut(&RoomId::of(&self.ns, None)).unwrap().proof.progress = Some(Arc::new(progress));
         session.step(&self.cx())
     }
 
@@ -294,7 +305,7 @@ fn a_ticket_for_another_room_is_invalid_and_a_first_join_is_complete() {
     let verdicts =
         ["forged", "new"].map(|room| session.rejoin(&Some(room.into()), Stamp::ZERO, false, &server.cx()));
     assert_eq!(verdicts, [Err(Incomplete::Invalid), Ok(false)]);
-    assert_eq!([(); 2].map(|()| session.leave(&Some("new".into()))), [true, false]);
+    assert_eq!([(); 2].map(|()| session.leave(&Some("new".into()), &server.cx())), [true, false]);
 }
 
 #[test]

@@ -1,0 +1,152 @@
+//! Reads the tickets that a client presents when it connects (pure).
+
+use std::sync::Arc;
+
+use super::protocol::{Group, RoomName};
+use super::ticket::{Body, MARKED, Past, Since, Standing, Ticket};
+use super::{CatchUp, Report, Room};
+use crate::base::ids::{InstanceId, NamespaceId};
+use crate::engine::replay::Context;
+use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::range::ReplayRange;
+use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
+use crate::engine::replay::verdict::{Incomplete, Phase, Review};
+
+/// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
+/// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
+const RECENT_US: u64 = 100_000_000;
+/// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
+const STOPWATCH_SLACK_US: u64 = 500_000;
+
+/// A valid ticket that the client has not redeemed yet, with the client's state in that room.
+#[derive(Clone)]
+pub(super) struct Claim {
+    pub(super) name: RoomName,
+    pub(super) range: ReplayRange,
+    pub(super) ticket: Ticket,
+    /// For a ticket of 0.10.0: generation 0, issued at the client's position.
+    pub(super) standing: Standing,
+    /// The server that gave the position, or else the ticket. A mark overrides both.
+    issuer: InstanceId,
+    /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
+    pub(super) is_recent: bool,
+}
+
+/// What the tickets of a client prove.
+#[derive(Default)]
+pub(super) struct Presented {
+    pub(super) claims: ByRoom<Claim>,
+    /// The rooms with an unusable ticket, and their verdicts.
+    pub(super) refused: ByRoom<Incomplete>,
+    /// The standing of the new connection.
+    pub(super) standing: Standing,
+    /// It includes the new socket id.
+    pub(super) past: Past,
+    pub(super) previous_id: Option<Digest>,
+}
+
+impl Claim {
+    /// The gated room, with a replay from the stamp `earliest` on.
+    pub(super) fn redeem(self, earliest: Stamp, cx: &Context<'_>) -> Room {
+        let Self { name, mut range, ticket, standing, issuer, .. } = self;
+        let phase = match ticket.since {
+            Since::Stamp(_) => Phase::Open,
+            Since::IssuerClock(time_us) => Phase::JoinTimeUnknown { issuer: ticket.issuer, time_us },
+        };
+        range.raise_start(earliest);
+        let review = Review { phase, ..Review::default() };
+        let catch_up =
+            CatchUp { issuer: Some(issuer), report: Report::Verdict, review, ..CatchUp::default() };
+        let mut room = Room {
+            catch_up: Some(Box::new(catch_up)),
+            is_resumed: true,
+            has_ticket: true,
+            redeemed: Some(cx.now),
+            ..Room::new(name, range, standing)
+        };
+        room.proof.close();
+        room
+    }
+
+    fn last_known(&self) -> Stamp {
+        self.range.position.max(self.range.since)
+    }
+}
+
+impl Presented {
+    /// `id` is the socket id of the new connection.
+    pub(super) fn read(ns: &NamespaceId, id: &str, groups: Vec<Group>, cx: &Context<'_>) -> Self {
+        let mut presented = Self::default();
+        for (index, group) in groups.into_iter().enumerate() {
+            presented.read_group(ns, group, index == 0, cx);
+        }
+        let newest = presented.claims.values().map(Claim::last_known).max().unwrap_or_default();
+        for claim in presented.claims.values_mut() {
+            claim.is_recent |= newest.us_since(claim.last_known()) < RECENT_US;
+        }
+        presented.identify(ns, Digest::of(ns, Some(id)), cx);
+        presented
+    }
+
+    fn read_group(&mut self, ns: &NamespaceId, group: Group, is_recent: bool, cx: &Context<'_>) {
+        let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
+        let range = ReplayRange {
+            position: Stamp(group.position.map_or(0, |position| position.number)),
+            estimate: away_us.map_or(Stamp::ZERO, |away_us| cx.now.minus_us(away_us)),
+            claimed: group.cursor,
+            ..ReplayRange::default()
+        };
+        for (name, text) in group.tickets {
+            let room = RoomId::of(ns, name.as_deref());
+            let body = Body::read(cx.keys, &text, room.digest);
+            let ticket = body.as_ref().map(Body::ticket);
+            let Some(ticket) = ticket.or_else(|| Ticket::read(cx.keys, &text, ns.path(), name.as_deref()))
+            else {
+                // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
+                let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
+                let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
+                self.refused.insert(room, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
+                continue;
+            };
+            let since = if let Since::Stamp(since) = ticket.since { since } else { Stamp::ZERO };
+            let range = ReplayRange { since, joined_on: ticket.issuer, ..range.clone() };
+            let unsigned = Standing { issued: range.judged_from().min(cx.now), ..Standing::default() };
+            let standing = body.as_ref().map_or(unsigned, Body::standing);
+            if let Some(past) = body.and_then(|body| body.past) {
+                self.past = past;
+            }
+            let position = group.position.filter(|_| ticket.issuer != MARKED);
+            let issuer = position.map_or(ticket.issuer, |position| position.origin);
+            let name = name.map(Arc::from);
+            self.claims.insert(room, Claim { name, range, ticket, standing, issuer, is_recent });
+        }
+    }
+
+    /// Continues the client of the newest ticket. Tickets of another one are refused, because no removal of this client would end them.
+    fn identify(&mut self, ns: &NamespaceId, id: Digest, cx: &Context<'_>) {
+        let signed = || self.claims.values().map(|claim| claim.standing).filter(|it| it.generation > 0);
+        let newest = signed().max_by_key(|it| (it.issued, it.client));
+        let Digest([own @ .., _, _, _, _, _, _, _, _, _, _]) = id;
+        let client = newest.map_or(own, |it| it.client);
+        let last = signed().filter(|it| it.client == client).map(|it| it.generation).max().unwrap_or(0);
+        self.standing = Standing { client, generation: last.saturating_add(1), issued: cx.now };
+
+        let is_foreign = |claim: &Claim| claim.standing.generation > 0 && claim.standing.client != client;
+        let foreign = self.claims.extract_if(|_, claim| is_foreign(claim));
+        self.refused.extend(foreign.map(|(room, _)| (room, Incomplete::Invalid)));
+        for claim in self.claims.values_mut() {
+            claim.standing.client = client;
+        }
+        let everyone = RoomId::of(ns, None);
+        if !self.claims.is_empty() && !self.claims.contains_key(&everyone) {
+            // The last connection has ended before the client's admission, or the client has left this ticket out.
+            self.refused.entry(everyone).or_insert(Incomplete::Expired);
+            self.past =
+                Past { ids_from: if newest.is_some() { cx.now } else { Stamp::ZERO }, ..Past::default() };
+        }
+        let ids = &mut self.past.ids;
+        self.previous_id = ids.last().copied();
+        ids.push(id);
+        ids.drain(..ids.len().saturating_sub(Past::MAX_IDS));
+    }
+}
