@@ -20,7 +20,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Namespace path", "base/ids.rs", "NamespaceId::MAX_LEN"),
     ("Time in which a client reads nothing", "serve/connections/mod.rs", "WRITE_TIMEOUT"),
     ("Forwarded connections", "quic/endpoint.rs", "MAX_FORWARDED"),
-    ("Session of `connectionStateRecovery`", "nodejs/lib/recovery/replication.ts", "MAX_LENGTH"),
+    ("Session of `connectionStateRecovery`", "nodejs/lib/recovery/handover.ts", "BATCH_SESSION_BYTES"),
     ("Wait of `rejoin`", "engine/replay/backfill/rounds.rs", "VERDICT_MS"),
     ("Rooms that one server watches", "engine/presence/publisher.rs", "MAX_WATCHES"),
     ("Clients in a presence list", "engine/presence/watches.rs", "MAX_CLIENTS"),

@@ -106,6 +106,10 @@ export class RoomcastAdapter extends ServingAdapter {
       if (event === "join-room" && room !== id && this.native && this.nsp.sockets.has(id)) {
         this.joins.add(id, room, this.node.joinsSinceUs ?? this.native.now());
       }
+      const socket = this.recovery && this.nsp.sockets.get(id);
+      if (socket) {
+        this.recovery!.sessions.changeRoom(socket.pid, room, event === "join-room");
+      }
       this.telling.membershipChanged(room, id, event === "leave-room");
     }
     return super.emit(event, ...args);
@@ -150,6 +154,9 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override del(id: string, room: any): void {
     this.replay.leave(id, room);
+    if (!this.sids.has(id)) {
+      this.recovery?.sessions.leaveLate(id, room);
+    }
     if (room !== id) {
       this.joins.remove(id, room);
     }
@@ -158,7 +165,7 @@ export class RoomcastAdapter extends ServingAdapter {
 
   override delAll(id: string): void {
     const socket = this.socket(id);
-    if (socket?.recovered && !socket.connected) {
+    if (socket?.recovered && !socket.connected && !this.recovery?.isOutdated(id)) {
       // The connection ended while Socket.IO still looked at it, or a middleware refused it: the client may come back once more.
       this.persistSession({ sid: id, pid: socket.pid, rooms: [...socket.rooms], data: socket.data });
     }
@@ -264,7 +271,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const goesOut = !isLocal && this.check("Deliver", [], to, text);
     const number = goesOut && isKept && this.node.options.keepMissed && !this.node.departure.isLate ? this.native!.stamp() : undefined;
     const event: LocalEvent = { payload, data, id, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
-    const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut, isOwn: true };
+    const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut };
     const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;
     event.trailer = offset ?? end;
     if (goesOut) {
@@ -303,6 +310,10 @@ export class RoomcastAdapter extends ServingAdapter {
       if (session && this.node.options.keepMissed) {
         // The socket keeps its id, and must not get the replay records that still wait for its last connection.
         this.node.catchUp();
+      }
+      if (session && this.recovery!.isOutdated(session.sid)) {
+        this.recovery!.returning.delete(session.sid);
+        return null;
       }
       return session && { ...session, missedPackets: [] };
     } catch (error) {
@@ -565,6 +576,7 @@ export class RoomcastAdapter extends ServingAdapter {
   /** Prepares an order for other servers, as far as they can take it. What is returned sends it. */
   private command(op: string, opts: BroadcastOptions, names: string[], payload?: Payload, left?: string[]): () => void {
     const to = { ...this.selection(opts, payload, undefined, left), at_us: this.native?.now() };
+    this.endSessions(op, names, { ...to, socket: null });
     if (opts.flags?.local || !this.check(op, names, to, payload?.body)) {
       return () => {};
     }

@@ -3,9 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { ReplicaStore, Replicator } from "../dist/recovery/replication.js";
 import { Recovery } from "../dist/recovery/index.js";
-import { until } from "./cluster.mjs";
 
 const pid = "p".repeat(20);
 const session = { sid: "sid", pid, rooms: ["sid", "room"], data: { name: "Ann" } };
@@ -32,6 +30,7 @@ function start(id, serve = (recovery, name, data) => recovery.serve(name, data),
     release: () => {},
     areLinksMissing: () => [...known.values()].some(({ isLinked }) => !isLinked),
     isAnyAlive: (names) => names.some((name) => known.has(name)),
+    isAnyDead: () => false,
     servers: () => known.size,
     ask: async (name, data, { server: only, miss, waitMs } = {}) => {
       const others = [...known].filter(([other]) => other !== id && [undefined, other].includes(only));
@@ -55,116 +54,29 @@ function start(id, serve = (recovery, name, data) => recovery.serve(name, data),
 function emit(from, text, ...others) {
   mock.timers.tick(1000);
   const message = { rooms: ["room"], except: [], payload: { body: Buffer.from(JSON.stringify([text])), attachments: [] } };
-  const offset = from.recovery.keep({ ...message, isOwn: true });
+  const offset = from.recovery.keep(message);
   others.forEach((other) => other.recovery.keep(message, offset));
   return offset;
 }
 
-async function connect(server) {
+function connect(server) {
   server.clients.set(pid, session);
   server.recovery.sessions.connect(session.sid, pid);
-  await until("another server has a copy", () => [...servers.values()].some(({ recovery }) => recovery.replicas.find(pid)));
 }
 
 const missed = (restored) => restored && restored.missed().map(([text]) => text);
 
-test("after a crash, each server says what it sent since the last message, which only the crashed one knew", async () => {
-  const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  await connect(a);
-  emit(b, "early", a, c);
-  const last = emit(a, "last");
-  emit(b, "from b", a);
-  emit(a, "from a", c);
-  servers.delete("a");
-  emit(c, "from c");
-  const restored = await b.recovery.restore(pid, last);
-  assert.deepEqual(missed(restored), ["from b", "from a", "from c"]);
-  assert.deepEqual([restored.sid, restored.rooms, restored.data], [session.sid, session.rooms, session.data]);
-  // The session is given once.
-  assert.equal(await c.recovery.restore(pid, last), null);
-});
-
-test("a client gets what it missed, although the server crashes to which it came back first", async () => {
-  const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  a.recovery.sessions.connect(session.sid, pid);
-  const last = emit(b, "last", a);
-  emit(b, "missed", a);
-  a.recovery.sessions.persist(session);
-  mock.timers.tick(5000);
-  c.recovery.keep({ rooms: ["elsewhere"], except: [], payload: { body: Buffer.from("[]"), attachments: [] } });
-  // This answer does not reach the client.
-  assert.deepEqual(missed(await c.recovery.restore(pid, last)), ["missed"]);
-  c.clients.set(pid, session);
-  await until("another server has a copy", () => [a, b].some(({ recovery }) => recovery.replicas.find(pid)?.copyOf === "c"));
-  servers.delete("c");
-  assert.deepEqual(missed(await b.recovery.restore(pid, last)), ["missed"]);
-});
-
-test("after a crash, a client starts anew when a message may be missing", async () => {
-  const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  await connect(a);
-  const last = emit(a, "last");
-  emit(b, "x".repeat(90_000));
-  emit(b, "x".repeat(90_000));
-  servers.delete("a");
-  assert.equal(await c.recovery.restore(pid, last), null);
-});
-
-test("a late server does not stand in for one that is missing", async () => {
-  let found = 0;
-  const mute = (question) => (recovery, name, data) => (name === question ? undefined : recovery.serve(name, data));
-  const [a, b] = ["a", "b"].map((id) => start(id));
-  await connect(a);
-  start("late", (recovery, name, data) => (found += name === "find") && mute("find")(recovery, name, data));
-  const c = start("c", mute("take"));
-  const last = emit(a, "last");
-  emit(c, "from c");
-  servers.delete("a");
-  assert.equal(await b.recovery.restore(pid, last), null);
-  assert.equal(found, 1);
-});
-
-test("the newest copy counts, and not that of a server that stood still", async () => {
-  let still;
-  const serve = (id) => (recovery, name, data) => (still === id ? undefined : recovery.serve(name, data));
-  const [a, ...others] = ["a", "b", "c"].map((id) => start(id, serve(id)));
-  const last = emit(a, "last");
-  await connect(a);
-  const old = others.find(({ recovery }) => recovery.replicas.find(pid));
-  const other = others.find((server) => server !== old);
-  still = old.id;
-  mock.timers.tick(1000);
-  a.clients.set(pid, { ...session, rooms: ["sid"] });
-  await until("another server has a copy", () => other.recovery.replicas.find(pid));
-  still = undefined;
-  servers.delete("a");
-  assert.deepEqual((await other.recovery.restore(pid, last)).rooms, ["sid"]);
-});
-
-test("the copy counts that was made last, whatever the clocks of the crashed servers say", async () => {
-  const [c, d] = ["c", "d"].map((id) => start(id));
-  const last = emit(c, "last", d);
-  const tell = ({ recovery }, from, aheadMs, returns, rooms) => {
-    const [now, start] = [Date.now() + aheadMs, Date.now() + aheadMs - 10_000];
-    const copy = JSON.stringify({ session: { ...session, rooms }, start, returns });
-    assert.ok(recovery.serve("copy", { from, now, isFirst: true, changed: [[pid, copy]], gone: [] }));
-  };
-  tell(c, "a", 60_000, 0, ["sid", "old"]);
-  tell(d, "b", 0, 1, ["sid"]);
-  assert.deepEqual((await d.recovery.restore(pid, last)).rooms, ["sid"]);
-});
-
-test("a server that stood still does not give a session that has moved on", async () => {
-  const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  await connect(a);
-  const last = emit(a, "last", b);
-  servers.delete("a");
-  assert.ok(await b.recovery.restore(pid, last));
-  b.recovery.sessions.persist({ ...session, data: { name: "Bea" } });
-  // It is back, and notices only now that the client was gone.
-  servers.set("a", a);
-  a.recovery.sessions.persist(session);
-  assert.deepEqual((await c.recovery.restore(pid, last)).data, { name: "Bea" });
+test("the replica of a 0.10.0 server is not restored, and such a server gets no help with one", async () => {
+  const asked = [];
+  const found = { server: "old", names: session.rooms, returns: 0, copyOf: "crashed", age: 1, startAge: 1 };
+  start("old", (_, name) => asked.push(name) && name === "find" && found);
+  const server = start("new");
+  const last = emit(server, "last");
+  assert.equal(await server.recovery.restore(pid, last), null);
+  assert.deepEqual(asked, ["find"]);
+  const changed = [[pid, JSON.stringify({ session, start: 0, returns: 0 })]];
+  assert.equal(server.serve("copy", { from: "old", now: Date.now(), isFirst: true, changed, gone: [] }), undefined);
+  assert.equal(server.serve("take", { pid, offset: last, names: session.rooms, age: 1, servers: ["old", "new"] }), undefined);
 });
 
 test("a server that stood still gives a session away when it has what others sent meanwhile", async () => {
@@ -181,30 +93,17 @@ test("a server that stood still gives a session away when it has what others sen
   assert.deepEqual(missed(await restored), ["missed"]);
 });
 
-test("a server that stood still gives a session itself, as soon as it is linked again", async () => {
-  const a = start("a");
-  const b = start("b", (recovery, name, data) => (b.isLinked ? recovery.serve(name, data) : undefined));
-  await connect(b);
-  emit(a, "old", b);
-  const offset = emit(a, "missed");
-  // The client got this one when its server ran again, and before the messages of others.
-  const last = emit(b, "new");
-  b.isLinked = false;
-  const restored = a.recovery.restore(pid, last);
-  await sleep(100);
-  b.recovery.keep({ rooms: ["room"], except: [], payload: { body: Buffer.from('["missed"]'), attachments: [] } }, offset);
-  b.recovery.sessions.persist(session);
-  b.isLinked = true;
-  assert.deepEqual(missed(await restored), ["missed"]);
-});
-
-test("a client does not wait for ever for a server that is not linked again", { timeout: 60_000 }, async () => {
+test("a client does not wait for ever for a server that is not linked again", { timeout: 60_000 }, async (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
   const [a, b, , d] = ["a", "b", "c", "d"].map((id) => start(id));
-  await connect(a);
   const last = emit(a, "last");
-  d.isLinked = false;
-  servers.delete("a");
-  await b.recovery.restore(pid, last);
+  b.recovery.sessions.persist(session);
+  cut = [b.id, d.id];
+  const { host } = b.recovery;
+  const { ask } = host;
+  host.ask = (...request) => ((now += 4000), ask(...request));
+  assert.equal(await b.recovery.restore(pid, last), null);
 });
 
 test("a client starts anew when messages were lost on their way to its server", async () => {
@@ -240,7 +139,7 @@ test("a client gets what its server missed, because that could not reach another
 
 test("a server that cannot be reached from everywhere has not crashed", async () => {
   const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
-  await connect(a);
+  connect(a);
   cut = ["a", "b"];
   const offset = emit(b, "missed", c);
   const last = ["1", "2", "3"].map((text) => emit(c, text, a, b)).at(-1);
@@ -288,22 +187,6 @@ test("a client of an older server that is busy comes back when that server answe
   assert.deepEqual(missed(await restored), ["missed"]);
 });
 
-test("a server that begins to close still takes what an older one gives it, and hands it on", async () => {
-  const [closes, stays] = ["closes", "stays"].map((id) => start(id));
-  await connect(closes);
-  const last = emit(stays, "last", closes);
-  const other = { ...session, pid: "other" };
-  // As the first version gives sessions: it does not look at the answers.
-  const closed = closes.recovery.close();
-  assert.equal(closes.serve("heir", {}), undefined);
-  closes.serve("hold", { rooms: session.rooms, from: "old" });
-  const entries = [{ offset: last, rooms: ["room"], except: [], age: 10 }];
-  closes.serve("inherit", { from: "old", entries, sessions: [{ session: other, names: session.rooms, left: 10_000 }] });
-  await closed;
-  servers.delete("closes");
-  assert.deepEqual(missed(await stays.recovery.restore("other", last)), []);
-});
-
 test("sessions move between servers of this version and of the first one", async () => {
   const [old, server] = [startOlder(), start("new")];
   const first = emit(old, "first", server);
@@ -321,17 +204,6 @@ test("sessions move between servers of this version and of the first one", async
   const later = entries.slice(index + 1).flatMap(({ body }) => body ?? []);
   assert.deepEqual(later.map((body) => Buffer.from(body, "base64").toString()), ['["third"]']);
   assert.deepEqual(sessions[0].session, session);
-});
-
-test("data that does not fit costs only its own client the copy", async () => {
-  const [a, b] = ["a", "b"].map((id) => start(id));
-  const odd = { large: "x".repeat(2 << 20), bigint: 1n };
-  for (const [pid, data] of Object.entries(odd)) {
-    a.clients.set(pid, { sid: pid, pid, rooms: [pid], data });
-    a.recovery.sessions.connect(pid, pid);
-  }
-  await connect(a);
-  assert.deepEqual(Object.keys(odd).map((pid) => b.recovery.replicas.find(pid)), [undefined, undefined]);
 });
 
 test("a server that closes hands over any number of sessions", async () => {
@@ -429,7 +301,7 @@ test("what servers hand over takes half of the memory at most", async () => {
     const { recovery, clients } = start("closing");
     clients.set(String(number), { ...session, pid: String(number) });
     recovery.sessions.connect(session.sid, String(number));
-    const offsets = Array.from({ length: 50 }, () => recovery.keep({ ...message, isOwn: true }));
+    const offsets = Array.from({ length: 50 }, () => recovery.keep(message));
     last.push(offsets.at(-2));
     clients.forEach((session) => recovery.sessions.persist(session));
     await recovery.close();
@@ -469,67 +341,110 @@ test("clients may stay away for ever", async (t) => {
   assert.deepEqual(missed(await b.recovery.restore(pid, last)), ["missed"]);
 });
 
-test("another server is asked only when something has changed, but for a rare sign of life", async () => {
-  let [asked, told, count] = [0, 0, 1];
-  const ask = async (name) => {
-    asked += 1;
-    return name === "copy" ? [++told] : ["b"];
-  };
-  const copy = { session: { ...session }, start: 0, returns: 0 };
-  const copier = new Replicator({ serverId: "a", ask, servers: () => count }, () => [copy], 600_000);
-  /** Looks so many times, and returns how often the other server was told something. */
-  const look = async (times = 1) => {
-    const before = told;
-    for (let time = 0; time < times; time++) {
-      await copier.sync();
+const leave = { op: "Leave", names: ["room"], rooms: ["sid"], except: [] };
+
+for (const question of ["take", "inherit"]) {
+  test(`a command ends a session that is on its way with "${question}"`, async () => {
+    const serve = async (recovery, name, data) => {
+      const answer = name === "take" ? await recovery.serve(name, data) : undefined;
+      if (name === question) {
+        b.recovery.command(leave);
+      }
+      return answer ?? recovery.serve(name, data);
+    };
+    const [a, b] = ["a", "b"].map((id) => start(id, serve));
+    const last = emit(a, "last");
+    a.recovery.sessions.persist(session);
+    if (question === "inherit") {
+      await a.recovery.close();
     }
-    return told - before;
+    assert.equal(await b.recovery.restore(pid, last), null);
+  });
+}
+
+test("a session that arrives after more commands than a server remembers is not restored", async () => {
+  const a = start("a", (recovery, name, data) => {
+    for (let count = name === "take" ? 25_000 : 0; count > 0; count--) {
+      b.recovery.command({ ...leave, rooms: ["other"] });
+    }
+    return recovery.serve(name, data);
+  });
+  const b = start("b");
+  const last = emit(a, "last");
+  a.recovery.sessions.persist(session);
+  assert.equal(await b.recovery.restore(pid, last), null);
+});
+
+test("a session that is requested while its handover is in flight is not left on two servers", async () => {
+  const a = start("a");
+  let taken;
+  const b = start("b", async (recovery, name, data) => {
+    if (name === "inherit") {
+      taken = a.serve("take", { pid, offset: last });
+      await sleep(10);
+    }
+    return recovery.serve(name, data);
+  });
+  const last = emit(a, "last");
+  a.recovery.sessions.persist(session);
+  await a.recovery.close();
+  assert.equal(await taken, undefined);
+  assert.ok(await b.recovery.restore(pid, last));
+});
+
+test("a session does not go to a second successor if the first one may have it", async () => {
+  const [a, b, c] = ["a", "b", "c"].map((id) => start(id));
+  const { host } = a.recovery;
+  const { ask } = host;
+  host.ask = async (name, data, options) => {
+    const answers = await ask(name, data, options);
+    return name === "inherit" && options.server === "b" ? (options.miss(["b"]), []) : answers;
   };
-  await look(60);
-  assert.equal(asked, 0);
-  count = 2;
-  assert.equal(await look(), 1);
-  assert.equal(await look(60), 2);
-  copy.session.data = { name: "Bea" };
-  assert.equal(await look(), 1);
-  // The other server may have gone.
-  count = 3;
-  assert.equal(await look(), 1);
-  await copier.close();
+  a.recovery.sessions.persist(session);
+  await a.recovery.close();
+  assert.deepEqual([a, b, c].map(({ recovery }) => recovery.sessions.all().length), [0, 1, 0]);
 });
 
-test("a server without sessions tells nothing, until there are some again", async () => {
-  const news = [];
-  const ask = async (name, data) => (name === "copy" ? [news.push(data)] : ["b"]);
-  const copy = { session, start: 0, returns: 0 };
-  let sessions = [];
-  const copier = new Replicator({ serverId: "a", ask, servers: () => 2 }, () => sessions, 1000, () => sessions.length > 0);
-  for (let time = 0; time < 2; time++) {
-    sessions = [copy];
-    copier.start();
-    await until("the other server has it", () => news.length > 0);
-    sessions = [];
-    await until("nothing is looked for any more", () => !copier.isRunning);
-    const [first, ...later] = news.splice(0);
-    assert.deepEqual([first.isFirst, first.changed.length, later.at(-1).gone], [true, 1, [pid]]);
+test("a loss ends a session, also if its client presents a later offset", async () => {
+  const a = start("a");
+  a.recovery.sessions.persist(session);
+  a.recovery.lose();
+  assert.equal(await a.recovery.restore(pid, emit(a, "later")), null);
+});
+
+test("a client starts anew if its missed messages expire after a return that has delivered nothing", async () => {
+  const a = start("a");
+  connect(a);
+  const last = emit(a, "last");
+  a.recovery.sessions.persist(session);
+  emit(a, "missed");
+  for (const expected of [["missed"], null]) {
+    mock.timers.tick(55_000);
+    assert.deepEqual(missed(await a.recovery.restore(pid, last)), expected);
+    a.recovery.sessions.persist(session);
   }
-  await copier.close();
-  assert.deepEqual(news, []);
 });
 
-test("copies take no more memory than they may", () => {
-  const copies = new ReplicaStore(1000, 60_000);
-  const news = { from: "a", now: 0, isFirst: true, gone: [] };
-  const copy = JSON.stringify({ session });
-  const changed = Array.from({ length: 100 }, (_, number) => [String(number), copy]);
-  const kept = () => changed.filter(([pid]) => copies.find(pid)).length;
-  assert.equal(copies.apply({ ...news, changed }), true);
-  assert.equal(kept(), Math.floor(1000 / copy.length));
-  assert.equal(copies.apply({ ...news, isFirst: false, changed: [["99", copy]], gone: ["0"] }), true);
-  assert.equal(kept(), Math.floor(1000 / copy.length));
-  assert.ok(copies.find("99"));
-  // A server that was not told everything says so.
-  assert.equal(copies.apply({ ...news, from: "b", isFirst: false, changed }), false);
-  assert.equal(copies.apply({ ...news, changed: [] }), true);
-  assert.equal(kept(), 0);
+test("a client starts anew if a room that it has left has evicted a message for it", async () => {
+  const a = start("a");
+  connect(a);
+  const payload = { body: Buffer.from("[]"), attachments: [] };
+  const last = a.recovery.keep({ rooms: ["sid"], except: [], payload });
+  emit(a, "missed");
+  a.recovery.sessions.changeRoom(pid, "room", false);
+  a.recovery.sessions.persist({ ...session, rooms: ["sid"] });
+  emit(a, "x".repeat(100_000));
+  assert.equal(await a.recovery.restore(pid, last), null);
+});
+
+test("a client starts anew if it has missed more joins and leaves than a server remembers", async () => {
+  const a = start("a");
+  connect(a);
+  const last = emit(a, "last");
+  emit(a, "missed");
+  for (let number = 0; number <= 1024; number++) {
+    a.recovery.sessions.changeRoom(pid, "room", number % 2 === 1);
+  }
+  a.recovery.sessions.persist({ ...session, rooms: ["sid"] });
+  assert.equal(await a.recovery.restore(pid, last), null);
 });

@@ -1,4 +1,4 @@
-// A server is killed, and another one stands still for a while: their clients go on elsewhere.
+// A server is killed, and another one stands still for a while: their clients start anew elsewhere.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -42,35 +42,29 @@ async function connect(from, to) {
   });
   clients.push(...started);
   await until("all have messages", () => started.every(({ got }) => got.length > 0));
-  await until("another server knows their sessions", async () => {
-    const others = servers.filter((server) => server !== from && !server.child.killed);
-    const copies = (await Promise.all(others.map((server) => ask(server, "copies")))).flat();
-    return started.every(({ _pid }) => copies.includes(_pid));
-  });
   return started;
 }
 
-/** The clients have moved, and got everything once. */
+/** The clients have moved, have new sessions, and got nothing twice. */
 async function check(moved, ids, home) {
   await until("the clients are back", () => moved.every(({ connected }) => connected));
   const seen = Math.max(...moved.flatMap(({ got }) => got));
   await until("messages come again", () => moved.every(({ got }) => got.at(-1) > seen + 10));
   for (const [index, client] of moved.entries()) {
-    assert.deepEqual([client.recovered, client.id], [true, ids[index]]);
+    assert.deepEqual([client.recovered, client.id === ids[index]], [false, false]);
     assert.equal(await client.emitWithAck("home"), home);
-    const got = client.got.toSorted((a, b) => a - b);
-    assert.deepEqual(got, Array.from(got, (_, number) => got[0] + number));
+    assert.equal(new Set(client.got).size, client.got.length);
   }
 }
 
-test("clients of a killed server go on at another one", { timeout: 250_000 }, async () => {
+test("clients of a killed server start anew at another one", { timeout: 250_000 }, async () => {
   const [killed, frozen] = servers;
   const moved = await connect(killed, frozen);
   const ids = moved.map(({ id }) => id);
   await until("all servers are counted", async () => (await ask(servers[2], "servers")) === 3);
   killed.child.kill("SIGKILL");
   await until("they notice", () => moved.every(({ connected }) => !connected));
-  await check(moved, ids, "killed");
+  await check(moved, ids, "frozen");
 });
 
 test("serverCount() leaves out a killed server while its messages are still kept", { timeout: 250_000 }, async () => {
@@ -84,14 +78,14 @@ test("what clients got elsewhere does not count as lost", { timeout: 250_000 }, 
   assert.match(await metrics(status), /^roomcast_gap_frames_total{direction="sent"} 0$/m);
 });
 
-test("clients of a frozen server go on at another one, and nothing comes twice when it is back", { timeout: 250_000 }, async () => {
+test("clients of a frozen server start anew at another one, and nothing comes twice when it is back", { timeout: 250_000 }, async () => {
   const [, frozen, sender] = servers;
   const moved = await connect(frozen, sender);
   const ids = moved.map(({ id }) => id);
   frozen.child.kill("SIGSTOP");
   moved.forEach((client) => client.io.engine.close());
-  await check(moved, ids, "frozen");
+  await check(moved, ids, "sender");
   frozen.child.kill("SIGCONT");
   await until("the old sockets have ended", async () => (await ask(frozen, "sockets")) === clients.length);
-  await check(moved, ids, "frozen");
+  await check(moved, ids, "sender");
 });

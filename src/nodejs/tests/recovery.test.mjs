@@ -252,10 +252,8 @@ describe("a client that is back before its server knows that it was gone", { tim
     });
   }
 
-  test("starts anew when it left on purpose, although another server has a copy of its session", async () => {
+  test("starts anew when it left on purpose", async () => {
     const { client, socket } = await startInRoom(servers[0], "left");
-    await until("another server has a copy", () =>
-      servers.some(({ io }) => io.of("/").adapter.recovery.replicas.find(socket.pid)));
     const gone = once(socket, "disconnect");
     client.disconnect();
     await gone;

@@ -32,9 +32,6 @@ process.on("message", async (message) => {
     process.send({ run, last });
     await io.close();
     process.disconnect();
-  } else if (message === "copies") {
-    const { sources } = io.of("/").adapter.recovery.replicas;
-    process.send([...sources.values()].flatMap(({ replicas }) => [...replicas.keys()]));
   } else if (message === "sockets") {
     process.send((await io.fetchSockets()).length);
   } else if (message === "servers") {

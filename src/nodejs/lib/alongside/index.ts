@@ -196,7 +196,11 @@ export class AlongsideAdapter extends RoomcastAdapter {
       bytes: body.length,
       linkedUs: head.beforeUs,
       take: () => super.serve(head, body),
-      skip: () => this.finish(head),
+      skip: () => {
+        // The legacy adapter has applied its copy to connected clients only.
+        this.endSessions(request!.op, request!.names, request!.to);
+        this.finish(head);
+      },
       defer: () => this.defer(body, (body) => super.serve(head, body)),
     });
   }

@@ -10,7 +10,7 @@
 // - `batchWrites`: `close` of the connection and its transport, the WebSocket's `close` and `terminate`, and the methods that change a room's set or
 //   `adapter.sids`. With `perMessageDeflate`, also `_canSendPreEncodedFrame` and `_sender.sendFrame`.
 // - `keepMissed`: `namespace.run`, the socket's `packet`, `disconnect` and `_onclose`, and `send` of uWebSockets.js.
-// - `connectionStateRecovery`: the socket's `emit` and `packet`; with `cleanupEmptyChildNamespaces`, `namespace._remove`.
+// - `connectionStateRecovery`: `namespace.run`, and the socket's `emit` and `packet`; with `cleanupEmptyChildNamespaces`, `namespace._remove`.
 // - `informPresence`: `socket.onevent`.
 // - `alongside`: the other adapter's message handlers, and its calls to its broker, such as `sSubscribe` and `sUnsubscribe`.
 // - `keepUp`, in the client: the socket's `packet`, `onopen`, `onconnect` and `onevent`, and the manager's `open` and `decoder.add`.
@@ -49,7 +49,7 @@ export const MEMBERS: { [O in Owner]: Record<keyof Private[O], Feature[]> } = {
   Namespace: {
     _ids: ["adapter"],
     _onServerSideEmit: ["adapter"],
-    run: ["keepMissed"],
+    run: ["keepMissed", "connectionStateRecovery"],
     emitReserved: [],
     _remove: [],
     _preConnectSockets: [],

@@ -9,6 +9,7 @@ import { type Node, type Question, callUser } from "../node";
 import type { Packets, Payload } from "../packets";
 import { RECOVERY } from "../serving";
 import { isHungUp } from "../shutdown/hang-up";
+import { nextTick } from "../timers";
 import type { Host, RequestOptions } from "./host";
 import { Recovery } from "./index";
 import { type StandbyHost, Standbys } from "./standby";
@@ -65,7 +66,28 @@ export function startRecovery(adapter: AdapterParts, maxMs: number): Recovery {
           succession: new Succession(successionHostOf(adapter, host)),
         }
       : undefined;
-  return new Recovery(host, maxMs, adapter.node.options.recoveryBytes, shared);
+  const recovery = new Recovery(host, maxMs, adapter.node.options.recoveryBytes, shared);
+  checkAfterMiddlewares(adapter.nsp, recovery);
+  return recovery;
+}
+
+/** A socket cannot give up a restored session. If that becomes outdated in a middleware, the client has to reconnect, and then starts a new one. */
+function checkAfterMiddlewares(nsp: Namespace, recovery: Recovery): void {
+  wrap(nsp, "run", (run) => (socket, done) => {
+    run(socket, (error) => {
+      if (socket.recovered && !error) {
+        // Socket.IO connects the socket in the tick that directly follows this one, unless its connection has closed.
+        nextTick(() => recovery.isOutdated(socket.id) && closeConnection(socket));
+      }
+      done(error);
+    });
+  });
+}
+
+function closeConnection({ conn }: Socket): void {
+  // Otherwise engine.io waits up to 30 s for the next poll, and keeps the process alive.
+  conn.transport.discard?.();
+  callUser(() => conn.onClose("transport close"));
 }
 
 /** Hands the sessions of a closing adapter over. The main namespace stays open for that. */
@@ -127,8 +149,8 @@ export function hostOf(adapter: AdapterParts): Host {
         .some(
           ({ id, state }) => servers.includes(id) && state !== "dead" && (orLeaving || state !== "leaving"),
         ),
+    isAnyDead: () => node.members().some(({ state }) => state === "dead"),
     servers: () => adapter.native?.servers() ?? 1,
-    allServers: () => mainOf(nsp).native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {
         return adapter.native && !adapter.isClosed ? await ask(adapter, name, data, options) : [];
@@ -154,9 +176,7 @@ export function hostOf(adapter: AdapterParts): Host {
     disconnect: ({ sid, pid }) => {
       const socket = nsp.sockets.get(sid);
       if (socket?.pid === pid) {
-        // Otherwise engine.io waits up to 30 s for the next poll, and keeps the process alive.
-        socket.conn.transport.discard?.();
-        callUser(() => socket.conn.onClose("transport close"));
+        closeConnection(socket);
       }
     },
   };

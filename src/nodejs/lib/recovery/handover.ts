@@ -1,5 +1,5 @@
-// A closing server hands its sessions over to a successor, with the messages that their clients may have missed. A session is dropped here only after
-// the successor has confirmed it.
+// A closing server hands its sessions over to a successor, with the messages that their clients may have missed. A session goes to a second successor
+// only if the first one cannot have it, because a copy that stays behind would become stale.
 
 import { SESSION_EMITTER_BYTES } from "./emitter-offsets";
 import { HAND_OVER_MS, type Host, catchUp } from "./host";
@@ -19,22 +19,20 @@ const BATCH_SESSION_BYTES = 12 << 20;
 const MAX_IN_FLIGHT = 8;
 
 export class Handover {
-  /** Set when this server begins to close. It is no longer chosen as a successor, but still accepts sessions that are in flight. */
+  /** Set when this server begins to close. It then refuses sessions, and their sender chooses another successor. */
   isLeaving = false;
-  /** Set when this server refuses sessions. The sender then chooses another successor. */
-  private isClosed = false;
   private lastNumber = 0;
 
   constructor(
     private readonly host: Host,
     private readonly sessions: Sessions,
     /** The running transfers of single sessions to the servers to which their clients have reconnected. */
-    private readonly migration: Pick<SessionMigration, "transfers" | "arrivals">,
+    private readonly migration: Pick<SessionMigration, "transfers" | "arrivals" | "batches">,
   ) {}
 
   /** Serves `hold`: this server is the successor of another one. */
   hold({ from, rooms }: { from: string; rooms: string[] }): Promise<true> | true | undefined {
-    if (!this.isClosed) {
+    if (!this.isLeaving) {
       this.sessions.expect(from, rooms);
       return this.host.whenHeld()?.then(() => true as const) ?? true;
     }
@@ -42,7 +40,7 @@ export class Handover {
 
   /** Serves `inherit`. */
   inherit(batch: TransferBatch): true | undefined {
-    if (!this.isClosed) {
+    if (!this.isLeaving) {
       this.sessions.unpack(batch);
       this.sessions.limit();
       return true;
@@ -51,7 +49,7 @@ export class Handover {
 
   /** Hands all sessions over. */
   async leave(): Promise<void> {
-    this.isClosed = true;
+    this.isLeaving = true;
     const arrivals = [...this.migration.arrivals];
     let isComplete = await this.handOverAll();
     if (arrivals.length > 0) {
@@ -89,7 +87,7 @@ export class Handover {
           return false;
         }
         if (await this.handOver(successor, group, deadline, origin)) {
-          // Two servers with the same session would both transfer it.
+          // These were too large for a batch.
           this.stillHere(group).forEach(({ session }) => this.sessions.drop(session.pid));
         } else {
           // The successor is closing, too.
@@ -117,28 +115,43 @@ export class Handover {
       return false;
     }
     if (!(await catchUp(host))) {
-      sessions.log.loseAll(Date.now());
+      sessions.lose();
     }
     const here = [...sessions.log.all()];
     const emitters = sessions.emitters.toArray();
     const known = origin ? [...origin.log.all(), ...here.filter((message) => isNew(message, origin))] : here;
+    const changed = new Set(group.flatMap(({ changes = [] }) => changes.map(([name]) => name)));
     const messages = known.map((message) =>
-      message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room))
+      message.rooms.length === 0 || message.rooms.some((room) => rooms.has(room) || changed.has(room))
         ? message
         : offsetOnly(message),
     );
     const lose = (message: Message) =>
       message.payload && (origin?.log.has(message.offset) ? origin.log : sessions.log).lose(message);
     return sendInBatches(messages, group, deadline, lose, async (messages, stored) => {
-      // Clients may have reconnected to other servers in the meantime. A stale copy of their sessions would later give them duplicates.
+      // Clients may be reconnecting to other servers, which is faster without the detour.
       await Promise.allSettled(stored.length > 0 ? this.migration.transfers : []);
-      const [isTaken] = await host.ask(
-        "inherit",
-        sessions.toBatch(from, messages, this.stillHere(stored), emitters),
-        { server },
-      );
-      return !!isTaken;
+      const here = this.stillHere(stored);
+      const sent = this.send(server, sessions.toBatch(from, messages, here, emitters), here);
+      if (here.length > 0) {
+        this.migration.batches.add(sent);
+      }
+      return sent.finally(() => this.migration.batches.delete(sent));
     });
+  }
+
+  /** Returns whether the successor has confirmed a batch. Drops its sessions unless the successor has refused it, or has left. */
+  private async send(server: string, batch: TransferBatch, stored: StoredSession[]): Promise<boolean> {
+    const { host, sessions } = this;
+    let silent: string[] = [];
+    const [isTaken] = await host.ask("inherit", batch, { server, miss: (servers) => (silent = servers) });
+    if (
+      isTaken ||
+      (silent.length > 0 && (host.isAnyAlive(silent, { orLeaving: true }) || host.isAnyDead()))
+    ) {
+      this.stillHere(stored).forEach(({ session }) => sessions.drop(session.pid));
+    }
+    return !!isTaken;
   }
 
   private stillHere(stored: StoredSession[]): StoredSession[] {
@@ -197,7 +210,7 @@ function splitIntoBatches(all: StoredSession[]): StoredSession[][] {
   const batches: StoredSession[][] = [[]];
   let length = 0;
   for (const stored of all) {
-    const own = jsonBytes([stored.session, stored.names]) + SESSION_EMITTER_BYTES;
+    const own = jsonBytes([stored.session, stored.names, stored.changes]) + SESSION_EMITTER_BYTES;
     if (own > BATCH_SESSION_BYTES) {
       continue;
     }

@@ -2,6 +2,7 @@
 // them, so tests run it without a network.
 
 import type { Payload } from "../packets";
+import type { RoomChange } from "./log";
 import { performance, sleep } from "../timers";
 
 /** A server that does not respond within this time counts as unresponsive, in milliseconds. */
@@ -32,6 +33,12 @@ export interface Client {
   returns: number;
   /** The newest offsets of emitters on its previous servers. */
   emitters?: string[];
+  /** Its recent joins and leaves, oldest first. It may have lost its connection before them. */
+  changes?: RoomChange[];
+  /** The time of the last change that was dropped at the limit. */
+  lostAt?: number;
+  /** If it has returned to missed messages: the arrival time of the first one, and when it returned. */
+  resent?: { firstAt: number; returnedAt: number };
 }
 
 export interface RequestOptions {
@@ -60,10 +67,10 @@ export interface Host {
   areLinksMissing(): boolean;
   /** Whether one of these servers is running, as far as this server knows. Takes the ids that `miss` gets. One that shuts down counts only with `orLeaving`. */
   isAnyAlive(servers: string[], options?: { orLeaving?: boolean }): boolean;
+  /** Whether a member seems dead, and has said no goodbye. It may have crashed, or still be emitting behind a partition. */
+  isAnyDead(): boolean;
   /** The number of servers that have the namespace. */
   servers(): number;
-  /** The same for the main namespace, which every server has. */
-  allServers?(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
   ask(name: string, data: object, options?: RequestOptions): Promise<any[]>;
   /**
@@ -86,7 +93,7 @@ export interface Host {
 
 /**
  * A barrier: waits for the messages that other servers have sent so far, which precede their responses. After a stall or a partition, the links have
- * to be restored first. Returns whether nothing is missing.
+ * to be restored first. Returns whether nothing is missing, which no server can tell while another one seems dead.
  */
 export async function catchUp(host: Host): Promise<boolean> {
   const end = performance.now() + PARTITION_TIMEOUT_MS;
@@ -94,12 +101,12 @@ export async function catchUp(host: Host): Promise<boolean> {
     let unresponsive: string[] = [];
     // No server has a handler for this request. The empty response is enough.
     await host.ask("catch up", {}, { waitMs: RESPONSE_MS, miss: (servers) => (unresponsive = servers) });
-    const isAnyAlive = host.isAnyAlive(unresponsive);
+    const isAnyAlive = host.isAnyAlive(unresponsive, { orLeaving: true });
     if (unresponsive.length === 0 || !(isAnyAlive || host.areLinksMissing())) {
-      return true;
+      return !host.isAnyDead();
     }
     if (performance.now() > end) {
-      return !isAnyAlive;
+      return !isAnyAlive && !host.isAnyDead();
     }
     await sleep(RETRY_MS);
   }

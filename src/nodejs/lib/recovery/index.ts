@@ -1,32 +1,34 @@
 // Connection state recovery across servers: a client that reconnects, to any server, gets its rooms, its data and its missed messages. If a message
-// may be missing, it gets a new session instead. The client presents its session (`pid`) and its last message (`offset`). On a single server,
+// may be missing, or the session is out of date (`commands.ts`), it gets a new session instead.
+//
+// The client presents its session (`pid`) and its last message (`offset`). On a single server,
 // `SessionAwareAdapter` of `socket.io-adapter` does this. Here, each server keeps the messages that it has delivered (`log.ts`) and the sessions of
 // its clients (`sessions.ts`), and the servers exchange these requests:
 //
 //   find                 Locates a session. The new server then holds its rooms, so that the client misses nothing from then on.
-//   take                 Transfers the session and the messages after the offset. After a crash, each server sends its part (`migration.ts`).
+//   take                 Transfers the session and the messages after the offset (`migration.ts`).
 //   catch up             A barrier: the response of a server follows everything that it has sent before (`host.ts`).
 //   heir, hold, inherit  A closing server hands its sessions over to a successor (`handover.ts`).
-//   standby              Creates a successor for a namespace that no other server has open (`standby.ts`, `succession.ts`).
-//   holder, copy         Another server keeps replicas of the sessions, in case their server crashes (`replication.ts`).
+//   standby, holder      Creates a successor for a namespace that no other server has open (`standby.ts`, `succession.ts`).
 //
 // Known limits:
 // - A client starts a new session if it has no offset, if it moves to or from a Python or Rust server, or if its messages were evicted at
 //   `recoveryBytes`. Volatile messages and those with acknowledgements carry no offset.
 // - A volatile message without arguments, or with a string as the last one, also gets the argument `null`. Clients would otherwise take the
 //   last string for an offset.
-// - If a cluster of two servers is partitioned, a client that moves between them can miss or repeat messages.
-// - With replay too, the client drops duplicates if it has missed at most 16,384 messages. `since` does not limit what recovery sends, and a recovery
-//   after a broken replay can deliver messages after newer ones.
+// - No session is restored while a member seems dead, because a crash looks like a partition here. Once that member is no longer listed, recovered
+//   clients miss its messages as connected ones do.
+// - With replay too, the client drops duplicates if it has missed at most 16,384 messages. A recovery after a broken
+//   replay can deliver messages after newer ones.
 
 import type { Socket } from "../internals/types";
 import { wrapNextCall } from "../internals/wrap";
 import type { Payload } from "../packets";
+import { type Command, affects } from "./commands";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
 import { Log, type Message, isOffset } from "./log";
 import { SessionMigration } from "./migration";
-import { type Replica, ReplicaStore, Replicator } from "./replication";
 import { Sessions } from "./sessions";
 import { SocketEmits } from "./socket-emits";
 import type { Standbys } from "./standby";
@@ -38,16 +40,23 @@ const EXPIRY_STEPS = 10;
 /** The type of the Socket.IO packet for an event. */
 const EVENT = 2;
 
+/** A client whose session is restored, but which is not connected yet. */
+interface Returning {
+  names: string[];
+  /** The arrival time of the last logged message when the session was restored. */
+  lastAt: number;
+  missed(): unknown[][];
+  /** Whether a command or a loss has affected the client since then. */
+  isStale: boolean;
+}
+
 /** Connection state recovery for one namespace, as its adapter calls it. */
 export class Recovery {
   readonly log: Log;
   readonly sessions: Sessions;
   readonly socketEmits = new SocketEmits();
-  /** The missed messages of clients that have been restored but are not connected yet, by socket id. */
-  readonly returning = new Map<string, () => unknown[][]>();
-  /** Replicas of the sessions of other servers. */
-  private readonly replicas: ReplicaStore;
-  private readonly replicator: Replicator;
+  /** By socket id. */
+  readonly returning = new Map<string, Returning>();
   private readonly migration: SessionMigration;
   private readonly handover: Handover;
   /** The time of the newest logged message at each of the last expiry steps. */
@@ -68,29 +77,15 @@ export class Recovery {
     // A client has everything from before the last sign of life of its connection, so it needs nothing older than this.
     const retentionMs = maxMs + host.silenceMs;
     this.log = new Log(maxBytes, host.serverId);
-    // A standby lasts only as long as no server could hold its replicas.
-    this.sessions = new Sessions(
-      host,
-      this.log,
-      maxMs,
-      maxBytes,
-      () => host.isStandby || this.replicator.start(),
-    );
-    this.replicator = new Replicator(
-      host,
-      () => this.toReplicate(),
-      retentionMs,
-      () => !this.sessions.isEmpty(),
-    );
-    this.replicas = new ReplicaStore(maxBytes / 4, retentionMs);
-    this.migration = new SessionMigration(host, this.sessions, this.replicas);
+    this.sessions = new Sessions(host, this.log, maxMs, maxBytes);
+    this.migration = new SessionMigration(host, this.sessions);
     this.handover = new Handover(host, this.sessions, this.migration);
     this.timer = setInterval(() => this.expire(), Math.max(1000, retentionMs / EXPIRY_STEPS)).unref();
   }
 
   /** Logs a message, and returns its offset. A message from another server already has its offset. */
   keep(message: Omit<Message, "offset" | "at"> & { payload: Payload }, offset?: string): string {
-    const { rooms, isLocal, isOwn, payload } = message;
+    const { rooms, isLocal, payload } = message;
     // A payload may also have a `text`, which is not logged.
     const { body, attachments } = payload;
     const served = this.sessions.clientsWith(offset);
@@ -98,11 +93,8 @@ export class Recovery {
       this.sessions.emitters.add(offset);
     }
     const except = served.length > 0 ? message.except.concat(served) : message.except;
-    return this.log.keep(
-      { rooms, except, payload: { body, attachments }, isLocal, isOwn },
-      Date.now(),
-      offset,
-    ).offset;
+    return this.log.keep({ rooms, except, payload: { body, attachments }, isLocal }, Date.now(), offset)
+      .offset;
   }
 
   /** Restores the session of a reconnecting client. `connected` then sends it the missed messages. */
@@ -111,10 +103,11 @@ export class Recovery {
       return null;
     }
     this.sessions.disconnect(pid);
-    await this.migration.fetch(pid, offset);
-    if (this.host.areLinksMissing()) {
-      // Whether this server has missed messages only shows once it is linked to the others again.
-      await catchUp(this.host);
+    const hasCaughtUp = await this.migration.fetch(pid, offset);
+    // Whether this server has missed messages or commands only shows once it is linked to the others again.
+    const needsBarrier = !hasCaughtUp || this.host.areLinksMissing() || this.host.isAnyDead();
+    if (needsBarrier && this.sessions.find(pid) && !(await catchUp(this.host))) {
+      this.sessions.drop(pid);
     }
     // The client's connection is closing. A resumed session would miss the handover.
     const resumed = !this.isClosing && this.sessions.resume(pid, offset);
@@ -126,16 +119,37 @@ export class Recovery {
     const decode = ({ payload, offset }: Message) => this.host.decode(payload!, offset);
     const decoded = resumed.missed.map(decode);
     const missed = () => [...decoded, ...this.log.after(names, lastAt).map(decode)];
-    this.returning.set(session.sid, missed);
+    this.returning.set(session.sid, { names, lastAt, missed, isStale: false });
     return { ...session, missed };
+  }
+
+  /** Whether a restored session has become stale, or has lost a message, before its client is connected. */
+  isOutdated(sid: string): boolean {
+    const client = this.returning.get(sid);
+    return (
+      client !== undefined &&
+      (client.isStale || Math.max(this.log.lostFor(client.names), this.log.forgottenAt) > client.lastAt)
+    );
+  }
+
+  /** Ends the sessions that a command would have changed if their clients were connected. */
+  command(command: Command): void {
+    this.sessions.command(command);
+    this.returning.forEach((client, sid) => (client.isStale ||= affects(command, sid, client.names)));
+  }
+
+  /** Messages or commands from other servers may be lost. */
+  lose(): void {
+    this.sessions.lose();
+    this.returning.forEach((client) => (client.isStale = true));
   }
 
   /** Sends a client its missed messages. `convert` turns the logged events into the form for this client. */
   connected(socket: Socket, convert: (events: unknown[][]) => unknown[][]): void {
-    const missed = this.returning.get(socket.id);
-    if (missed) {
+    const client = this.returning.get(socket.id);
+    if (client) {
       this.returning.delete(socket.id);
-      sendMissed(socket, () => convert(missed()));
+      sendMissed(socket, () => convert(client.missed()));
     }
   }
 
@@ -144,7 +158,7 @@ export class Recovery {
     switch (name) {
       case "find":
         // 0.1.0 servers request only the rooms.
-        return data.isNew ? this.migration.find(data) : this.sessions.roomsOf(data.pid);
+        return data.isNew ? this.migration.find(data.pid) : this.sessions.roomsOf(data.pid);
       case "take":
         return this.migration.take(data);
       case "holder":
@@ -157,38 +171,20 @@ export class Recovery {
         return this.handover.hold(data);
       case "inherit":
         return this.handover.inherit(data);
-      case "copy":
-        return this.replicas.apply(data) || undefined;
     }
   }
 
   /** Hands the sessions over to another server, because this one closes. */
   async close(): Promise<void> {
     this.isClosing = true;
-    this.handover.isLeaving = true;
     this.migration.isClosed = true;
     clearInterval(this.timer);
     this.shared?.standbys.close();
     try {
-      await this.replicator.close();
       await this.handover.leave();
     } finally {
       await this.shared?.succession.finish();
       this.isClosing = false;
-    }
-  }
-
-  /** All sessions of this server. A client that has reconnected may not have received its missed messages, so only its offset is reliable. */
-  private *toReplicate(): Iterable<Replica> {
-    for (const client of this.sessions.clients.values()) {
-      const session = this.host.session(client);
-      if (session) {
-        yield { session, start: client.returns > 0 ? 0 : client.start, returns: client.returns };
-      }
-    }
-    for (const { session, start = 0, returns, origin } of this.sessions.all()) {
-      // A time on another server's clock is meaningless here.
-      yield { session, start: origin || returns > 0 ? 0 : start, returns };
     }
   }
 
@@ -198,7 +194,6 @@ export class Recovery {
     if (this.steps.length > EXPIRY_STEPS) {
       this.log.forget(this.steps.shift()!);
     }
-    this.replicas.expire();
     this.sessions.expire();
   }
 }

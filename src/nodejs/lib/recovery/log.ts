@@ -18,9 +18,10 @@ export interface Message {
   at: number;
   /** Whether the message is only for clients of the server that delivered it. */
   isLocal?: boolean;
-  /** Whether this server sent the message. */
-  isOwn?: boolean;
 }
+
+/** A client has joined or left a room, after the message that arrived at `at`. */
+export type RoomChange = [name: string, at: number, isJoin: boolean];
 
 interface RoomLog {
   messages: Message[];
@@ -30,7 +31,7 @@ interface RoomLog {
 }
 
 /** Times differ by whole steps. A double cannot represent smaller ones. */
-const STEPS_PER_MS = 1024;
+export const STEPS_PER_MS = 1024;
 /** An offset encodes the time in base 36: the milliseconds, and two digits for the steps. */
 const STEP_DIGITS = 36 ** 2;
 /** Unix times in milliseconds are above this value, and plain message counters are below it. */
@@ -73,7 +74,7 @@ export class Log {
 
   /** Appends a message. If it has no offset, it gets one with the id of this server. */
   keep(
-    { rooms, except, payload, isLocal, isOwn }: Omit<Message, "offset" | "at">,
+    { rooms, except, payload, isLocal }: Omit<Message, "offset" | "at">,
     now: number,
     offset = "",
   ): Message {
@@ -86,7 +87,6 @@ export class Log {
       payload,
       at,
       isLocal,
-      isOwn,
     };
     this.messages.set(message.offset, message);
     const server = message.offset.slice(message.offset.indexOf("@") + 1);
@@ -109,27 +109,35 @@ export class Log {
     return this.messages.has(offset);
   }
 
-  timeOf(offset: string): number | undefined {
-    return this.messages.get(offset)?.at;
-  }
-
   /** All messages, the oldest first. */
   all(): Iterable<Message> {
     return this.messages.values();
   }
 
-  /** The messages for a client in these rooms that arrived after a time, oldest first. */
-  after(names: string[], at: number): Message[] {
+  /** The messages for a client that arrived after a time, oldest first. It is in these rooms now, after these changes. */
+  after(names: string[], at: number, changes: RoomChange[] = []): Message[] {
+    const later = changes.filter(([, changedAt]) => changedAt > at);
     const found = new Set<Message>();
-    for (const room of [undefined, ...names]) {
+    for (const room of new Set([undefined, ...names, ...later.map(([name]) => name)])) {
       const messages = this.rooms.get(room)?.messages ?? [];
       for (let index = messages.length - 1; index >= 0 && messages[index].at > at; index--) {
         found.add(messages[index]);
       }
     }
     const own = new Set(names);
-    const isFor = ({ except }: Message) => !except.some((room) => own.has(room));
-    return [...found].filter(isFor).sort((a, b) => a.at - b.at);
+    const isIn = (room: string) => own.has(room);
+    const selected: Message[] = [];
+    // From the newest message back, with the rooms that the client had at its arrival.
+    for (const message of [...found].sort((a, b) => b.at - a.at)) {
+      while (later.length > 0 && later.at(-1)![1] >= message.at) {
+        const [name, , isJoin] = later.pop()!;
+        own[isJoin ? "delete" : "add"](name);
+      }
+      if ((message.rooms.length === 0 || message.rooms.some(isIn)) && !message.except.some(isIn)) {
+        selected.push(message);
+      }
+    }
+    return selected.reverse();
   }
 
   /**
@@ -137,7 +145,7 @@ export class Log {
    * it needs nothing that has expired or that arrived before `start`. Returns `undefined` if a message for the client may be lost.
    */
   position(names: string[], offset: string, start: number): number | undefined {
-    const known = this.timeOf(offset);
+    const known = this.messages.get(offset)?.at;
     const at = Math.max(start, known ?? this.forgottenAt);
     const isLost = known === undefined && this.lostAt > at && readOffset(offset).at > at;
     return isLost || this.lostFor(names) > at ? undefined : at;

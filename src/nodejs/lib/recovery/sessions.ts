@@ -2,11 +2,12 @@
 // session is stored, so that their messages keep reaching the log.
 
 import { nameOf } from "../rooms";
+import { type Command, RecentCommands, affects } from "./commands";
 import { EmitterOffsets, SESSION_EMITTERS, isCovered } from "./emitter-offsets";
 import type { Client, Host, Session } from "./host";
-import { Log, type Message, readOffset } from "./log";
+import { Log, type Message, type RoomChange, STEPS_PER_MS, readOffset } from "./log";
 import { type TransferBatch, jsonBytes, pack, unpack } from "./transfer";
-import { setImmediate, setTimeout } from "../timers";
+import { nextTick, setImmediate, setTimeout } from "../timers";
 
 /** Messages of this age have reached all their destination servers, in milliseconds. */
 const SETTLED_MS = 2000;
@@ -16,6 +17,8 @@ const MAX_DELAY_MS = 20_000;
 export const LATE_MS = 200;
 /** The number of emitters that a server remembers for all transferred sessions together. */
 const TRANSFERRED_EMITTERS = 4096;
+/** The number of joins and leaves that are remembered for a client. At the limit, the older half is dropped. */
+const MAX_CHANGES = 1024;
 
 /** The session of a disconnected client. */
 export interface StoredSession {
@@ -26,8 +29,12 @@ export interface StoredSession {
   until: number;
   /** The client needs nothing older than this. 0.1.0 servers omit it. */
   start?: number;
-  /** The time of the last message for the client that another server has evicted. */
+  /** The client is recovered only if it has all messages up to this time, for example because another server has evicted them. */
   lostAt?: number;
+  /** Its joins and leaves before the disconnect, oldest first. */
+  changes?: RoomChange[];
+  /** The arrival time of the first message that was sent again at its last return, if that connection may have delivered nothing. */
+  resentAt?: number;
   returns: number;
   /** The newest offsets of emitters on its previous servers. */
   emitters?: string[];
@@ -51,6 +58,11 @@ export class Sessions {
   readonly clients = new Map<string, Client>();
   /** By `pid`. */
   private readonly stored = new Map<string, StoredSession>();
+  /** The stored sessions in each room. */
+  private readonly members = new Map<string, Set<StoredSession>>();
+  private readonly commands = new RecentCommands();
+  /** The id of the socket whose `disconnect` handlers may be running. */
+  private disconnecting: string | undefined;
   /** The held rooms, each with its reference count. */
   private readonly held = new Map<string, number>();
   /** The origins of the sessions that closing servers have announced, by batch name. */
@@ -70,23 +82,57 @@ export class Sessions {
     /** How long clients may stay disconnected, in milliseconds. */
     readonly maxMs: number,
     private readonly maxBytes: number,
-    private readonly onAdded: () => void,
   ) {}
 
   connect(sid: string, pid: string): void {
     if (!this.clients.has(pid)) {
       this.clients.set(pid, { sid, pid, start: this.log.lastAt, returns: 0 });
-      this.onAdded();
     }
+  }
+
+  /** Records that a connected client has joined or left a room. */
+  changeRoom(pid: string, room: unknown, isJoin: boolean): void {
+    const client = this.clients.get(pid);
+    if (!client || this.log.lastAt <= client.start) {
+      return;
+    }
+    const changes = (client.changes ??= []);
+    if (changes.push([nameOf(room), this.log.lastAt, isJoin]) > MAX_CHANGES) {
+      [, client.lostAt] = changes.splice(0, MAX_CHANGES / 2).at(-1)!;
+    }
+  }
+
+  /** Ends the stored sessions that a command would have changed, and later those that are on their way here. */
+  command(command: Command): void {
+    this.commands.add(command, Date.now());
+    this.affectedBy(command).forEach(({ session }) => this.drop(session.pid));
+  }
+
+  /**
+   * The application has called `leave` on a disconnected socket. In a `disconnect` handler, that is common as cleanup, and Socket.IO restores the
+   * room all the same. Later, it is a removal that the disconnect has overtaken.
+   */
+  leaveLate(sid: string, room: unknown): void {
+    if (sid !== this.disconnecting) {
+      this.command({ op: "Leave", names: [nameOf(room)], rooms: [sid], except: [] });
+    }
+  }
+
+  /** Messages or commands from other servers may be lost. That ends all stored sessions, whichever offsets their clients present. */
+  lose(): void {
+    this.log.loseAll(Date.now());
+    this.stored.forEach((_, pid) => this.drop(pid));
   }
 
   /** Stores the session of a disconnected client. */
   persist(session: Session): void {
-    const { start, returns, emitters } = this.clients.get(session.pid) ?? {
+    const { start, returns, emitters, changes, lostAt, resent } = this.clients.get(session.pid) ?? {
       start: this.log.lastAt,
       returns: 0,
     };
     this.clients.delete(session.pid);
+    this.disconnecting = session.sid;
+    nextTick(() => (this.disconnecting = undefined));
     this.store({
       session,
       names: session.rooms.map(nameOf),
@@ -94,6 +140,9 @@ export class Sessions {
       start,
       returns,
       emitters,
+      changes,
+      lostAt,
+      resentAt: resent && Date.now() - resent.returnedAt <= this.host.silenceMs ? resent.firstAt : undefined,
       isInterrupted: this.host.isInterrupted?.(session) || undefined,
     });
   }
@@ -132,12 +181,14 @@ export class Sessions {
         this.log.keep({ rooms: [sid], except: [], isLocal: true, payload }, Date.now()),
       );
     }
-    this.clients.set(pid, { sid, pid, start, returns: returns + 1, emitters });
+    const changes = origin ? undefined : taken.stored.changes;
+    const resent = missed.length > 0 ? { firstAt: missed[0].at, returnedAt: Date.now() } : undefined;
+    this.clients.set(pid, { sid, pid, start, returns: returns + 1, emitters, changes, resent });
     return { stored: taken.stored, missed };
   }
 
   /**
-   * Removes a stored session. Returns the messages that its client missed after an offset, and the ones that it received shortly before. Does nothing
+   * Removes a stored session. Returns the messages that its client missed after an offset, and the recent ones that it does not need. Does nothing
    * if a message may be missing.
    */
   remove(
@@ -148,7 +199,7 @@ export class Sessions {
     if (!stored) {
       return undefined;
     }
-    const { names, origin } = stored;
+    const { names, origin, changes } = stored;
     const log = origin?.log ?? this.log;
     const start =
       stored.start !== undefined || log.has(offset)
@@ -157,7 +208,7 @@ export class Sessions {
     if (start === undefined || this.lostAt(stored) > start) {
       return undefined;
     }
-    const recent = log.after(names, Math.min(start, log.lastAt - SETTLED_MS));
+    const recent = log.after(names, Math.min(start, log.lastAt - SETTLED_MS), changes);
     const later = origin
       ? this.log
           .after(names, origin.since)
@@ -168,7 +219,9 @@ export class Sessions {
       return undefined;
     }
     this.drop(pid);
-    return { stored, start, received: recent.filter(({ at }) => at <= start), missed };
+    const selected = new Set(recent);
+    const beforeJoins = log.after(names, log.lastAt - SETTLED_MS).filter((message) => !selected.has(message));
+    return { stored, start, received: [...recent.filter(({ at }) => at <= start), ...beforeJoins], missed };
   }
 
   /** The messages that were transferred with a client that has just migrated here. */
@@ -217,6 +270,12 @@ export class Sessions {
     const stored = this.stored.get(pid);
     if (stored) {
       this.stored.delete(pid);
+      for (const name of stored.names) {
+        const members = this.members.get(name);
+        if (members?.delete(stored) && members.size === 0) {
+          this.members.delete(name);
+        }
+      }
       // A reconnecting socket joins its rooms in this turn of the event loop.
       setImmediate(() => this.release(stored.names));
     }
@@ -231,7 +290,7 @@ export class Sessions {
   ): TransferBatch {
     const now = Date.now();
     const sessions = stored.map((stored) => {
-      const { session, names, until, start, returns, isInterrupted } = stored;
+      const { session, names, until, start, returns, isInterrupted, changes } = stored;
       const { forgottenAt } = stored.origin?.log ?? this.log;
       const emitters = stored.emitters?.length
         ? new EmitterOffsets(SESSION_EMITTERS, [...stored.emitters, ...newest]).toArray()
@@ -245,6 +304,7 @@ export class Sessions {
         lostAt: this.lostAt(stored),
         returns,
         isInterrupted,
+        changes,
       };
     });
     return {
@@ -272,7 +332,21 @@ export class Sessions {
     const origin = this.expected.get(from) ?? this.newOrigin(since);
     origin.seen = seen && new Map(seen.map(readOffset).map(({ server, at }) => [server, at]));
     unpack(entries, origin.log, now);
-    for (const { session, names, left, start, lostAt, returns = 0, emitters, isInterrupted } of sessions) {
+    const commands = this.commands.since(origin.since);
+    if (!commands || sessions.length === 0) {
+      return;
+    }
+    for (const {
+      session,
+      names,
+      left,
+      start,
+      lostAt,
+      returns = 0,
+      emitters,
+      isInterrupted,
+      changes,
+    } of sessions) {
       emitters?.forEach((offset) => this.transferred.add(offset));
       this.store({
         session,
@@ -283,9 +357,14 @@ export class Sessions {
         returns,
         emitters,
         isInterrupted,
+        changes,
         origin,
       });
     }
+    commands
+      .flatMap((command) => this.affectedBy(command))
+      .filter((stored) => stored.origin === origin)
+      .forEach(({ session }) => this.drop(session.pid));
   }
 
   /** Whether a room is held for clients that may reconnect. */
@@ -320,7 +399,13 @@ export class Sessions {
     const origins = this.all().flatMap(({ origin }) => origin ?? []);
     this.logs = new Set([...this.expected.values(), ...origins].map(({ log }) => log));
     this.limit();
-    this.clients.forEach((client, pid) => this.host.session(client) ?? this.clients.delete(pid));
+    this.commands.expire(Date.now());
+    for (const [pid, client] of this.clients) {
+      client.changes &&= client.changes.filter(([, at]) => at > this.log.forgottenAt);
+      if (!this.host.session(client)) {
+        this.clients.delete(pid);
+      }
+    }
   }
 
   /** Gives transferred logs at most half of the memory, and the local log the rest. The largest logs are trimmed first. */
@@ -338,16 +423,31 @@ export class Sessions {
   private store(stored: StoredSession): void {
     this.drop(stored.session.pid);
     this.stored.set(stored.session.pid, stored);
+    for (const name of stored.names) {
+      this.members.set(name, (this.members.get(name) ?? new Set()).add(stored));
+    }
     this.hold(stored.names);
-    this.onAdded();
+  }
+
+  private affectedBy(command: Command): StoredSession[] {
+    const rooms = command.op === "Leave" && command.rooms.length === 0 ? command.names : command.rooms;
+    const candidates =
+      rooms.length > 0
+        ? new Set(rooms.flatMap((room) => [...(this.members.get(room) ?? [])]))
+        : this.stored.values();
+    return [...candidates].filter(({ session, names }) => affects(command, session.sid, names));
   }
 
   /** The time of the last lost message for a client, on the clock of the log that its offset belongs to. */
-  private lostAt({ names, origin, lostAt = 0 }: StoredSession): number {
+  private lostAt({ names, origin, lostAt = 0, changes = [], resentAt = Infinity }: StoredSession): number {
     if (origin && this.log.lostFor(names) > origin.since) {
       return Number.MAX_VALUE;
     }
-    return Math.max(lostAt, (origin?.log ?? this.log).lostFor(names));
+    const log = origin?.log ?? this.log;
+    const inLeftRooms = changes.map(([name, at, isJoin]) => (isJoin ? 0 : Math.min(at, log.lostFor([name]))));
+    // Other expired messages are older than a sign of life of the client's last connection.
+    const expiredAt = resentAt <= log.forgottenAt ? log.forgottenAt + 1 / STEPS_PER_MS : 0;
+    return Math.max(lostAt, log.lostFor(names), expiredAt, ...inLeftRooms);
   }
 
   private newOrigin(since: number): Origin {

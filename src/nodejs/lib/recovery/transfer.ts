@@ -3,16 +3,12 @@
 // The field names are part of the wire protocol, and must not change. 0.1.0 servers ignore most optional fields, and do not send them.
 
 import type { Session } from "./host";
-import type { Log, Message } from "./log";
+import type { Log, Message, RoomChange } from "./log";
 
 export interface TransferBatch {
   from: string;
   entries: WireMessage[];
   sessions: WireSession[];
-  /** Whether this is only one server's part of a session that is being rebuilt. */
-  isPart?: boolean;
-  /** Whether a message may be missing in this part. */
-  isIncomplete?: boolean;
   /** The last offset of each server in the sender's log. Only set if messages may reach the receiver late. */
   seen?: string[];
 }
@@ -47,8 +43,8 @@ export interface WireSession {
   emitters?: string[];
   /** Set if a server has ended the connection. 0.8.0 and older servers omit it. */
   isInterrupted?: true;
-  /** For a replica: when it was updated, on the owner's clock. */
-  toldAt?: number;
+  /** The client's recent joins and leaves. */
+  changes?: RoomChange[];
 }
 
 export function pack(messages: Message[], now: number): WireMessage[] {
@@ -69,23 +65,6 @@ export function unpack(entries: WireMessage[], log: Log, now: number): void {
     const payload = body === undefined ? undefined : { body: Buffer.from(body, "base64"), attachments };
     log.keep({ rooms, except, payload }, at ?? now - age, offset);
   }
-}
-
-/** Merges the parts of several servers for a client whose last received message is `last`. */
-export function mergeParts(from: string, parts: TransferBatch[], last: WireMessage): TransferBatch {
-  // The times of different servers cannot be compared, but the ages can.
-  const entries = parts.flatMap(({ entries }) => entries).map((entry) => ({ ...entry, at: undefined }));
-  const missed = [...new Map(entries.map((entry) => [entry.offset, entry])).values()].sort(
-    (a, b) => b.age - a.age,
-  );
-  return {
-    from,
-    entries: [last, ...missed],
-    // The last one wins. Servers that have stalled may hold stale replicas, even from an earlier server of the client.
-    sessions: parts
-      .flatMap(({ sessions }) => sessions)
-      .sort((a, b) => (a.returns ?? 0) - (b.returns ?? 0) || (a.toldAt ?? 0) - (b.toldAt ?? 0)),
-  };
 }
 
 /** A placeholder for a message of which only the offset matters. */

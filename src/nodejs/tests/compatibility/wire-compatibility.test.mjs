@@ -133,6 +133,7 @@ test("requests from the released version get the same responses", async (t) => {
   sockets.set(ann.sid, { ...shown, id: ann.sid, pid: ann.pid, rooms: new Set(ann.rooms) });
   adapter.addAll(ann.sid, new Set(ann.rooms));
 
+  let restored;
   for (const recorded of RECORDED) {
     const { ask: op, names, payload } = recorded;
     if (recorded.emit) {
@@ -142,6 +143,10 @@ test("requests from the released version get the same responses", async (t) => {
       }
       deliver(recorded);
       continue;
+    }
+    if (op === "Disconnect") {
+      // This command would end the session.
+      restored = await restore(adapter, bob, offsets[2]);
     }
     const ended = new Promise((resolve) => (end = resolve));
     const to = { kind: "Native", flags: 2, rooms: [], except: [], socket: null, attachments: [] };
@@ -160,7 +165,7 @@ test("requests from the released version get the same responses", async (t) => {
     assertSame(answer, recorded.answer, names, names[0] === `${RECOVERY}take` && offsets[0]);
   }
   assert.deepEqual(received, ["all"]);
-  assert.deepEqual(await restore(adapter, bob, offsets[2]), { ...bob, missed: [["news", "four"]] });
+  assert.deepEqual(restored, { ...bob, missed: [["news", "four"]] });
 });
 
 /** Starts a current server that gets the recorded responses, and whose outgoing messages must match the recording. */

@@ -88,7 +88,9 @@ describe("a namespace that ends with its last client", { concurrency: 3 }, () =>
     const [early, late] = [await connect(t, owner, forwarder), await connect(t, owner, forwarder)];
     let proceed;
     const stall = new Promise((resolve) => (proceed = resolve));
-    t.mock.method(early.socket.nsp.adapter.recovery.replicator, "close", () => stall);
+    const { handover } = early.socket.nsp.adapter.recovery;
+    const leave = handover.leave.bind(handover);
+    t.mock.method(handover, "leave", () => stall.then(leave));
     await forwarder.io.close();
     await until("Socket.IO has removed the namespace", () => early.socket.nsp.sockets.size === 0);
     await assertRecovers(early, owner).finally(proceed);
@@ -106,7 +108,7 @@ describe("a namespace that ends with its last client", { concurrency: 3 }, () =>
     assert.equal(serve.mock.callCount(), 1);
   });
 
-  test("a session outlasts the crash of its forwarding server", async (t) => {
+  test("a session outlasts the abrupt stop of its forwarding server", async (t) => {
     const [owner, forwarder] = await start(t, 2);
     const user = await connect(t, owner, forwarder);
     forwarder.node.abort();
