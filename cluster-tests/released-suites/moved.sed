@@ -6,3 +6,5 @@ s,roomcast([./])_pacing\b,roomcast\1_writes\1read_pings,
 s,roomcast/_writes\.py,roomcast/_writes/__init__.py,
 s,engine/backlog\.rs,engine/backlog/mod.rs,
 s,engine/router/counters\.rs,engine/stats/counters.rs,
+s,recovery/replication\.ts: BATCH_LENGTH,recovery/handover.ts: BATCH_BYTES,
+/recovery\/replication\.ts: MAX_LENGTH",$/d

@@ -362,6 +362,15 @@ for (const question of ["take", "inherit"]) {
   });
 }
 
+test("a command from before the disconnect does not end a session that moves", async () => {
+  const [a, b] = ["a", "b"].map((id) => start(id));
+  const last = emit(a, "last");
+  b.recovery.command(leave);
+  mock.timers.tick(10);
+  a.recovery.sessions.persist(session);
+  assert.ok(await b.recovery.restore(pid, last));
+});
+
 test("a session that arrives after more commands than a server remembers is not restored", async () => {
   const a = start("a", (recovery, name, data) => {
     for (let count = name === "take" ? 25_000 : 0; count > 0; count--) {

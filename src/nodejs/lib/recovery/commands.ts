@@ -22,6 +22,12 @@ export interface Command {
   socket?: string;
 }
 
+interface Entry {
+  command: Command;
+  /** The arrival time, in milliseconds. */
+  at: number;
+}
+
 /** Whether a command would have changed the client with this id and these rooms. */
 export function affects(
   { op, names, rooms, except, socket = "" }: Command,
@@ -40,7 +46,7 @@ export function affects(
 
 /** A command can reach a session's previous server after the session has left, and its next server before it arrives. The next server remembers it. */
 export class RecentCommands {
-  private readonly entries: { command: Command; at: number }[] = [];
+  private readonly entries: Entry[] = [];
   private weight = 0;
   private forgottenAt = -Infinity;
 
@@ -53,9 +59,9 @@ export class RecentCommands {
   }
 
   /** The commands from a time on, or `undefined` if one of them is forgotten. */
-  since(time: number): Command[] | undefined {
+  since(time: number): Entry[] | undefined {
     const first = this.entries.findLastIndex(({ at }) => at < time) + 1;
-    return this.forgottenAt < time ? this.entries.slice(first).map(({ command }) => command) : undefined;
+    return this.forgottenAt < time ? this.entries.slice(first) : undefined;
   }
 
   expire(now: number): void {

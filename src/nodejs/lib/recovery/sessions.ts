@@ -361,10 +361,14 @@ export class Sessions {
         origin,
       });
     }
-    commands
-      .flatMap((command) => this.affectedBy(command))
-      .filter((stored) => stored.origin === origin)
-      .forEach(({ session }) => this.drop(session.pid));
+    for (const { command, at } of commands) {
+      // The sender's barrier covers the commands from before the rooms were held, except an emitter's. A connected client has had those, too.
+      const mayHaveMissed = ({ until }: StoredSession) =>
+        at >= Math.min(origin.since + LATE_MS, until - this.maxMs);
+      this.affectedBy(command)
+        .filter((stored) => stored.origin === origin && mayHaveMissed(stored))
+        .forEach(({ session }) => this.drop(session.pid));
+    }
   }
 
   /** Whether a room is held for clients that may reconnect. */
