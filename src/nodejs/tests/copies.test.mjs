@@ -30,7 +30,7 @@ function start(id, serve = (recovery, name, data) => recovery.serve(name, data),
     release: () => {},
     areLinksMissing: () => [...known.values()].some(({ isLinked }) => !isLinked),
     isAnyAlive: (names) => names.some((name) => known.has(name)),
-    isAnyDead: () => false,
+    noticeCrashes: () => {},
     servers: () => known.size,
     ask: async (name, data, { server: only, miss, waitMs } = {}) => {
       const others = [...known].filter(([other]) => other !== id && [undefined, other].includes(only));

@@ -31,6 +31,7 @@ interface AdapterParts extends Pick<Host, "hold" | "whenHeld" | "release"> {
     | "serverId"
     | "areLinksMissing"
     | "members"
+    | "noticeCrashes"
     | "dropped"
     | "options"
     | "departure"
@@ -149,7 +150,7 @@ export function hostOf(adapter: AdapterParts): Host {
         .some(
           ({ id, state }) => servers.includes(id) && state !== "dead" && (orLeaving || state !== "leaving"),
         ),
-    isAnyDead: () => node.members().some(({ state }) => state === "dead"),
+    noticeCrashes: () => node.noticeCrashes(),
     servers: () => adapter.native?.servers() ?? 1,
     ask: async (name, data, options = {}) => {
       try {

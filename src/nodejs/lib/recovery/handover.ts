@@ -140,15 +140,12 @@ export class Handover {
     });
   }
 
-  /** Returns whether the successor has confirmed a batch. Drops its sessions unless the successor has refused it, or has left. */
+  /** Returns whether the successor has confirmed a batch. Drops its sessions if it may have them. If it seems dead, the next barrier drops them. */
   private async send(server: string, batch: TransferBatch, stored: StoredSession[]): Promise<boolean> {
     const { host, sessions } = this;
     let silent: string[] = [];
     const [isTaken] = await host.ask("inherit", batch, { server, miss: (servers) => (silent = servers) });
-    if (
-      isTaken ||
-      (silent.length > 0 && (host.isAnyAlive(silent, { orLeaving: true }) || host.isAnyDead()))
-    ) {
+    if (isTaken || host.isAnyAlive(silent, { orLeaving: true })) {
       this.stillHere(stored).forEach(({ session }) => sessions.drop(session.pid));
     }
     return !!isTaken;

@@ -67,8 +67,8 @@ export interface Host {
   areLinksMissing(): boolean;
   /** Whether one of these servers is running, as far as this server knows. Takes the ids that `miss` gets. One that shuts down counts only with `orLeaving`. */
   isAnyAlive(servers: string[], options?: { orLeaving?: boolean }): boolean;
-  /** Whether a member seems dead, and has said no goodbye. It may have crashed, or still be emitting behind a partition. */
-  isAnyDead(): boolean;
+  /** Calls `Recovery.lose` if a server has crashed or been cut off, and its event has not been read yet. */
+  noticeCrashes(): void;
   /** The number of servers that have the namespace. */
   servers(): number;
   /** Sends a request to other servers, and returns their responses. Never rejects. */
@@ -93,7 +93,7 @@ export interface Host {
 
 /**
  * A barrier: waits for the messages that other servers have sent so far, which precede their responses. After a stall or a partition, the links have
- * to be restored first. Returns whether nothing is missing, which no server can tell while another one seems dead.
+ * to be restored first. Returns whether no running server is missing. One that has died meanwhile counts as a loss.
  */
 export async function catchUp(host: Host): Promise<boolean> {
   const end = performance.now() + PARTITION_TIMEOUT_MS;
@@ -102,11 +102,12 @@ export async function catchUp(host: Host): Promise<boolean> {
     // No server has a handler for this request. The empty response is enough.
     await host.ask("catch up", {}, { waitMs: RESPONSE_MS, miss: (servers) => (unresponsive = servers) });
     const isAnyAlive = host.isAnyAlive(unresponsive, { orLeaving: true });
+    host.noticeCrashes();
     if (unresponsive.length === 0 || !(isAnyAlive || host.areLinksMissing())) {
-      return !host.isAnyDead();
+      return true;
     }
     if (performance.now() > end) {
-      return !isAnyAlive && !host.isAnyDead();
+      return !isAnyAlive;
     }
     await sleep(RETRY_MS);
   }

@@ -16,8 +16,8 @@
 //   `recoveryBytes`. Volatile messages and those with acknowledgements carry no offset.
 // - A volatile message without arguments, or with a string as the last one, also gets the argument `null`. Clients would otherwise take the
 //   last string for an offset.
-// - No session is restored while a member seems dead, because a crash looks like a partition here. Once that member is no longer listed, recovered
-//   clients miss its messages as connected ones do.
+// - A crash or a partition ends the sessions whose last message precedes it (`crashes.ts`). Later ones miss the other side of a partition as connected
+//   clients do.
 // - With replay too, the client drops duplicates if it has missed at most 16,384 messages. A recovery after a broken
 //   replay can deliver messages after newer ones.
 
@@ -104,11 +104,14 @@ export class Recovery {
     }
     this.sessions.disconnect(pid);
     const hasCaughtUp = await this.migration.fetch(pid, offset);
+    if (!this.sessions.find(pid)) {
+      return null;
+    }
     // Whether this server has missed messages or commands only shows once it is linked to the others again.
-    const needsBarrier = !hasCaughtUp || this.host.areLinksMissing() || this.host.isAnyDead();
-    if (needsBarrier && this.sessions.find(pid) && !(await catchUp(this.host))) {
+    if ((!hasCaughtUp || this.host.areLinksMissing()) && !(await catchUp(this.host))) {
       this.sessions.drop(pid);
     }
+    this.host.noticeCrashes();
     // The client's connection is closing. A resumed session would miss the handover.
     const resumed = !this.isClosing && this.sessions.resume(pid, offset);
     if (!resumed) {

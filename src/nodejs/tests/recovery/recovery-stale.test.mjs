@@ -196,9 +196,14 @@ test("after a crash, neither that server's clients nor those that were offline a
   await once(client, "disconnect");
   const users = [offline, { client }];
   assert.deepEqual(await Promise.all(users.map((user) => reconnect(user, stays))), [false, false]);
+
+  // The crash does not affect the new session.
+  await Promise.all([once(offline.client, "n"), offline.namespaces[0].emit("n", "after the crash")]);
+  await disconnect({ ...offline, socket: offline.namespaces[0].sockets.get(offline.client.id) });
+  assert.equal(await reconnect(offline, stays), true);
 });
 
-test("a member that is replaced or removed without a goodbye counts as crashed", () => {
+test("a member that dies or is replaced without a goodbye counts as crashed, once", () => {
   const countCrashes = (isListed, ...events) => {
     const crashes = new Crashes(() => isListed);
     const isShownBy = (name) =>
@@ -206,8 +211,8 @@ test("a member that is replaced or removed without a goodbye counts as crashed",
     return events.filter(isShownBy).length;
   };
   assert.equal(countCrashes(false, "join", "leaving", "dead", "leave", "join"), 0);
-  assert.equal(countCrashes(true, "join", "suspect", "dead", "live"), 0);
-  assert.equal(countCrashes(true, "join", "dead", "leave"), 1);
+  assert.equal(countCrashes(true, "join", "suspect", "live"), 0);
+  assert.equal(countCrashes(true, "join", "dead", "dead", "join"), 1);
   assert.equal(countCrashes(true, "join", "join"), 1);
 });
 
