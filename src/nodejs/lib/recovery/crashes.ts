@@ -1,31 +1,34 @@
-// Tells from the cluster's events when another server has crashed or been cut off. Its last messages and commands may have reached only some servers,
-// and after a crash no gap reports that. (pure)
+// Tells when another server has crashed or been cut off. Its last messages and commands may have reached only some servers, and after a crash no gap
+// reports that. (pure)
+//
+// The cluster's events and its member list can each be ahead of the other, so both are used.
 
 export class Crashes {
-  /** Whether each member is dead without a goodbye, by id. */
-  private readonly isDead = new Map<string, boolean>();
+  /** By member id. */
+  private readonly states = new Map<string, "running" | "leaving" | "crashed">();
 
-  /** `isListedAsDead` tells a member's present state. One that says goodbye is removed as it becomes dead. */
-  constructor(private readonly isListedAsDead: (id: string) => boolean) {}
-
-  /** Takes a cluster event. Returns whether it is the first to show a crash. */
+  /** Takes a cluster event. Returns whether it shows a crash. */
   isShownBy(event: string, { id, state }: { id: string; state?: string }): boolean {
-    const wasDead = this.isDead.get(id);
-    switch (event) {
-      case "join":
-        this.isDead.set(id, false);
-        // A new incarnation replaces one that has not left.
-        return wasDead === false;
-      case "state": {
-        const isDead = state === "dead" && this.isListedAsDead(id);
-        this.isDead.set(id, isDead);
-        return isDead && !wasDead;
-      }
-      case "leave":
-        this.isDead.delete(id);
-        return false;
-      default:
-        return false;
+    const before = this.states.get(id);
+    if (event === "leave") {
+      this.states.delete(id);
+    } else if (event === "join") {
+      this.states.set(id, "running");
+      // A new incarnation replaces one that has not left.
+      return before === "running" || before === "leaving";
+    } else if (event === "state" && state !== "dead") {
+      this.states.set(id, state === "leaving" ? state : "running");
+    } else if (event === "state" && before !== "leaving") {
+      this.states.set(id, "crashed");
+      return true;
     }
+    return false;
+  }
+
+  /** Takes the member list. Returns whether it shows a new crash, also of a leaving server: one that says goodbye is never listed as dead. */
+  isShownIn(members: { id: string; state: string }[]): boolean {
+    const crashed = members.filter(({ id, state }) => state === "dead" && this.states.get(id) !== "crashed");
+    crashed.forEach(({ id }) => this.states.set(id, "crashed"));
+    return crashed.length > 0;
   }
 }

@@ -203,17 +203,22 @@ test("after a crash, neither that server's clients nor those that were offline a
   assert.equal(await reconnect(offline, stays), true);
 });
 
-test("a member that dies or is replaced without a goodbye counts as crashed, once", () => {
-  const countCrashes = (isListed, ...events) => {
-    const crashes = new Crashes(() => isListed);
+test("a member that dies or is replaced without a goodbye counts as crashed", () => {
+  /** Each name is an event or a state. "listed" stands for a member list in which the server is dead. */
+  const countCrashes = (...names) => {
+    const crashes = new Crashes();
     const isShownBy = (name) =>
-      crashes.isShownBy(["join", "leave"].includes(name) ? name : "state", { id: "a", state: name });
-    return events.filter(isShownBy).length;
+      name === "listed"
+        ? crashes.isShownIn([{ id: "a", state: "dead" }])
+        : crashes.isShownBy(["join", "leave"].includes(name) ? name : "state", { id: "a", state: name });
+    return names.filter(isShownBy).length;
   };
-  assert.equal(countCrashes(false, "join", "leaving", "dead", "leave", "join"), 0);
-  assert.equal(countCrashes(true, "join", "suspect", "live"), 0);
-  assert.equal(countCrashes(true, "join", "dead", "dead", "join"), 1);
-  assert.equal(countCrashes(true, "join", "join"), 1);
+  assert.equal(countCrashes("join", "leaving", "dead", "leave", "join"), 0);
+  assert.equal(countCrashes("join", "suspect", "live"), 0);
+  assert.equal(countCrashes("join", "dead"), 1);
+  assert.equal(countCrashes("join", "dead", "listed", "join"), 1);
+  assert.equal(countCrashes("join", "leaving", "dead", "listed", "listed"), 1);
+  assert.equal(countCrashes("join", "join"), 1);
 });
 
 test("a session ends if a server restarts while its client is offline", async (t) => {
