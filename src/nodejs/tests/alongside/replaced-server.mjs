@@ -12,7 +12,8 @@ import { SECRET, until } from "../cluster.mjs";
 const { isNew, redis, seeds, others } = JSON.parse(process.argv[2]);
 const clients = await Promise.all(
   [0, 1].map(async () => {
-    const client = createClient({ url: `redis://127.0.0.1:${redis}` });
+    // Without a timeout of its own, as before version 6, the client waits for Redis forever.
+    const client = createClient({ url: `redis://127.0.0.1:${redis}`, commandOptions: { timeout: 0 } });
     client.on("error", () => {});
     return client.connect();
   }),
