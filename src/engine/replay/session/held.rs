@@ -68,7 +68,10 @@ impl SessionState {
     /// The client is about to be disconnected. Returns `None` if there is nothing to send. An adapter with a local origin gets the events, and
     /// writes them itself.
     pub(super) fn before_disconnect(&mut self, cx: &Context<'_>) -> Option<Vec<Value>> {
-        self.record_removal(Default::default(), cx);
+        // Clients that an application rejects at once must not fill the table.
+        if self.is_partial || !self.claims.is_empty() || self.rooms.values().any(|room| room.has_ticket) {
+            self.record_removal(Default::default(), cx);
+        }
         self.check_removals(cx);
         if !self.is_admitted {
             // The application rejects the client, which gets no broadcast from before it connected.

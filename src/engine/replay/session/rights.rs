@@ -49,10 +49,12 @@ impl SessionState {
     /// Ends the tickets for the rooms to which the application has not admitted the client again.
     fn end_unredeemed(&mut self, cx: &Context<'_>) {
         let unredeemed: Vec<_> = self.claims.extract_if(|room, _| !self.rooms.contains_key(room)).collect();
-        if unredeemed.is_empty() {
-            return;
+        // A client that ignores the notice presents its ended tickets with each connect.
+        let valid = unredeemed.iter().filter(|(_, claim)| claim.range.since < self.began);
+        let rooms: SmallVec<_, 1> = valid.map(|(room, _)| room.digest).collect();
+        if !rooms.is_empty() {
+            self.record_removal(rooms, cx);
         }
-        self.record_removal(unredeemed.iter().map(|(room, _)| room.digest).collect(), cx);
         for (room, claim) in unredeemed {
             if claim.is_recent {
                 self.remember_left(room, claim.range.first_readable(), self.gap_end.unwrap_or(cx.now), cx);
