@@ -1,7 +1,7 @@
 //! The recent leaves and disconnects of the whole cluster, which end the tickets that were issued before them (pure).
 //!
 //! Invariant: a removal never leaves the table without a trace. Its stamp stays in the *bucket* of its subject, and ends every older ticket
-//! that depends on that bucket. Servers renew the tickets of connected clients after each removal in their buckets, so the trace only
+//! that depends on that bucket. Servers renew the tickets of connected clients at the next checkpoint after any removal, so the trace only
 //! concerns clients that have been away for longer than removals are kept.
 
 use serde::{Deserialize, Serialize};
@@ -37,17 +37,13 @@ pub(crate) struct Removal {
     pub(crate) except: SmallVec<Digest, 0>,
 }
 
-/// The newest stamps in a bucket.
-#[derive(Debug, Clone, Copy, Default)]
-struct Bucket {
-    removed: Stamp,
-    forgotten: Stamp,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
     by_subject: HashMap<Digest, SmallVec<Removal, 1>>,
-    buckets: HashMap<u16, Bucket>,
+    /// The newest stamp that each bucket has forgotten.
+    buckets: HashMap<u16, Stamp>,
+    /// The stamp of the newest removal that this server has heard of.
+    pub(crate) newest: Stamp,
     bytes: usize,
     /// The most bytes. Above it, the oldest removals are forgotten early.
     pub(crate) limit: usize,
@@ -96,7 +92,7 @@ impl Removals {
 
     /// Whether this server has never heard of a removal.
     pub(crate) fn is_empty(&self) -> bool {
-        self.buckets.is_empty()
+        self.newest == Stamp::ZERO
     }
 
     /// Records a removal that no other server knows of.
@@ -111,8 +107,7 @@ impl Removals {
 
     /// Records a removal. It replaces an equal older one, whose tickets it ends too.
     pub(crate) fn add(&mut self, removal: Removal) {
-        let bucket = self.buckets.entry(bucket_of(removal.subject)).or_default();
-        bucket.removed = bucket.removed.max(removal.stamp);
+        self.newest = self.newest.max(removal.stamp);
         let known = self.by_subject.entry(removal.subject).or_default();
         let is_equal = |it: &&mut Removal| {
             (&it.rooms, &it.except, it.generation) == (&removal.rooms, &removal.except, removal.generation)
@@ -126,7 +121,7 @@ impl Removals {
         if known.len() > PER_SUBJECT {
             let oldest = known.remove(0);
             self.bytes -= oldest.bytes();
-            bucket.forgotten = bucket.forgotten.max(oldest.stamp);
+            self.add_forgotten(bucket_of(oldest.subject), oldest.stamp);
         }
         if self.bytes > self.limit {
             // An eighth at once, because this visits all of them.
@@ -147,7 +142,7 @@ impl Removals {
             known.retain(|removal| {
                 if removal.stamp <= until {
                     let bucket = buckets.entry(bucket_of(*subject)).or_default();
-                    bucket.forgotten = bucket.forgotten.max(removal.stamp);
+                    *bucket = removal.stamp.max(*bucket);
                     *bytes -= removal.bytes();
                 }
                 removal.stamp > until
@@ -159,10 +154,11 @@ impl Removals {
         }
     }
 
-    /// Takes the trace of removals that another server has forgotten.
+    /// Records the trace of removals that this server or another one has forgotten.
     pub(crate) fn add_forgotten(&mut self, bucket: u16, stamp: Stamp) {
         let bucket = self.buckets.entry(bucket % BUCKETS).or_default();
-        *bucket = Bucket { removed: bucket.removed.max(stamp), forgotten: bucket.forgotten.max(stamp) };
+        *bucket = stamp.max(*bucket);
+        self.newest = self.newest.max(stamp);
     }
 
     pub(crate) fn of(&self, subject: Digest) -> &[Removal] {
@@ -171,12 +167,7 @@ impl Removals {
 
     /// A subject may have had a removal at this stamp that the table no longer has.
     pub(crate) fn forgotten(&self, subject: Digest) -> Stamp {
-        self.buckets.get(&bucket_of(subject)).map_or(Stamp::ZERO, |bucket| bucket.forgotten)
-    }
-
-    /// What [`forgotten`](Self::forgotten) will become, without further removals.
-    pub(crate) fn newest(&self, subject: Digest) -> Stamp {
-        self.buckets.get(&bucket_of(subject)).map_or(Stamp::ZERO, |bucket| bucket.removed)
+        self.buckets.get(&bucket_of(subject)).copied().unwrap_or_default()
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Removal> {
@@ -184,8 +175,7 @@ impl Removals {
     }
 
     pub(crate) fn all_forgotten(&self) -> impl Iterator<Item = (u16, Stamp)> {
-        let stamps = self.buckets.iter().map(|(index, bucket)| (*index, bucket.forgotten));
-        stamps.filter(|(_, stamp)| *stamp > Stamp::ZERO)
+        self.buckets.iter().map(|(bucket, stamp)| (*bucket, *stamp))
     }
 
     pub(crate) fn take_unsent(&mut self) -> Vec<Removal> {
@@ -232,7 +222,7 @@ mod tests {
                 let covers = |it: &Removal| it.rooms == removal.rooms && it.stamp >= removal.stamp;
                 let is_listed = table.of(removal.subject).iter().any(covers);
                 assert!(is_listed || table.forgotten(removal.subject) >= removal.stamp);
-                assert!(table.newest(removal.subject) >= removal.stamp);
+                assert!(table.newest >= removal.stamp);
             }
             table.forget(Stamp(99));
             assert_eq!((table.bytes, table.all().count()), (0, 0));

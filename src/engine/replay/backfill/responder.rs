@@ -17,6 +17,7 @@ use crate::engine::replay::verdict::Loss;
 const JOURNAL_BYTES: usize = 4 << 20;
 
 /// A part that is not encoded yet.
+#[expect(clippy::large_enum_variant, reason = "a list of them lives only until the response is sent")]
 pub(super) enum Outgoing {
     Part(Part),
     Entry(Arc<Entry>),

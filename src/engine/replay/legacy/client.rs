@@ -23,7 +23,7 @@ impl Version {
         self != Self::Legacy
     }
 
-    /// Whether the client expects the formats of 0.2.0 servers: an offset as the last argument, and a ticket with the issuer's clock.
+    /// Whether the client expects the formats of 0.2.0 servers: an offset as the last argument.
     pub(in crate::engine::replay) fn has_legacy_formats(self) -> bool {
         self == Self::Legacy
     }

@@ -246,7 +246,9 @@ impl SessionState {
     fn go_live(&mut self, cx: &Context<'_>) {
         let mut has_new_live_room = false;
         let renews = std::mem::take(&mut self.wants_checkpoint);
-        let outdated_before = if renews { self.outdated_before(cx) } else { Stamp::ZERO };
+        // See `removals`.
+        let outdated_before =
+            if renews { cx.removals.newest.max(cx.ticket_format.changed) } else { Stamp::ZERO };
         let standing = self.standing_now(cx);
         for (key, room) in &mut self.rooms {
             if !room.proof.is_whole() || awaits_local(room) || (!self.is_admitted && room.name.is_none()) {
@@ -255,9 +257,7 @@ impl SessionState {
                 if is_outdated && room.has_ticket && room.stage == Stage::Live && self.version.has_controls()
                 {
                     room.standing = standing;
-                    self.control
-                        .renewed
-                        .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
+                    self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
                 }
                 continue;
             }
@@ -284,18 +284,16 @@ impl SessionState {
                 if room.has_ticket && is_due {
                     cx.give_verdict(&mut self.control, &room.name, outcome.err());
                 }
-                self.control
-                    .renewed
-                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
+                self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
                 self.control.progress.insert(room.name.clone(), room.range.sent.clone());
             }
             self.control.live.push(room.name.clone());
         }
         if has_new_live_room || renews {
-            if !self.has_replay_ahead() {
-                (self.past.left, self.past.left_from) = Default::default();
-            }
             self.position = self.position.max(cx.position);
+            if !self.has_replay_ahead() {
+                self.past.left.retain(|membership| membership.until > self.position);
+            }
             self.control.position = Some(Offset { origin: cx.own, number: self.position.0 });
             self.control.emitters = cx.covered.map(|until| (until, self.retire_emitters(until, cx)));
         }

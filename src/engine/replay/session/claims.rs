@@ -10,13 +10,15 @@ use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
-use crate::engine::replay::verdict::{Incomplete, Phase, Review};
+use crate::engine::replay::verdict::{Finding, Incomplete, Phase, Review};
 
 /// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
 /// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
 const RECENT_US: u64 = 100_000_000;
 /// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
 const STOPWATCH_SLACK_US: u64 = 500_000;
+/// After this many unusable tickets, the others are refused unchecked. Otherwise any client could have a server check 25,000 signatures.
+const MAX_FAILURES: usize = 256;
 
 /// A valid ticket that the client has not redeemed yet, with the client's state in that room.
 #[derive(Clone)]
@@ -30,6 +32,10 @@ pub(super) struct Claim {
     issuer: InstanceId,
     /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
     pub(super) is_recent: bool,
+    /// Whether the client has had a later connection on which the ticket was not renewed.
+    is_superseded: bool,
+    /// Whether a removal has ended it.
+    pub(super) has_ended: bool,
 }
 
 /// What the tickets of a client prove.
@@ -43,18 +49,20 @@ pub(super) struct Presented {
     /// It includes the new socket id.
     pub(super) past: Past,
     pub(super) previous_id: Option<Digest>,
+    failures: usize,
 }
 
 impl Claim {
     /// The gated room, with a replay from the stamp `earliest` on.
     pub(super) fn redeem(self, earliest: Stamp, cx: &Context<'_>) -> Room {
-        let Self { name, mut range, ticket, standing, issuer, .. } = self;
+        let Self { name, mut range, ticket, standing, issuer, has_ended, .. } = self;
         let phase = match ticket.since {
             Since::Stamp(_) => Phase::Open,
             Since::IssuerClock(time_us) => Phase::JoinTimeUnknown { issuer: ticket.issuer, time_us },
         };
-        range.raise_start(earliest);
-        let review = Review { phase, ..Review::default() };
+        range.raise_start(if has_ended { cx.now } else { earliest });
+        let finding = if has_ended { Finding::Unreported(Incomplete::Expired) } else { Finding::NoLoss };
+        let review = Review { phase, finding, ..Review::default() };
         let catch_up =
             CatchUp { issuer: Some(issuer), report: Report::Verdict, review, ..CatchUp::default() };
         let mut room = Room {
@@ -66,6 +74,11 @@ impl Claim {
         };
         room.proof.close();
         room
+    }
+
+    /// The stamp from which on the client has certainly been a member until it connected.
+    pub(super) fn member_since(&self) -> Stamp {
+        if self.has_ended || self.is_superseded { Stamp(u64::MAX) } else { self.range.first_readable() }
     }
 
     fn last_known(&self) -> Stamp {
@@ -98,10 +111,15 @@ impl Presented {
         };
         for (name, text) in group.tickets {
             let room = RoomId::of(ns, name.as_deref());
-            let body = Body::read(cx.keys, &text, room.digest);
+            if self.claims.contains_key(&room) {
+                continue;
+            }
+            let keys = if self.failures < MAX_FAILURES { cx.keys } else { &[] };
+            let body = Body::read(keys, &text, room.digest);
             let ticket = body.as_ref().map(Body::ticket);
-            let Some(ticket) = ticket.or_else(|| Ticket::read(cx.keys, &text, ns.path(), name.as_deref()))
+            let Some(ticket) = ticket.or_else(|| Ticket::read(keys, &text, ns.path(), name.as_deref()))
             else {
+                self.failures += 1;
                 // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
                 let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
                 let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
@@ -118,7 +136,10 @@ impl Presented {
             let position = group.position.filter(|_| ticket.issuer != MARKED);
             let issuer = position.map_or(ticket.issuer, |position| position.origin);
             let name = name.map(Arc::from);
-            self.claims.insert(room, Claim { name, range, ticket, standing, issuer, is_recent });
+            let has_ended = standing.generation == 0 && cx.ends_tickets_of_0_10;
+            let claim =
+                Claim { name, range, ticket, standing, issuer, is_recent, is_superseded: false, has_ended };
+            self.claims.insert(room, claim);
         }
     }
 
@@ -136,6 +157,7 @@ impl Presented {
         self.refused.extend(foreign.map(|(room, _)| (room, Incomplete::Invalid)));
         for claim in self.claims.values_mut() {
             claim.standing.client = client;
+            claim.is_superseded = (1..last).contains(&claim.standing.generation);
         }
         let everyone = RoomId::of(ns, None);
         if !self.claims.is_empty() && !self.claims.contains_key(&everyone) {

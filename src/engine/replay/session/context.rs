@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use ring::hmac;
 
 use super::budget::Budget;
-use super::protocol::{Control, RoomName, Version};
+use super::protocol::{Control, RoomName};
 use super::ticket::{Body, Past, Since, Ticket};
 use super::{Room, ticket};
 use crate::base::ids::{InstanceId, NamespaceId};
@@ -35,6 +35,8 @@ pub(crate) struct Context<'a> {
     pub(crate) emitters: &'a Emitters,
     pub(crate) has_legacy_peer: bool,
     pub(crate) ticket_format: TicketFormat,
+    /// Whether tickets in the format of 0.10.0 count as ended. No removal of a single client finds them, so they must not stay valid.
+    pub(crate) ends_tickets_of_0_10: bool,
     pub(crate) removals: &'a Removals,
     pub(crate) keys: &'a [hmac::Key],
     pub(crate) verdicts: &'a [AtomicU64],
@@ -50,9 +52,9 @@ pub(crate) struct TicketFormat {
 }
 
 impl Context<'_> {
-    pub(crate) fn ticket(&self, version: Version, ns: &NamespaceId, room: &Room, past: &Past) -> String {
+    pub(crate) fn ticket(&self, ns: &NamespaceId, room: &Room, past: &Past) -> String {
         let (name, since) = (room.name.as_deref(), room.range.since);
-        if version.has_legacy_formats() || self.has_legacy_peer {
+        if self.has_legacy_peer {
             let since = Since::IssuerClock(since.on_clock(self.epoch.as_epoch()));
             return Ticket { issuer: self.own, since }.sign(self.keys, ns.path(), name);
         }

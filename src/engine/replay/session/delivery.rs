@@ -183,9 +183,7 @@ impl SessionState {
                     .as_ref()
                     .is_none_or(|it| !matches!(it.review.phase, Phase::JoinTimeUnknown { .. }))
             {
-                self.control
-                    .renewed
-                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
+                self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
             }
         }
     }
@@ -220,9 +218,7 @@ impl SessionState {
                 }
             }
             if !self.version.has_controls() {
-                self.control
-                    .renewed
-                    .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
+                self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
             }
             cx.give_verdict(&mut self.control, &room.name, Some(reason));
         }

@@ -4,7 +4,7 @@
 //! rest in its [`Past`]. If they cannot tell, the message is withheld, and the client is told.
 
 use super::ticket::{Membership, Past};
-use super::{Room, SessionState};
+use super::{Room, SessionState, Stage};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::log::Message;
@@ -54,7 +54,7 @@ impl SessionState {
         let claimed = except
             .among(&self.claims)
             .filter(|(id, claim)| claim.is_recent && (is_from_gap || self.rooms.contains_key(id)))
-            .map(|(_, claim)| as_member(message.is_readable_in(&claim.range)));
+            .map(|(_, claim)| as_member(claim.member_since() <= stamp));
         let left = self.past.left.iter().filter(|it| stamp <= it.until && except.contains(it.room));
         let is_unproven =
             stamp < self.past.ids_from || (stamp < self.past.left_from && !message.except.is_empty());
@@ -97,11 +97,12 @@ impl SessionState {
         if let Some(namespace) = self.rooms.get(&self.everyone).filter(|room| room.has_ticket)
             && self.version.has_controls()
         {
-            self.control.renewed.insert(None, cx.ticket(self.version, &self.ns, namespace, &self.past));
+            self.control.renewed.insert(None, cx.ticket(&self.ns, namespace, &self.past));
         }
     }
 
+    /// Only in a live room does [`pass_excepted`](Self::pass_excepted) keep an excluded message out of the next replay.
     pub(super) fn has_replay_ahead(&self) -> bool {
-        !self.claims.is_empty() || self.rooms.values().any(|room| room.catch_up.is_some())
+        !self.claims.is_empty() || self.rooms.values().any(|room| room.stage != Stage::Live)
     }
 }

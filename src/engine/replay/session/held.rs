@@ -105,9 +105,7 @@ impl SessionState {
         for key in held.rooms.iter().filter(|_| held.has_hole) {
             let Some(room) = self.rooms.get_mut(key).filter(|room| room.has_ticket) else { continue };
             room.is_marked = true;
-            self.control
-                .renewed
-                .insert(room.name.clone(), cx.ticket(self.version, &self.ns, room, &self.past));
+            self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
             if held.is_cut {
                 cx.give_verdict(&mut self.control, &room.name, Some(Incomplete::Evicted));
             }

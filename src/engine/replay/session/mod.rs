@@ -296,7 +296,8 @@ impl SessionState {
         cx: &Context<'_>,
     ) -> Self {
         let ResumeRequest { version, was, groups, is_partial, .. } = request;
-        let Presented { claims, refused, standing, past, previous_id } = Presented::read(ns, id, groups, cx);
+        let Presented { claims, refused, standing, past, previous_id, .. } =
+            Presented::read(ns, id, groups, cx);
         let named = || was.iter().map(String::as_str).chain([id]);
         let mut ids: Vec<_> =
             named().map(|id| Digest::of(ns, Some(id))).chain(past.ids.iter().copied()).collect();
@@ -368,7 +369,7 @@ impl SessionState {
         for room in self.rooms.values_mut().filter(is_new) {
             room.range.since = cx.now;
             if room.has_ticket {
-                let ticket = cx.ticket(self.version, &self.ns, room, &self.past);
+                let ticket = cx.ticket(&self.ns, room, &self.past);
                 self.control.renewed.insert(room.name.clone(), ticket.clone());
                 self.control.tickets.insert(room.name.clone(), Some(ticket));
             }
@@ -389,7 +390,7 @@ impl SessionState {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
         } else {
             room.has_ticket = true;
-            self.control.set_ticket(name, Some(cx.ticket(self.version, &self.ns, &room, &self.past)));
+            self.control.set_ticket(name, Some(cx.ticket(&self.ns, &room, &self.past)));
             self.new_rooms.extend(self.target.local_origin().map(|_| key));
         }
         self.rooms.insert(key, room);
@@ -427,7 +428,7 @@ impl SessionState {
         let missing = self.is_partial.then_some(Incomplete::Invalid);
         let reason = if is_new { self.refused.remove(&key).or(missing) } else { None };
         let reason = reason.or(room.skipped.take());
-        let ticket = cx.ticket(self.version, &self.ns, room, &self.past);
+        let ticket = cx.ticket(&self.ns, room, &self.past);
         if is_new {
             room.stage = Stage::Joining;
             self.control.set_ticket(name, Some(ticket.clone()));
@@ -460,9 +461,7 @@ impl SessionState {
         self.connected_ms?;
         let mut control = Control::default();
         for room in std::mem::take(&mut self.new_rooms).iter().filter_map(|key| self.rooms.get(key)) {
-            control
-                .tickets
-                .insert(room.name.clone(), Some(cx.ticket(self.version, &self.ns, room, &self.past)));
+            control.tickets.insert(room.name.clone(), Some(cx.ticket(&self.ns, room, &self.past)));
         }
         let event = std::cell::Cell::new(None);
         if self.version.has_controls() {
@@ -488,9 +487,8 @@ impl SessionState {
         let (room, claim) = (self.rooms.remove(&key), self.claims.remove(&key));
         let had_ticket = claim.is_some() || room.as_ref().is_some_and(|room| room.has_ticket);
         let until = if room.is_some() { cx.now } else { self.gap_end.unwrap_or(cx.now) };
-        let ranges =
-            room.map(|it| it.range).into_iter().chain(claim.filter(|it| it.is_recent).map(|it| it.range));
-        if let Some(since) = ranges.map(|range| range.first_readable()).min() {
+        let claimed = claim.filter(|claim| claim.is_recent).map(|claim| claim.member_since());
+        if let Some(since) = room.map(|room| room.range.first_readable()).into_iter().chain(claimed).min() {
             self.remember_left(key, since, until, cx);
         }
         let is_notified = had_ticket | self.refused.remove(&key).is_some() | self.is_partial;
@@ -514,8 +512,7 @@ impl SessionState {
                 let unclaimed = self.refused.remove(key).unwrap_or(Incomplete::Invalid);
                 room.skipped = Some(self.claims.remove(key).map_or(unclaimed, |_| Incomplete::Expired));
                 (room.stage, room.has_ticket) = (Stage::Due, true);
-                self.control
-                    .set_ticket(&room.name, Some(cx.ticket(self.version, &self.ns, room, &self.past)));
+                self.control.set_ticket(&room.name, Some(cx.ticket(&self.ns, room, &self.past)));
                 self.need = self.need.max(Some(Need::Position));
             }
         }

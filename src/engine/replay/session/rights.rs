@@ -50,14 +50,14 @@ impl SessionState {
     fn end_unredeemed(&mut self, cx: &Context<'_>) {
         let unredeemed: Vec<_> = self.claims.extract_if(|room, _| !self.rooms.contains_key(room)).collect();
         // A client that ignores the notice presents its ended tickets with each connect.
-        let valid = unredeemed.iter().filter(|(_, claim)| claim.range.since < self.began);
+        let valid = unredeemed.iter().filter(|(_, claim)| !claim.has_ended);
         let rooms: SmallVec<_, 1> = valid.map(|(room, _)| room.digest).collect();
         if !rooms.is_empty() {
             self.record_removal(rooms, cx);
         }
         for (room, claim) in unredeemed {
             if claim.is_recent {
-                self.remember_left(room, claim.range.first_readable(), self.gap_end.unwrap_or(cx.now), cx);
+                self.remember_left(room, claim.member_since(), self.gap_end.unwrap_or(cx.now), cx);
             }
             self.refused.insert(room, Incomplete::Expired);
             self.control.ended.push(claim.name);
@@ -80,13 +80,6 @@ impl SessionState {
         Standing { issued: cx.now, ..self.standing }
     }
 
-    /// Tickets from before this stamp need a renewal: see [`removals`](crate::engine::replay::removals).
-    pub(super) fn outdated_before(&self, cx: &Context<'_>) -> Stamp {
-        let subjects = self.rooms.keys().map(|room| room.digest).chain(self.past.ids.last().copied());
-        let newest = subjects.chain([self.standing.subject()]).map(|subject| cx.removals.newest(subject));
-        newest.fold(cx.ticket_format.changed, Stamp::max)
-    }
-
     /// Ends the tickets whose client was removed, or may have been, before this session began. Their rooms begin a new membership, with the
     /// verdict [`Expired`](Incomplete::Expired).
     pub(super) fn check_removals(&mut self, cx: &Context<'_>) {
@@ -95,9 +88,9 @@ impl SessionState {
             return;
         }
         let (mut forgotten, mut found) = (Stamp::ZERO, Vec::new());
-        for (subject, since) in self.subjects() {
+        for subject in self.subjects() {
             forgotten = forgotten.max(cx.removals.forgotten(subject));
-            let applies = |it: &&Removal| (since..=self.began).contains(&it.stamp) && !self.is_spared(it);
+            let applies = |it: &&Removal| it.stamp <= self.began && !self.is_spared(it);
             found.extend(cx.removals.of(subject).iter().filter(applies));
         }
         let ends = |removal: &Removal, Standing { generation, issued, .. }: Standing| {
@@ -122,7 +115,7 @@ impl SessionState {
 
     pub(super) fn end_ticket(&mut self, id: RoomId) {
         if let Some(claim) = self.claims.get_mut(&id) {
-            claim.range.since = self.began;
+            claim.has_ended = true;
         } else if let Some(room) = self.rooms.get_mut(&id)
             && let (Some(redeemed), Some(catch_up)) = (room.redeemed, &mut room.catch_up)
         {
@@ -135,17 +128,11 @@ impl SessionState {
         }
     }
 
-    /// The subjects of the removals that can concern the client, each with the stamp from which on they do.
-    fn subjects(&self) -> impl Iterator<Item = (Digest, Stamp)> {
-        // A client can leave out the ticket by which a command has selected it, but the application joins that room again.
-        let joined = self.rooms.iter().filter(|(id, _)| !self.claims.contains_key(*id)).map(|(id, room)| {
-            let is_new = room.range.since.max(room.joined) >= self.began;
-            (id.digest, if is_new { Stamp::ZERO } else { room.range.since })
-        });
-        let since = |stamp: Stamp| if stamp < self.began { stamp } else { Stamp::ZERO };
-        let claimed = self.claims.iter().map(move |(id, claim)| (id.digest, since(claim.range.since)));
-        let own = self.previous_id.into_iter().chain([self.standing.subject()]);
-        joined.chain(claimed).chain(own.map(|subject| (subject, Stamp::ZERO)))
+    /// The subjects of the removals that can concern the client. These include the rooms that it has joined only since: it can have been a
+    /// member before, and can leave out the ticket by which a command has selected it.
+    fn subjects(&self) -> impl Iterator<Item = Digest> {
+        let rooms = self.rooms.keys().chain(self.claims.keys()).map(|room| room.digest);
+        rooms.chain(self.previous_id).chain([self.standing.subject()])
     }
 
     /// Whether a command has excepted the client, according to its tickets.

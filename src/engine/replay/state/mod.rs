@@ -17,7 +17,7 @@ use super::log::ReplayLog;
 use super::removals::Removals;
 use super::session::SessionState;
 use super::session::table::Sessions;
-use super::{ClockSync, Context, MissedConfig, ReplayState, SessionId};
+use super::{CHECKPOINT_MS, ClockSync, Context, MissedConfig, ReplayState, SessionId};
 use crate::base::domain::Place;
 use crate::base::ids::InstanceId;
 use crate::engine::stats::counters::REPLAY_VERDICTS;
@@ -84,6 +84,11 @@ impl ReplayState {
 
     pub(crate) fn retention_us(&self) -> u64 {
         self.retention_ms().cast_unsigned().saturating_mul(1000)
+    }
+
+    /// How old the tickets of a client can be when its replay begins to expire: they are renewed with a checkpoint.
+    pub(crate) fn ticket_age_us(&self) -> u64 {
+        self.retention_us() + CHECKPOINT_MS * 1000
     }
 
     /// Whether nothing is known that would make the replay of a client incomplete, if it reconnected now.
@@ -159,9 +164,12 @@ impl ReplayState {
     }
 
     pub(crate) fn sessions(&mut self) -> (&mut Sessions, Context<'_>) {
+        let (now, format) = (self.now(), self.ticket_format);
+        // A new server cannot know when the last one of 0.10.0 has left.
+        let update_age_us = now.us_since(format.changed.max(self.clock.epoch));
         let cx = Context {
             own: self.own,
-            now: self.now(),
+            now,
             now_ms: self.time.ms,
             epoch: self.clock.epoch,
             log: &self.log,
@@ -170,7 +178,8 @@ impl ReplayState {
             covered: self.emitters.covered(),
             emitters: &self.emitters,
             has_legacy_peer: !self.legacy_peers.is_empty(),
-            ticket_format: self.ticket_format,
+            ticket_format: format,
+            ends_tickets_of_0_10: !format.is_of_0_10 && update_age_us > self.ticket_age_us(),
             removals: &self.removals,
             keys: self.settings.keys.as_deref().unwrap_or_default(),
             verdicts: &*self.verdicts,

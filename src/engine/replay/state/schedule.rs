@@ -12,7 +12,7 @@ use crate::engine::replay::ledger::Lookup;
 use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
 use crate::engine::replay::timers::Timer;
-use crate::engine::replay::{CHECKPOINT_MS, ReplayState, SessionId};
+use crate::engine::replay::{ReplayState, SessionId};
 
 /// The longest pause of the driver, and the pause while a round waits.
 const IDLE_MS: u64 = 1_000;
@@ -183,8 +183,7 @@ impl ReplayState {
             let now = self.now();
             self.log.expire(self.log_time_ms() - self.retention_ms());
             self.log.age_losses(now);
-            // A client's tickets can be as old as a checkpoint when its connection ends.
-            self.removals.forget(now.minus_us(self.retention_us() + CHECKPOINT_MS * 1000));
+            self.removals.forget(now.minus_us(self.ticket_age_us()));
             self.emitters.expire();
             self.expire_prefetches();
             if self.emitters.new_origins >= EMITTERS_PER_CHECKPOINT {

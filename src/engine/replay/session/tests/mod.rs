@@ -101,6 +101,7 @@ impl Server {
             emitters: &self.emitters,
             has_legacy_peer: false,
             ticket_format: Default::default(),
+            ends_tickets_of_0_10: self.second > 100,
             removals: &self.removals,
             keys,
             verdicts,

@@ -207,6 +207,19 @@ fn an_excepted_room_holds_after_a_leave_and_on_the_next_connection() {
 }
 
 #[test]
+fn an_excepted_room_holds_if_the_client_leaves_it_before_its_other_rooms_are_live() {
+    let (mut server, mut client) = (Server::new(), Client::default());
+    let mut session = server.connect(&client, "id1");
+    server.rejoin(&mut session, &["game", "spies"], Stamp::ZERO);
+    session.admit_to_namespace(&server.cx());
+    server.say("secret", &["game"], &["spies"], None);
+    session.leave(&Some("spies".into()), &server.cx());
+    session.rooms.values_mut().for_each(|room| room.stage = Stage::Joining);
+    server.settle(&mut session, &mut client);
+    assert_eq!(server.visit(&mut client, "id2", &["game"]).1, json!([]));
+}
+
+#[test]
 fn a_message_that_is_withheld_in_doubt_makes_the_verdict_incomplete() {
     let (mut server, mut client, _) = member(&["game"]);
     server.say("secret", &["game"], &["spies"], None);
@@ -316,4 +329,76 @@ fn the_tickets_of_two_clients_cannot_be_combined() {
     server.say("said", &["team"], &[], None);
     second.tickets.extend(first.tickets.into_iter().filter(|(room, _)| room.is_some()));
     assert_eq!(server.visit(&mut second, "id3", &["team"]).1, json!(["team invalid"]));
+}
+
+#[test]
+fn a_newer_ticket_for_the_selecting_room_hides_no_command() {
+    for left in [&[][..], &["team"]] {
+        let (mut server, mut client, _) = member(&["user", "team"]);
+        server.command(&["user"], &[], left);
+        server.say("said", &["team"], &[], None);
+        client.tickets.remove(&Some("user".into()));
+        server.visit(&mut client, "id2", &["user"]);
+        assert_eq!(server.visit(&mut client, "id3", &["user", "team"]).1, json!(["team expired"]));
+    }
+}
+
+#[test]
+fn a_ticket_stays_ended_when_the_client_leaves_the_selecting_room() {
+    let (mut server, mut client, _) = member(&["user", "team"]);
+    server.say("said", &["team"], &[], None);
+    server.command(&["user"], &[], &["team"]);
+    let mut session = server.connect(&client, "id2");
+    server.settle(&mut session, &mut client);
+    session.leave(&Some("user".into()), &server.cx());
+    server.rejoin(&mut session, &["team"], Stamp::ZERO);
+    assert_eq!(server.settle(&mut session, &mut client), json!(["team expired"]));
+}
+
+#[test]
+fn a_ticket_from_before_the_last_connection_proves_no_exclusion() {
+    let (mut server, mut client, _) = member(&["team", "muted"]);
+    server.visit(&mut client, "id2", &["team"]);
+    server.say("said", &["team"], &["muted"], None);
+    assert_eq!(server.visit(&mut client, "id3", &["team"]).1, json!(["team expired"]));
+}
+
+#[test]
+fn a_new_room_at_a_reconnect_brings_no_forgotten_removal() {
+    let (mut server, mut client, mut session) = member(&["team"]);
+    server.command(&["new"], &[], &[]);
+    session.wants_checkpoint = true;
+    server.settle(&mut session, &mut client);
+    server.removals.forget(server.cx().now);
+    server.say("said", &["team"], &[], None);
+    assert_eq!(server.visit(&mut client, "id2", &["team", "new"]).1, json!(["said"]));
+}
+
+#[test]
+fn a_client_of_the_first_protocol_gets_tickets_that_a_removal_ends() {
+    let server = Server::new();
+    let (request, target) = (ResumeRequest::read(&json!({})), Box::new(Arc::clone(&server.buffer)));
+    let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
+    server.rejoin(&mut session, &["team"], Stamp::ZERO);
+    let ticket = &session.control.renewed[&Some("team".into())];
+    assert!(ticket::Body::read(&server.keys, ticket, Digest::of(&server.ns, Some("team"))).is_some());
+}
+
+#[test]
+fn a_ticket_of_0_10_0_ends_soon_after_the_update() {
+    for (second, expected) in [(20, json!(["said"])), (200, json!(["/ expired"]))] {
+        let mut server = Server { second, ..Server::new() };
+        let ticket = Ticket { issuer: OWN, since: Since::Stamp(JOINED) }.sign(&server.keys, "/", None);
+        server.say("said", &[], &[], None);
+        assert_eq!(server.visit(&mut Client { tickets: [(None, ticket)].into() }, "id", &[]).1, expected);
+    }
+}
+
+#[test]
+fn after_many_unusable_tickets_the_others_are_refused() {
+    for (count, expected) in [(255, json!([])), (256, json!(["team invalid"]))] {
+        let (mut server, mut client, _) = member(&["team"]);
+        client.tickets.extend((0..count).map(|number| (Some(format!("a{number}")), "unusable".into())));
+        assert_eq!(server.visit(&mut client, "id2", &["team"]).1, expected);
+    }
 }
