@@ -10,12 +10,10 @@ from stage import LANGUAGES, Cluster, Page
 pytestmark = needs_rust
 # In "/", these names have the routing keys of the room "staff", and of all clients of "/admin".
 LIKE_STAFF = (
-    "public-aaa654ojyaaaaaaaaaaq29x65aaaaaaaaaanzhpfdaaaaaaaaaaw02obq"
-    "aaaaaaaaaak9w1h2aaaaaaaaaac1zkacaaaaaaaaaa7u9ylxaaaaaaaaaah8s8x6"
+    "public-aaa654ojyaaaaaaaaaaq29x65aaaaaaaaaanzhpfdaaaaaaaaaaw02obqaaaaaaaaaak9w1h2aaaaaaaaaac1zkacaaaaaaaaaa7u9ylxaaaaaaaaaah8s8x6"
 )
 LIKE_ADMIN = (
-    "public-aaainc89aaaaaaaaaaayv08ocaaaaaaaaaa3o5m1waaaaaaaaaa2e0gp6"
-    "aaaaaaaaaawxkpyxaaaaaaaaaawr4u5naaaaaaaaaamobysxaaaaaaaaaa28lgqq"
+    "public-aaainc89aaaaaaaaaaayv08ocaaaaaaaaaa3o5m1waaaaaaaaaa2e0gp6aaaaaaaaaawxkpyxaaaaaaaaaawr4u5naaaaaaaaaamobysxaaaaaaaaaa28lgqq"
 )
 
 
