@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
-use super::exchanges::Headers;
+pub type Headers = Vec<(String, Vec<u8>)>;
 
 /// The limit for the header lines of a request. It is the default of Node.js. A `HeaderMap` panics at about 25,000 names.
 const MAX_HEADERS: usize = 1000;

@@ -5,7 +5,7 @@
 
 pub(super) mod accept;
 pub(super) mod exchanges;
-mod head;
+pub(super) mod head;
 pub(super) mod pipes;
 pub(super) mod polls;
 pub(super) mod sockets;

@@ -30,7 +30,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use self::mailbox::Mailbox;
 use self::relay::relay;
-use super::head::Head;
+use super::head::{Head, Headers};
 use crate::base::hash::HashMap;
 use crate::base::tasks;
 use crate::bridge::messages::{Message, Step};
@@ -55,8 +55,6 @@ const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
 /// These describe the connection between the client and its web server.
 const NOT_FORWARDED: [&str; 5] =
     ["content-length", "expect", "sec-websocket-extensions", "sec-websocket-key", "transfer-encoding"];
-
-pub type Headers = Vec<(String, Vec<u8>)>;
 
 /// A client's request for a session of another server.
 pub struct ClientRequest {
