@@ -178,7 +178,11 @@ impl Membership {
             peers: &|| self.peers.servers.values().map(Entry::instance).collect(),
             can_dial: &|addr| self.deps.discovery.why_not_dialled(addr).is_none(),
         };
-        for output in self.servers.handle(input, &now) {
+        let outputs = self.servers.handle(input, &now);
+        // Whoever has a request ended by a server's death must find that death in the member list.
+        let has_death = outputs.iter().any(|output| matches!(output, Output::Mark(_, _, LinkState::Dead)));
+        let is_published = has_death && self.publish();
+        for output in outputs {
             match output {
                 Output::Dial(addr) => self.spawn_dial(addr, ctx),
                 Output::DialFailed { addr, error, is_new } => self.dial_failed(addr, &error, is_new),
@@ -188,8 +192,12 @@ impl Membership {
                 Output::Retire(id, incarnation, code) => self.peers.retire(&id, incarnation, code),
                 Output::BumpIncarnation { known, new } => self.bump_incarnation(known, new),
                 Output::Event(event) => self.announce(event),
-                Output::Publish => self.publish(),
+                Output::Publish => _ = self.publish(),
             }
+        }
+        if is_published {
+            // The directory depends on the states of the peers, which have changed since.
+            self.set_directory();
         }
     }
 
@@ -306,7 +314,8 @@ impl Membership {
     }
 
     /// Publishes the recent goodbyes and the members, this server first. A conflict that began, changed or ended is logged once.
-    fn publish(&self) {
+    /// Returns whether the members have changed.
+    fn publish(&self) -> bool {
         if let Some(gossip) = &self.deps.gossip {
             gossip.publish_goodbyes(&self.servers.goodbyes(self.now_ms()));
         }
@@ -316,7 +325,7 @@ impl Membership {
         let members: Vec<Member> = std::iter::once(own).chain(self.servers.iter().cloned()).collect();
         let before = self.deps.published.borrow().clone();
         if *before == members {
-            return;
+            return false;
         }
         match &members[0].conflict {
             now if *now == before[0].conflict => {}
@@ -334,6 +343,7 @@ impl Membership {
             .send_if_modified(|was| std::mem::replace(was, is_displaced) != is_displaced);
         self.set_directory();
         self.deps.published.send_replace(Arc::new(members));
+        true
     }
 
     /// Updates the member list that is sent to emitters, and to each server when its link comes up.

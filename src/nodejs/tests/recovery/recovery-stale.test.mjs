@@ -23,13 +23,12 @@ const OPTIONS = { connectionStateRecovery: { skipMiddlewares: false } };
 let lastNamespace = 0;
 
 /**
- * Connects a client to the first server, in a namespace of its own and in the room "staff". It has received one message.
+ * Connects a client to the first server, by default in a namespace of its own, and in the room "staff". It has received one message.
  *
  * @param {import("node:test").TestContext} t
  * @param {Server[]} servers
  */
-async function connect(t, servers) {
-  const name = `/${++lastNamespace}`;
+async function connect(t, servers, name = `/${++lastNamespace}`) {
   const namespaces = servers.map(({ io }) => io.of(name));
   for (const { adapter } of namespaces) {
     await until("the namespace", async () => (await adapter.serverCount()) === servers.length);
@@ -182,7 +181,7 @@ for (const way of ["the same server", "another server", "a successor"]) {
 test("after a crash, neither that server's clients nor those that were offline are recovered", async (t) => {
   const stays = await startServer([], OPTIONS);
   t.after(() => stays.io.close());
-  const offline = await connect(t, [stays]);
+  const offline = await connect(t, [stays], "/");
   const program = new URL("../rolling-server.mjs", import.meta.url);
   const child = fork(program, ["crashes", "0", "127.0.0.1:0", stays.node.address]);
   t.after(() => child.kill("SIGKILL"));
@@ -190,6 +189,7 @@ test("after a crash, neither that server's clients nor those that were offline a
   const client = startConnecting(url);
   t.after(() => client.disconnect());
   await once(client, "connect");
+  await until("the link", async () => (await stays.io.sockets.adapter.serverCount()) === 2);
   child.send("emit");
   await Promise.all([once(client, "n"), disconnect(offline)]);
   child.kill("SIGKILL");
