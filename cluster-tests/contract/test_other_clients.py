@@ -134,14 +134,14 @@ def test_the_handshake_field_may_be_json_in_a_string(name):
 
     def join(field):
         client = JavaLike(server.address, {**AUTH, "roomcast": json.dumps({"v": 2, **field})})
-        until(lambda: client.poll(server.address) and client.has('["chat",null]'), lambda: client.packets)
+        until(lambda: client.poll(server.address) and client.has('["chat",null]') and client.has("[null,null]"), lambda: client.packets)
         return client
 
     first = join({})
-    [ticket] = re.findall(r'\["chat",("[^"]+")\]', "".join(first.packets))[-1:]
+    tickets = dict(json.loads(pair) for pair in re.findall(r'\[(?:"chat"|null),"[^"]+"\]', "".join(first.packets)))
     JavaLike(server.address).send(server.address, '42["say","chat","missed"]')
     until(lambda: first.poll(server.address) and first.has("missed"))
-    second = join({"tickets": [["chat", json.loads(ticket)]], "groups": [{"rooms": 1}]})
+    second = join({"tickets": list(tickets.items()), "groups": [{"rooms": 2}]})
     assert any(re.fullmatch(r'42\["~rc","[\w-]{8}\.\d+","other","missed"\]', packet) for packet in second.packets), second.packets
 
 

@@ -83,7 +83,10 @@ impl Browser {
     pub fn verdict<'a>(&self, room: impl Into<Option<&'a str>>) -> impl Future<Output = String> {
         let (caller, room) = (Location::caller(), room.into().map(str::to_owned));
         async move {
-            let status = self.until(|status| status.verdicts.contains_key(&room)).await;
+            // The first ticket for the namespace follows the connection handler. A test that went offline before it would get "expired".
+            let is_admitted = |status: &Status| status.connections > 1 || status.verdicts.contains_key(&None);
+            let status =
+                self.until(|status| status.verdicts.contains_key(&room) && is_admitted(status)).await;
             let Some(verdict) = status.verdicts.get(&room) else {
                 let name = room
                     .as_ref()
