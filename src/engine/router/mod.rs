@@ -47,6 +47,9 @@ use crate::rooms::peer_set::PeerSet;
 use crate::rooms::routes::{Queues, RoutesConfig};
 use crate::rooms::state::Rooms;
 
+/// A peer that has not reported its joins for this long, in microseconds, gets every broadcast.
+pub(crate) const SILENT_US: u64 = 4_000_000;
+
 /// The late-join buffer may take a quarter of the frame memory budget.
 const LATE_JOIN_DIVISOR: usize = 4;
 
@@ -118,7 +121,7 @@ impl Router {
         let routes = RoutesConfig {
             max_rooms_per_peer: config.max_rooms_per_peer,
             recent_bytes: config.memory_bytes / LATE_JOIN_DIVISOR,
-            silent_us: 4_000_000,
+            silent_us: SILENT_US,
         };
         let clock = Clock::new(incarnation.0);
         Arc::new(Self {

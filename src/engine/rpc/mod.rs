@@ -45,6 +45,7 @@ use crate::quic::wire::{
     BroadcastHeader, EndStatus, Frame, FrameError, Header, Names, Op, PayloadKind, RequestHeader,
 };
 use crate::rooms::Scope;
+use crate::rooms::late_join::JOIN_GRACE_US;
 use crate::rooms::routes::{Members, Selector};
 
 /// Added to the timeout for client acknowledgements. The clients' servers apply the timeout, and their last responses need time to arrive.
@@ -282,7 +283,7 @@ impl Rpc {
         let names = match header.op {
             Op::ServerEvent => {
                 if let Some(namespace) = event_namespace(header) {
-                    self.catch_up_after_event(peers, namespace);
+                    self.catch_up_for_handler(peers, namespace, true);
                     self.server_events.note_sent(namespace, self.router.clock.now_us());
                 }
                 return;
@@ -306,14 +307,24 @@ impl Rpc {
         self.router.rooms.routes.catch_up(slots, scope, 0, &Pushes::new(&self.router));
     }
 
-    /// Before a server event or a response to one, queues the namespace's broadcasts since the last event, if that was just before.
-    fn catch_up_after_event(&self, peers: &[Arc<Peer>], namespace: RoomKey) {
-        if let Some(since_us) =
-            self.server_events.closely_follows(namespace, peers, self.router.clock.now_us())
-        {
-            let scope = Scope { namespace, rooms: &[] };
-            let slots = peers.iter().map(|peer| peer.slot);
-            self.router.rooms.routes.catch_up(slots, scope, since_us, &Pushes::new(&self.router));
+    /// Queues the namespace's broadcasts that a server event, or a response to one, must not overtake.
+    ///
+    /// - The handler of the previous event may have joined a room that this handler leaves. The receiver then has no open room for which to
+    ///   hold the event back. So a peer gets all broadcasts since the previous event, until it has reported its joins of that time.
+    /// - The handler of an event may join a room. Sent late, the broadcasts of the grace period before it would reach that client.
+    fn catch_up_for_handler(&self, peers: &[Arc<Peer>], namespace: RoomKey, is_event: bool) {
+        let (routes, now_us) = (&self.router.rooms.routes, self.router.clock.now_us());
+        let previous_us = self.server_events.last_sent_us(namespace);
+        for peer in peers {
+            let Some(link) = peer.link() else { continue };
+            let round_trip_us = u64::try_from(link.round_trip().as_micros()).unwrap_or(u64::MAX);
+            let grace_us = JOIN_GRACE_US.saturating_add(round_trip_us);
+            let unreported_us =
+                previous_us.filter(|us| !routes.has_reported_until(peer.slot, us.saturating_add(grace_us)));
+            if let Some(since_us) = unreported_us.or(is_event.then(|| now_us.saturating_sub(grace_us))) {
+                let scope = Scope { namespace, rooms: &[] };
+                routes.catch_up(std::iter::once(peer.slot), scope, since_us, &Pushes::new(&self.router));
+            }
         }
     }
 

@@ -340,7 +340,7 @@ impl Responder {
 
     fn send(&self, body: &Bytes) {
         if let (Some(peer), Some(namespace)) = (&self.requester, self.event_namespace) {
-            self.rpc.catch_up_after_event(std::slice::from_ref(peer), namespace);
+            self.rpc.catch_up_for_handler(std::slice::from_ref(peer), namespace, false);
         }
         if let Err(error) = self.rpc.send(self.requester.as_ref(), &Header::Response { id: self.id }, body) {
             tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");

@@ -20,8 +20,9 @@ use crate::base::hash::HashMap;
 use crate::base::ids::RoomKey;
 use crate::base::ids::{IdError, NamespaceId, NodeId};
 use crate::base::tasks;
+use crate::engine::router::SILENT_US;
 use crate::engine::rpc::{Reply, Request, Rpc};
-use crate::peers::peer::{Peer, count};
+use crate::peers::peer::count;
 use crate::quic::wire::EndStatus;
 
 /// The memory for the events whose handlers have not finished, unless a binding sets it.
@@ -31,13 +32,8 @@ const EVENT_BYTES: usize = 1024;
 /// Dropped events are reported together, this long after the first.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
-/// Two events within this time, in microseconds, can reach another server before the handler of the first has run. A round trip adds to
-/// it, for which the receiver's reorder buffer may hold the first event.
-/// The broadcasts between such events go to every server that gets the second event. So a server that sends over 50 events a second in a
-/// namespace loses the benefit of routing there.
-const CLOSE_US: u64 = 20_000;
-/// No round trip makes events close that are further apart.
-const MAX_CLOSE_US: u64 = 500_000;
+/// How long the time of a namespace's last event is kept, in microseconds. A peer that has not confirmed it by then gets every broadcast.
+const REMEMBERED_US: u64 = 2 * SILENT_US;
 
 /// The response of a handler, or an error text.
 pub(crate) type Outcome = Result<Vec<u8>, String>;
@@ -111,7 +107,7 @@ pub(crate) struct ServerEvents {
     /// In registration order.
     handlers: Mutex<Vec<Registered>>,
     last_id: AtomicU64,
-    /// When this server last sent an event of the application, for each namespace that had one within [`MAX_CLOSE_US`].
+    /// When this server last sent an event of the application, for each namespace that had one within [`REMEMBERED_US`].
     last_sent_us: Mutex<HashMap<RoomKey, u64>>,
     load: Arc<Mutex<Load>>,
 }
@@ -165,28 +161,14 @@ impl ServerEvents {
         let mut last_sent_us = self.last_sent_us.lock();
         let is_full = last_sent_us.len() == last_sent_us.capacity();
         if is_full && !last_sent_us.contains_key(&namespace) {
-            last_sent_us.retain(|_, sent_us| now_us <= *sent_us + MAX_CLOSE_US);
+            last_sent_us.retain(|_, sent_us| now_us <= *sent_us + REMEMBERED_US);
         }
         last_sent_us.insert(namespace, now_us);
     }
 
-    /// When the last event of a namespace was sent, if an event or a response that is sent to these peers now closely follows it.
-    ///
-    /// The first handler may join a room, and the second leave it. The receiver then has no open room for which to hold the second event
-    /// back, so the broadcasts in between have to be sent without a route. Doing so for all events would end routing for many applications.
-    /// Events that are further apart lose those broadcasts if the receiver's event loop is blocked from the first event to the second.
-    pub(super) fn closely_follows(
-        &self,
-        namespace: RoomKey,
-        peers: &[Arc<Peer>],
-        now_us: u64,
-    ) -> Option<u64> {
-        let previous_us = *self.last_sent_us.lock().get(&namespace)?;
-        let gap_us = now_us.saturating_sub(previous_us);
-        let is_distant = |peer: &Arc<Peer>| {
-            peer.link().is_some_and(|link| u128::from(gap_us - CLOSE_US) <= link.round_trip().as_micros())
-        };
-        (gap_us <= CLOSE_US || gap_us <= MAX_CLOSE_US && peers.iter().any(is_distant)).then_some(previous_us)
+    /// When this server last sent an event in a namespace.
+    pub(super) fn last_sent_us(&self, namespace: RoomKey) -> Option<u64> {
+        self.last_sent_us.lock().get(&namespace).copied()
     }
 
     #[cfg(feature = "bridge")]

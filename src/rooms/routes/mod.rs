@@ -270,6 +270,11 @@ impl Routes {
         is_known
     }
 
+    /// Whether a peer has reported every join before this time.
+    pub(crate) fn has_reported_until(&self, slot: PeerSlot, until_us: u64) -> bool {
+        self.peers.lock().get(&slot).is_some_and(|peer| peer.complete_us > until_us)
+    }
+
     /// Queues the earlier broadcasts that a command must not overtake: those to the rooms of `scope` since `since_us` that were not
     /// sent to these peers, because the peers had not reported members.
     pub(crate) fn catch_up(

@@ -55,6 +55,15 @@ const SIGNALS = {
     worker.io.serverSideEmit("done", room);
     await ended();
   },
+  async "that second event, after a blocked event loop"(room, emitResult) {
+    worker.io.serverSideEmit("begin", room);
+    emitResult();
+    worker.node.outgoing.flush();
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 80);
+    worker.io.serverSideEmit("done", room);
+    worker.node.outgoing.flush();
+    await ended();
+  },
   async "a response right after the server event that joins the room"(room, emitResult) {
     worker.io.sockets.once("job", (respond) => {
       worker.io.serverSideEmit("begin", room);
@@ -76,3 +85,17 @@ for (const [signal, play] of Object.entries(SIGNALS)) {
     assert.deepEqual(received.flat(), [...rooms, "end"]);
   });
 }
+
+test("a join in the handler of a server event gets only the sender's later broadcasts", async () => {
+  const received = listen(client, "private");
+  const rooms = Array.from({ length: JOBS }, (_, job) => `private ${job}`);
+  for (const room of rooms) {
+    const later = once(client, "private");
+    worker.io.to(room).emit("private", "before");
+    worker.io.serverSideEmit("begin", room);
+    worker.io.to(room).emit("private", room);
+    await later;
+  }
+  await until("the last message arrives", () => received.flat().includes(rooms.at(-1)));
+  assert.deepEqual(received.flat(), rooms);
+});
