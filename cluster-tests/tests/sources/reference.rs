@@ -28,6 +28,8 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Keys of a process", "engine/keys/holdings.rs", "MAX_KEYS"),
     ("Wait for a key's holder", "engine/keys/search.rs", "WAIT_MS"),
     ("Requests and claims that wait", "engine/keys/search.rs", "MAX_WAITING"),
+    ("Headers of a forwarded request", "bridge/forwarding/head.rs", "MAX_HEADERS"),
+    ("Zone of a forwarded client's", "engine/forwarding/address.rs", "MAX_ZONE_BYTES"),
     ("Ports in a range", "base/parse.rs", "MAX_PORTS"),
     ("Addresses of one seed name", "gossip/discovery.rs", "MAX_ADDRESSES"),
     ("Time for an emitter", "ingress/emitter.rs", "CONNECT_TIMEOUT"),
