@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 const MAX_ZONE_BYTES: usize = 15;
 
 /// Unlike a [`SocketAddr`], it keeps a zone that is a name, as in `fe80::7%eth0`. A client of a Unix socket has no address.
-#[cfg_attr(not(feature = "bridge"), expect(unreachable_pub, reason = "the bridge exports it"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClientAddress {
     ip: IpAddr,
@@ -18,7 +17,6 @@ pub struct ClientAddress {
 
 impl ClientAddress {
     /// `None` unless `host` is an IP address, with or without a zone.
-    #[cfg_attr(not(feature = "bridge"), expect(unreachable_pub, reason = "the bridge exports it"))]
     pub fn new(host: &str, port: u16) -> Option<Self> {
         let (ip, name) = host.split_once('%').unwrap_or((host, ""));
         let mut zone = [0; MAX_ZONE_BYTES];

@@ -380,7 +380,7 @@ impl Rpc {
         #[cfg(feature = "events")]
         let mut rooms = self.router.event_rooms(&ns, &to.rooms);
         #[cfg(not(feature = "events"))]
-        let mut rooms: SmallVec<_> = to.rooms.iter().map(|room| ns.room(room)).collect();
+        let mut rooms: SmallVec<_, 4> = to.rooms.iter().map(|room| ns.room(room)).collect();
         if let Some(server) = to.server {
             rooms = [servers().room(server)].into();
         } else if rooms.is_empty() {
