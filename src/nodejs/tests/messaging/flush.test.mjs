@@ -134,9 +134,9 @@ describe("flush", { timeout: 200_000, concurrency: true }, () => {
     const got = listen((await startClient(stays)).client, "said");
     io.emit("said", 1);
     await io.close();
-    await flush(io, PATIENT);
+    await flush(io);
     io.emit("said", 2);
-    await flush(io, PATIENT);
+    await flush(io);
     await until("both have arrived", () => got.length === 2);
   });
 
