@@ -179,7 +179,7 @@ impl Membership {
             can_dial: &|addr| self.deps.discovery.why_not_dialled(addr).is_none(),
         };
         let outputs = self.servers.handle(input, &now);
-        // Whoever has a request ended by a server's death must find that death in the member list.
+        // Marking a server as dead ends the requests to it. Publish first, so that their callers see it as dead in the member list.
         let has_death = outputs.iter().any(|output| matches!(output, Output::Mark(_, _, LinkState::Dead)));
         let is_published = has_death && self.publish();
         for output in outputs {
