@@ -389,7 +389,7 @@ public final class KeepUp {
         private long recency;
         /** Whether the last handshake had the field {@code more}. */
         private boolean hasSentMore;
-        /** Whether the current server has used the reserved event name, which 0.2.0 servers do not. */
+        /** Whether the current server has used the reserved event name. */
         private boolean isGreeted;
         private boolean isInterrupted;
 
@@ -496,7 +496,7 @@ public final class KeepUp {
             }
         }
 
-        /** A 0.2.0 server sends its verdicts as ordinary events. It has had no cursor from this client, so its "complete" means nothing. */
+        /** A server that sends its verdicts as ordinary events has not understood the handshake field, so its "complete" means nothing. */
         private JSONArray distrustVerdict(JSONArray event) {
             boolean isVerdict = EVENT_REJOINED.equals(event.opt(0)) && event.opt(2) instanceof String && event.opt(3) instanceof Boolean;
             if (!isVerdict) return event;

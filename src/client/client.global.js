@@ -7,10 +7,6 @@
   var RETENTION_MS = 6e5;
   var FIRST_STAMP = 2 ** 48;
   var ALL_EMITTERS = "________";
-  function isMark(value) {
-    const text = value?.["~"];
-    return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value).length === 1;
-  }
   function parseOffset(text) {
     const match = OFFSET.exec(text);
     return match && Number.isSafeInteger(Number(match[2])) ? [match[1], Number(match[2])] : void 0;
@@ -22,40 +18,26 @@
     copy() {
       return new _Cursor(new Map(this.entries));
     }
-    raise(origin, number, nowMs) {
-      this.put(origin, { number, raisedAtMs: nowMs });
+    raise(origin, number) {
+      this.put(origin, { number });
     }
     /** Raises this cursor to the maximum of both, for each origin. */
     merge(other) {
       other.entries.forEach((entry, origin) => this.put(origin, entry));
     }
-    /** Lowers this cursor to the minimum of both, for each origin. An absent origin is the lowest value. */
-    intersect(other) {
-      for (const [origin, entry] of this.entries) {
-        const theirs = other.entries.get(origin);
-        if (!theirs) this.entries.delete(origin);
-        else if (theirs.number < entry.number) this.entries.set(origin, theirs);
-      }
-    }
     /** Replaces the entries of emitters with one stamp that covers their messages, except those in `keep`. */
-    retireEmitters(until, keep, nowMs) {
+    retireEmitters(until, keep) {
       const kept = new Set(keep);
       for (const [origin, { number }] of this.entries) {
         if (number < FIRST_STAMP && !kept.has(origin)) this.entries.delete(origin);
       }
-      this.raise(ALL_EMITTERS, until, nowMs);
+      this.raise(ALL_EMITTERS, until);
     }
     /** Drops origins whose messages have expired on all servers, judged by the stamp of a new position. */
-    pruneByStamp(stampUs) {
+    prune(stampUs) {
       for (const [origin, entry] of this.entries) {
         if (entry.stampUs === void 0) this.entries.set(origin, { ...entry, stampUs });
         else if (stampUs - entry.stampUs > RETENTION_MS * 1e3) this.entries.delete(origin);
-      }
-    }
-    /** Like `pruneByStamp`, for 0.2.0 servers, which send no positions. */
-    pruneByClock(nowMs) {
-      for (const [origin, { raisedAtMs }] of this.entries) {
-        if (nowMs - raisedAtMs > RETENTION_MS) this.entries.delete(origin);
       }
     }
     toJSON() {
@@ -87,31 +69,16 @@
 
   // lib/client/handshake.ts
   var MAX_GROUPS = 1024;
-  var LEGACY_SPREAD_MS = 3e4;
-  function buildHandshake(rooms, was, maxBytes, nowMs) {
-    const groups = groupRooms(rooms);
-    const newestMs = groups.reduce((newest, { point }) => Math.max(newest, point.heardAtMs), -Infinity);
-    const isRecent = ({ point }) => newestMs - point.heardAtMs <= LEGACY_SPREAD_MS;
-    const awayMs = ({ point }) => Math.max(0, Math.ceil(nowMs - point.heardAtMs));
-    const field = { v: 2, was: [...was], tickets: [], groups: [], seen: {}, away: 0 };
-    const covered = groups.filter(isRecent);
-    const legacySeen = covered[0]?.point.seen.copy() ?? new Cursor();
-    for (const group of covered) {
-      legacySeen.intersect(group.point.seen);
-      field.away = Math.max(field.away, awayMs(group));
-    }
-    if (jsonBytes(legacySeen) <= maxBytes / 4) field.seen = legacySeen.toJSON();
+  function buildHandshake(rooms, was, maxBytes) {
+    const field = { v: 2, was: [...was], tickets: [], groups: [] };
     const omitted = /* @__PURE__ */ new Set();
-    const uncovered = /* @__PURE__ */ new Set();
     let freeBytes = maxBytes - jsonBytes({ ...field, more: true });
-    for (const group of groups) {
-      const { point, tickets } = group;
+    for (const { point, tickets } of groupRooms(rooms)) {
       const header = {
         rooms: tickets.length,
         position: point.position,
         seen: point.seen.toJSON()
       };
-      if (point.isLegacy) header.away = awayMs(group);
       const headerBytes = jsonBytes(header) + 1;
       header.rooms = 0;
       for (const entry of tickets) {
@@ -123,12 +90,11 @@
         freeBytes -= bytes;
         header.rooms += 1;
         field.tickets.push(entry);
-        if (!isRecent(group)) uncovered.add(entry[0]);
       }
       if (header.rooms > 0) field.groups.push(header);
     }
     if (omitted.size > 0) field.more = true;
-    return { field, omitted, uncovered };
+    return { field, omitted };
   }
   function textBytes(text) {
     return text.length + 2 * (text.match(/[\u0080-\uffff]/g)?.length ?? 0);
@@ -142,7 +108,7 @@
     for (const { room, ticket, point } of [...rooms].sort((a, b) => b.point.recency - a.point.recency)) {
       let group = byPoint.get(point);
       if (!group) {
-        const content = JSON.stringify([point.position, point.seen, point.isLegacy, point.heardAtMs]);
+        const content = JSON.stringify([point.position, point.seen]);
         group = byContent.get(content) ?? { point, tickets: [] };
         byContent.set(content, group);
         byPoint.set(point, group);
@@ -164,11 +130,9 @@
       this.socketIds = [];
       this.position = null;
       this.seen = new Cursor();
-      this.heardAtMs = 0;
-      this.connectedAtMs = 0;
       this.recency = 0;
-      /** Whether the current server has not identified itself as version 2. */
-      this.isLegacy = true;
+      /** Whether the current server has got the handshake field, and has not sent a control yet. */
+      this.awaitsGreeting = false;
       /** Rooms that the client held no ticket for when it joined them on this connection, until their first verdict. */
       this.firstJoins = /* @__PURE__ */ new Set();
       /** Rooms with a gap that no server knows of, until the application is told. */
@@ -191,9 +155,8 @@
       this.isInterrupted = true;
     }
     /** Freezes all live rooms, and returns the field for the next CONNECT packet. */
-    handshake(maxBytes, nowMs) {
+    handshake(maxBytes) {
       if (this.isInterrupted) this.abandonSuspects();
-      if (this.isLegacy) this.seen.pruneByClock(nowMs);
       const live = this.livePoint();
       const rooms = [];
       for (const [room, membership] of this.rooms) {
@@ -202,27 +165,24 @@
       }
       this.position = null;
       this.seen = new Cursor();
-      this.heardAtMs = this.connectedAtMs = nowMs;
-      this.isLegacy = true;
+      this.awaitsGreeting = true;
       this.firstJoins.clear();
-      this.sent = buildHandshake(rooms, this.socketIds, maxBytes, nowMs);
+      this.sent = buildHandshake(rooms, this.socketIds, maxBytes);
       return this.sent.field;
     }
     /** Records the id that the server has given the socket. */
-    connected(socketId, nowMs) {
-      this.heard(nowMs);
+    connected(socketId) {
       if (!this.socketIds.includes(socketId) && this.socketIds.push(socketId) > MAX_SOCKET_IDS)
         this.socketIds.shift();
     }
-    /** Records a sign of life from the server. */
-    heard(nowMs) {
-      this.heardAtMs = nowMs;
-    }
-    /** Processes an event from the server, and returns the events that the application sees instead. */
-    receive(event, arrival) {
-      const events = this.unwrap(event, arrival);
+    /**
+     * Processes an event from the server, and returns the events that the application sees instead.
+     *
+     * @param mayBeStale whether the event may belong to the previous socket on the same connection
+     */
+    receive(event, mayBeStale) {
+      const events = this.unwrap(event, mayBeStale);
       if (events[0]?.[0] !== REFUSED) return events;
-      if (events[0].length > 1) return [];
       const rooms = [...this.rooms.keys()];
       rooms.forEach((room) => this.refusedIn.add(room));
       return this.reportRefusals(rooms);
@@ -247,29 +207,25 @@
         }
       }
     }
-    unwrap(event, arrival) {
-      if (event[0] !== REPLAY_EVENT) {
-        return this.isLegacy ? this.receiveLegacy(event, arrival) : [event];
-      }
-      this.isLegacy = false;
-      this.heard(arrival.nowMs);
+    unwrap(event, mayBeStale) {
+      if (event[0] !== REPLAY_EVENT) return [this.awaitsGreeting ? this.distrustVerdict(event) : event];
+      this.awaitsGreeting = false;
       const [, head] = event;
       if (typeof head === "string") {
-        const isNew = () => arrival.mayBeStale ? this.recent.add(head) : this.accept(head, arrival.nowMs);
+        const isNew = () => mayBeStale ? this.recent.add(head) : this.accept(head);
         return event.length > 2 && isNew() ? [event.slice(2)] : [];
       }
-      return this.applyControl(head ?? {}, arrival);
+      return this.applyControl(head ?? {}, mayBeStale);
     }
     /** Records the offset of a message, and returns whether the message is new. */
-    accept(offset, nowMs) {
+    accept(offset) {
       const parsed = parseOffset(offset);
       if (!parsed) return true;
-      if (this.isLegacy) this.seen.raise(...parsed, nowMs);
       if (!this.recent.add(offset)) return false;
-      this.seen.raise(...parsed, nowMs);
+      this.seen.raise(...parsed);
       return true;
     }
-    applyControl(control, { nowMs, mayBeStale }) {
+    applyControl(control, mayBeStale) {
       const events = [];
       let start;
       if (!mayBeStale) listOf(control.ended).forEach((room) => this.discardTicket(room));
@@ -277,13 +233,7 @@
         if (ticket === null) {
           if (!mayBeStale) events.push(this.leave(room));
         } else {
-          start ?? (start = {
-            position: null,
-            seen: new Cursor(),
-            recency: ++this.recency,
-            heardAtMs: this.connectedAtMs,
-            isLegacy: false
-          });
+          start ?? (start = { position: null, seen: new Cursor(), recency: ++this.recency });
           this.join(room, { ticket, frozen: start });
         }
       }
@@ -293,22 +243,22 @@
       }
       if (!mayBeStale) {
         for (const progress of listOf(control.progress)) {
-          this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {}, nowMs);
+          this.applyProgress(listOf(progress?.rooms), progress?.seen ?? {});
         }
         this.makeLive(listOf(control.live));
         if (typeof control.position === "string") this.moveTo(control.position);
         if (Number.isSafeInteger(control.emitters?.until))
-          this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep), nowMs);
+          this.seen.retireEmitters(control.emitters.until, listOf(control.emitters.keep));
       }
       for (const [room, reason] of pairsOf(control.rejoined)) {
         if (!mayBeStale || reason !== null) events.push(this.verdict(room, reason));
       }
       return events.concat(this.reportRefusals(listOf(control.live)));
     }
-    applyProgress(rooms, seen, nowMs) {
+    applyProgress(rooms, seen) {
       const progress = new Cursor();
       for (const [origin, number] of Object.entries(seen)) {
-        if (Number.isSafeInteger(number)) progress.raise(origin, number, nowMs);
+        if (Number.isSafeInteger(number)) progress.raise(origin, number);
       }
       const raised = /* @__PURE__ */ new Map();
       for (const room of rooms) {
@@ -338,11 +288,10 @@
     moveTo(position) {
       this.position = position;
       const parsed = parseOffset(position);
-      if (parsed) this.seen.pruneByStamp(parsed[1]);
+      if (parsed) this.seen.prune(parsed[1]);
     }
     livePoint() {
-      const { position, heardAtMs, isLegacy } = this;
-      return { position, seen: this.seen.copy(), recency: ++this.recency, heardAtMs, isLegacy };
+      return { position: this.position, seen: this.seen.copy(), recency: ++this.recency };
     }
     join(room, membership) {
       if (!this.rooms.has(room)) this.firstJoins.add(room);
@@ -363,7 +312,6 @@
       this.expired.delete(room);
       this.suspects.delete(room);
       this.sent?.omitted.delete(room);
-      this.sent?.uncovered.delete(room);
       return ["rejoined", room, null, true];
     }
     /** Returns the `rejoined` event for a server's verdict, corrected by what only the client knows. */
@@ -383,25 +331,14 @@
       this.reportedSinceUntracked?.add(room);
       return this.unreportedGaps.delete(room) || isUntracked || this.sent?.omitted.has(room) === true;
     }
-    /** A 0.2.0 server appends offsets as marks, and sends `rejoined` as an ordinary event. */
-    receiveLegacy(marked, { nowMs, hasRecovery }) {
-      const last = marked.length - 1;
-      const markIndex = hasRecovery && typeof marked[last] === "string" ? last - 1 : last;
-      let event = marked;
-      if (isMark(marked[markIndex])) {
-        this.heard(nowMs);
-        if (!this.accept(marked[markIndex]["~"], nowMs)) return [];
-        event = marked.filter((_, index) => index !== markIndex);
-      }
+    /** A server that sends `rejoined` as a plain event has not understood the handshake field, so its verdict proves nothing. */
+    distrustVerdict(event) {
       const [name, room, ticket, isComplete] = event;
-      if (name !== "rejoined" || !isTextOrNull(room) || !isTextOrNull(ticket) || typeof isComplete !== "boolean")
-        return [event];
-      if (ticket === null) return [this.leave(room)];
-      const isUncovered = this.sent?.uncovered.delete(room);
-      this.makeLive([room]);
-      this.join(room, { ticket });
-      const verdict = this.verdict(room, isUncovered ? "expired" : null);
-      return [isComplete ? verdict : ["rejoined", room, ticket, false]];
+      const isVerdict = name === "rejoined" && typeof isComplete === "boolean";
+      if (!isVerdict || !isTextOrNull(room) || !isTextOrNull(ticket)) return event;
+      if (ticket === null) return this.leave(room);
+      if (!this.rooms.has(room)) this.unreportedGaps.add(room);
+      return ["rejoined", room, ticket, false, "invalid"];
     }
   };
   function isTextOrNull(value) {
@@ -419,8 +356,7 @@
   // lib/client/decoder.ts
   var EVENT = 2;
   var GUARD = /* @__PURE__ */ Symbol.for("roomcast.decoderGuard");
-  var TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\[(?:"~rc","([^"]*)",)?/;
-  var TEXT_MARK = /,\{"~":"([^"]*)"\}(?:,"[^"]*")?\]$/;
+  var TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\["~rc","([^"]*)",/;
   var PACKED_START = /^\x83\xa4type.(?:\xa3nsp\xd9?.(\/[ -~]*))?\xa4data(?:[\x93-\x9f]|\xdc..|\xdd....)\xa3~rc([\xa0-\xbf])/s;
   var PACKED_END = /\xa3nsp\xd9?.(\/[ -~]*)$/s;
   var SEARCH_LENGTH = 512;
@@ -488,9 +424,8 @@
   function identifyText(text) {
     const start = TEXT_START.exec(text);
     if (!start) return void 0;
-    const [, attachments = 0, nsp = "/", prefix] = start;
-    const offset = prefix ?? TEXT_MARK.exec(text.slice(-SEARCH_LENGTH))?.[1] ?? "";
-    const data = prefix ? [REPLAY_EVENT, offset, REFUSED] : [REFUSED, { "~": offset }];
+    const [, attachments = 0, nsp = "/", offset] = start;
+    const data = [REPLAY_EVENT, offset, REFUSED];
     return parseOffset(offset) && { nsp, attachments: Number(attachments), data };
   }
   function identifyPacked(packet) {
@@ -528,11 +463,6 @@
       this.state = new ReplayState();
       /** The number of consecutive connections that refused packets have ended. */
       this.refusals = 0;
-      /** Whether the server uses connection state recovery. */
-      this.hasRecovery = false;
-      this.onPing = () => {
-        if (this.socket.connected) this.state.heard(Date.now());
-      };
       const { packet, onopen, onconnect, onevent } = socket;
       this.original = {
         packet: packet.bind(socket),
@@ -554,8 +484,7 @@
           "keepUp: call it before the client connects, as in `keepUp(io(url))`: the next reconnect is reported as incomplete"
         );
         state.connectedUntracked();
-        state.connected(socket.id, Date.now());
-        this.hasRecovery = true;
+        state.connected(socket.id);
       }
     }
     interrupted(mayBeKept) {
@@ -576,14 +505,12 @@
         this.disconnectedOn = engine;
       if (packet.type !== CONNECT) return this.original.packet(packet);
       if (this.refusedOn !== this.engine) this.refusals = 0;
-      this.engine?.off("ping", this.onPing);
       this.engine = engine;
-      engine?.on("ping", this.onPing);
       const data = { ...typeof packet.data?.toJSON === "function" ? packet.data.toJSON() : packet.data };
       const isOffsetOfSocketIo = "pid" in data && "offset" in data && (data.offset === void 0 || data.offset === this.apparentOffset);
       if (isOffsetOfSocketIo && this.recoveryOffset !== void 0) data.offset = this.recoveryOffset;
       if (isOffsetOfSocketIo && this.refusals > 1) delete data.pid;
-      data.roomcast = this.state.handshake(this.freeBytes(data), Date.now());
+      data.roomcast = this.state.handshake(this.freeBytes(data));
       this.original.packet({ ...packet, data });
     }
     /** The space that a CONNECT packet with this payload leaves for the field. */
@@ -599,8 +526,7 @@
       if (engine && !this.engine && !this.socket.connected) return this.restart(engine);
       this.abandonedOn = this.disconnectedOn = void 0;
       this.connectedOn = engine;
-      this.hasRecovery = Boolean(recoveryId);
-      this.state.connected(id, Date.now());
+      this.state.connected(id);
       this.original.onconnect(id, recoveryId);
     }
     /**
@@ -625,11 +551,7 @@
       if (this.abandonedOn && this.abandonedOn === engine) return;
       this.recoveryOffset = recoveryOffsetOf(event, packet.id) ?? this.recoveryOffset;
       const mayBeStale = this.disconnectedOn !== void 0 && this.disconnectedOn === engine;
-      const events = this.state.receive(event, {
-        nowMs: Date.now(),
-        hasRecovery: this.hasRecovery,
-        mayBeStale
-      });
+      const events = this.state.receive(event, mayBeStale);
       const errors = [];
       for (const data of events) {
         this.apparentOffset = recoveryOffsetOf(data, packet.id) ?? this.apparentOffset;
@@ -701,5 +623,5 @@
   }
 
   // <stdin>
-  globalThis.roomcast = { isMark, keepUp, listPresence };
+  globalThis.roomcast = { keepUp, listPresence };
 })();

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { build } from "esbuild";
 
-const EXPORTS = "{ isMark, keepUp, listPresence }";
+const EXPORTS = "{ keepUp, listPresence }";
 const folder = resolve(process.argv[2] ?? join(import.meta.dirname, "dist"));
 
 /** Removes the statement of `client.ts` that only works in CommonJS. */

@@ -1,7 +1,6 @@
 // The adapter of one namespace: serves the clients here, and sends on what other servers need.
 
 import type { BroadcastOptions } from "socket.io-adapter";
-import { isMark } from "./client";
 import { clientsOf, refuseClients } from "./shutdown/connections";
 import { endUpgrades } from "./forwarding/index";
 import { preventGhosts } from "./ghosts";
@@ -14,10 +13,10 @@ import type { Watch } from "./presence/watch";
 import { closeRecovery, restoreSession, startRecovery } from "./recovery/adapter-host";
 import { dropsEvent, guardSocket, guardSockets } from "./reserved-events";
 import { Replay } from "./replay";
-import { ESCAPE, type LocalEvent } from "./replay/forms";
+import type { LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
 import { TYPED, fromTyped, hintsFor, valueOf } from "./room-types";
-import { NUMBERS, hasTwin, isShared, nameOf, typesOf } from "./rooms";
+import { hasTwin, isShared, nameOf, typesOf } from "./rooms";
 import { fromJson, toJson } from "./values";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
@@ -261,7 +260,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const recovery = isKept ? this.recovery : undefined;
     // Clients would take a text at the end of a volatile message for its offset.
     const end = this.recovery && !isAsking && typeof data.at(-1) === "string" ? null : undefined;
-    if (isLocal && !recovery && !this.replay.isAmbiguous(data)) {
+    if (isLocal && !recovery) {
       sendElsewhere?.();
       return this.broadcasts.send({ ...packet, data: end === null ? [...data, end] : data }, opts);
     }
@@ -270,7 +269,7 @@ export class RoomcastAdapter extends ServingAdapter {
     const text = payload.attachments.length ? payload.body : (payload.text ?? payload.body);
     const goesOut = !isLocal && this.check("Deliver", [], to, text);
     const number = goesOut && isKept && this.node.options.keepMissed && !this.node.departure.isLate ? this.native!.stamp() : undefined;
-    const event: LocalEvent = { payload, data, id, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
+    const event: LocalEvent = { payload, data, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
     const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut };
     const offset = message ? recovery.keep(message) : isKept && this.node.isEmitter ? this.node.nextOffset() : undefined;
     event.trailer = offset ?? end;
@@ -343,7 +342,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.broadcastWithAckHere(packet, opts, clientCountCallback, ack);
       return this.expectCounts(1);
     }
-    const payload = this.packets.encode(isMark(packet.data.at(-1)) && this.escapesAcks() ? [...packet.data, ESCAPE] : packet.data);
+    const payload = this.packets.encode(packet.data);
     this.check("Deliver", [], this.selection(opts, payload), payload.body);
     const countHere = clientCountCallback;
     let clients = 0;
@@ -564,10 +563,9 @@ export class RoomcastAdapter extends ServingAdapter {
         (rooms.size ? 0 : BROADCAST) |
         (isVolatile ? VOLATILE : 0) |
         (isCompressed ? 0 : UNCOMPRESSED) |
-        // Where a server of 0.1.0 has ordered to join a room 5, its members are in the room "5".
-        (types === NUMBERS && this.node.hasOlder() ? 0 : types),
+        types,
       rooms: namesOf(rooms),
-      except: hints.length > 0 && !this.node.hasOlder() ? hints.concat(namesOf(except)) : namesOf(except),
+      except: hints.length > 0 ? hints.concat(namesOf(except)) : namesOf(except),
       attachments: payload?.attachments ?? [],
       server,
     };

@@ -2,9 +2,6 @@
 
 import { type SocketInternals, hookSocket } from "./client/hooks";
 
-/** @internal */
-export { isMark } from "./client/cursor";
-
 // Node.js gives a CommonJS module itself as the default. Bundlers and TypeScript read this property instead.
 Object.defineProperty(exports, "default", { value: exports });
 
@@ -45,8 +42,8 @@ export function listPresence<Value>(
   socket.on(event, listen);
   const client = socket as any;
   if (client.connected) {
-    // The complete lists may have arrived earlier, so request a resync. This event bypasses the queue of the option `retries`: 0.1.1 servers do not
-    // acknowledge it, and other events would wait.
+    // The complete lists may have arrived earlier, so request a resync. This event bypasses the queue of the option `retries`: a server
+    // without this presence event does not acknowledge it, and other events would wait.
     Object.assign(client.flags ?? {}, { fromQueue: true });
     client.emit?.(`${event}?`);
   }
@@ -74,7 +71,7 @@ export type IncompleteReason = "expired" | "evicted" | "lost" | "unkept" | "inva
  * @param room the room, or `null` for broadcasts to the whole namespace
  * @param ticket the proof of membership, or `null` if the client has left the room
  * @param isComplete whether the client has received every kept message of the room
- * @param reason why it has not; absent with 0.2.0 servers
+ * @param reason why it has not
  */
 export type RejoinedListener = (
   room: string | null,

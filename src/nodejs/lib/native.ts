@@ -17,16 +17,14 @@ export interface NativeNamespace {
   watch(room: string, onlySize: boolean, number: number, timeoutMs: number): NativeWatch;
   origin(): string;
   stamp(): number;
-  session(id: string, handshake: string): NativeSession;
+  session(id: string, handshake: string): NativeSession | null;
   unkept(rooms: string[]): void;
   unsent(rooms?: string[]): void;
   unreadable(rooms: string[]): void;
-  needsEscape(): boolean;
   close(): void;
 }
 
 export interface NativeSession {
-  readonly version: 1 | 2;
   gated(): boolean;
   connected(): { head: string; payload: Buffer }[] | null;
   admitted(): { head: string; payload: Buffer }[] | null;
@@ -152,7 +150,6 @@ export interface NativeNode {
   memoryBytes(): number;
   queueBytes(): number;
   reportBacklog(bytes: number, evicted: number[]): void;
-  hasOlder(): boolean;
   uploadWarning(bytes: number): string | null;
   endWakeUps(): void;
   hasSettings(): boolean;

@@ -37,11 +37,9 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual(got.map(({ length }) => length), expected);
     }
 
-    test("a number reaches a room that a server of 0.1.0 has named by its text", async (t) => {
+    test("a number does not reach the room that is named by its text", async () => {
       sockets[1].join("5");
       await reaches([0, 0, 0], (event) => servers[0].io.to(5).emit(event));
-      t.mock.method(servers[0].node, "hasOlder", () => true);
-      await reaches([0, 1, 0], (event) => servers[0].io.to(5).emit(event));
       sockets[1].leave("5");
     });
 

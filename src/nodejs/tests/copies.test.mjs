@@ -1,4 +1,4 @@
-// What servers tell each other about sessions, without a network: after a crash, and with servers of older versions.
+// What servers tell each other about sessions, without a network: after a crash, and with servers of 0.10.0.
 
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
@@ -161,22 +161,8 @@ test("a client gets nothing twice that comes late to its new server", async () =
   assert.deepEqual(c.recovery.sessions.clientsWith(emit(b, "new")), []);
 });
 
-/** A server of the first version. */
-function startOlder() {
-  // It knows these questions, and sends and takes these fields.
-  const known = ["find", "take", "heir", "hold", "inherit"];
-  return start("old", async (recovery, name, { isNew: _, ...data }) => {
-    const answer = known.includes(name) ? await recovery.serve(name, data) : undefined;
-    if (name !== "take" || !answer) {
-      return answer;
-    }
-    const { from, entries, sessions: [{ session, names, left }] } = answer;
-    return { from, entries: entries.map(({ at: _, ...entry }) => entry), sessions: [{ session, names, left }] };
-  });
-}
-
-test("a client of an older server that is busy comes back when that server answers", async () => {
-  const [old, server] = [startOlder(), start("new")];
+test("a client of a server that is busy comes back when that server answers", async () => {
+  const [old, server] = [start("old"), start("new")];
   const last = emit(old, "last", server);
   old.recovery.sessions.persist(session);
   emit(old, "missed");
@@ -187,25 +173,6 @@ test("a client of an older server that is busy comes back when that server answe
   assert.deepEqual(missed(await restored), ["missed"]);
 });
 
-test("sessions move between servers of this version and of the first one", async () => {
-  const [old, server] = [startOlder(), start("new")];
-  const first = emit(old, "first", server);
-  old.recovery.sessions.persist(session);
-  emit(server, "second", old);
-  const restored = await server.recovery.restore(pid, first);
-  assert.deepEqual(missed(restored), ["second"]);
-  const [[, second]] = restored.missed();
-  server.recovery.sessions.persist(session);
-  emit(old, "third", server);
-  // As the first version asks.
-  assert.deepEqual(server.serve("find", { pid }), session.rooms);
-  const { entries, sessions } = await server.serve("take", { pid, offset: second });
-  const index = entries.findIndex(({ offset }) => offset === second);
-  const later = entries.slice(index + 1).flatMap(({ body }) => body ?? []);
-  assert.deepEqual(later.map((body) => Buffer.from(body, "base64").toString()), ['["third"]']);
-  assert.deepEqual(sessions[0].session, session);
-});
-
 test("a server that closes hands over any number of sessions", async () => {
   const [a, b] = ["a", "b"].map((id) => start(id));
   const last = emit(a, "last");
@@ -214,7 +181,7 @@ test("a server that closes hands over any number of sessions", async () => {
   emit(a, "missed");
   await a.recovery.close();
   // Only one server has a session.
-  assert.equal(await a.serve("find", { pid: pids[0] }), undefined);
+  assert.equal((await a.serve("find", { pid: pids[0] })).names, undefined);
   servers.delete("a");
   for (const pid of [pids[0], pids.at(-1)]) {
     assert.deepEqual(missed(await b.recovery.restore(pid, last)), ["missed"]);
@@ -238,7 +205,7 @@ test("a client that comes back while its server hands the sessions over changes 
   await a.recovery.close();
   servers.delete("a");
   assert.deepEqual(parcel.sessions.map(({ session }) => session.pid), [pids[0]]);
-  // Servers of 0.1.0 join what has the same name, in any order.
+  // A batch with the name of the handover would become part of its log.
   assert.notEqual(parcel.from, name);
   assert.deepEqual(missed(await b.recovery.restore(pids[1], last)), ["missed"]);
 });

@@ -59,7 +59,7 @@ test("messages to several rooms leave all of them, and clients of each know that
   assert.ok(log.position(["b"], kept[0].offset, 0) > 0);
 });
 
-test("the numbers of emitters and of older servers grow with each message", () => {
+test("the numbers of emitters grow with each message", () => {
   const numbers = Array.from({ length: 3000 }, (_, number) => readOffset(`${number.toString(36)}@emitter`).at);
   assert.ok(numbers.every((at, index) => index === 0 || at > numbers[index - 1]));
 });

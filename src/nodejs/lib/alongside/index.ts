@@ -465,7 +465,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
     ]);
     const linked = this.others() + 1;
     if (census) {
-      return census.legacy + Math.max(linked, census.dual.filter(({ hasCutover }) => hasCutover).length);
+      return census.legacy + Math.max(linked, census.dual.length);
     }
     // A legacy server or the broker is unresponsive. Without the broker, this server still reaches the other roomcast servers.
     return linked + Math.max(0, size - 1 - Math.min(this.otherDualIds().length, linked - 1));

@@ -24,7 +24,7 @@ import { ShardedConnection } from "./sharded-connection";
 export interface LegacyResult {
   /** The sockets, or the responses of event handlers. */
   responses: any[];
-  /** The ids of the servers that respond over roomcast instead. 0.2.0 servers send no id. */
+  /** The ids of the servers that respond over roomcast instead. */
   deferred: string[];
   /** The number of servers that were sent the request. */
   asked: number;

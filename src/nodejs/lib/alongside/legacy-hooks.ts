@@ -143,7 +143,7 @@ function listensTo(host: Host, [event]: unknown[]): boolean {
   return host.nsp.listenerCount(event) > 0;
 }
 
-/** The stamp in the data of a marked message. 0.2.0 servers send none. */
+/** The stamp in the data of a marked message, if it has one. */
 function stampOf(data: any): string | undefined {
   return typeof data[MARK] === "string" ? data[MARK] : findStamp(data.opts?.except);
 }

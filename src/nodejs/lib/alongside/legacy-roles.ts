@@ -30,8 +30,8 @@ export interface Options {
 /** A server with `alongside`, as it describes itself in the legacy cluster. */
 export interface DualServer {
   address: string;
-  /** Whether it uses legacy copies until it is linked. 0.2.0 servers do not. */
-  hasCutover?: boolean;
+  /** A 0.10.0 server counts only the servers that set this. */
+  hasCutover: true;
 }
 
 /** The services that the roles need from the roomcast adapter. */

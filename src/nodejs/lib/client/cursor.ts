@@ -1,7 +1,7 @@
 // Offsets identify messages, and a cursor summarizes the offsets that a client has received: the highest number from each origin.
 
 /** An offset: the origin, which is the emitting server incarnation, and the number of the message there. */
-const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
+export const OFFSET = /^([\w-]{8})\.(\d{1,20})$/;
 /** The number of origins that servers accept in a cursor. */
 const MAX_ORIGINS = 4096;
 /** The number of offsets that are remembered for deduplication. */
@@ -14,12 +14,6 @@ const FIRST_STAMP = 2 ** 48;
 /** The entry that stands for all emitters: the client has their messages that had reached a server by this stamp. */
 const ALL_EMITTERS = "________";
 
-/** Whether an event argument is a mark, in which 0.2.0 servers send an offset. An empty mark escapes user data that looks like a mark. */
-export function isMark(value: any): boolean {
-  const text = value?.["~"];
-  return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value).length === 1;
-}
-
 /** Splits an offset into origin and number. Positions have the same form. */
 export function parseOffset(text: string): [origin: string, number: number] | undefined {
   const match = OFFSET.exec(text);
@@ -28,8 +22,6 @@ export function parseOffset(text: string): [origin: string, number: number] | un
 
 interface CursorEntry {
   readonly number: number;
-  /** The client's time at which the entry was raised. Only used for pruning with 0.2.0 servers. */
-  readonly raisedAtMs: number;
   /** The stamp of the first position after the entry was raised. */
   readonly stampUs?: number;
 }
@@ -42,8 +34,8 @@ export class Cursor {
     return new Cursor(new Map(this.entries));
   }
 
-  raise(origin: string, number: number, nowMs: number): void {
-    this.put(origin, { number, raisedAtMs: nowMs });
+  raise(origin: string, number: number): void {
+    this.put(origin, { number });
   }
 
   /** Raises this cursor to the maximum of both, for each origin. */
@@ -51,36 +43,20 @@ export class Cursor {
     other.entries.forEach((entry, origin) => this.put(origin, entry));
   }
 
-  /** Lowers this cursor to the minimum of both, for each origin. An absent origin is the lowest value. */
-  intersect(other: Cursor): void {
-    for (const [origin, entry] of this.entries) {
-      const theirs = other.entries.get(origin);
-      if (!theirs) this.entries.delete(origin);
-      else if (theirs.number < entry.number) this.entries.set(origin, theirs);
-    }
-  }
-
   /** Replaces the entries of emitters with one stamp that covers their messages, except those in `keep`. */
-  retireEmitters(until: number, keep: string[], nowMs: number): void {
+  retireEmitters(until: number, keep: string[]): void {
     const kept = new Set(keep);
     for (const [origin, { number }] of this.entries) {
       if (number < FIRST_STAMP && !kept.has(origin)) this.entries.delete(origin);
     }
-    this.raise(ALL_EMITTERS, until, nowMs);
+    this.raise(ALL_EMITTERS, until);
   }
 
   /** Drops origins whose messages have expired on all servers, judged by the stamp of a new position. */
-  pruneByStamp(stampUs: number): void {
+  prune(stampUs: number): void {
     for (const [origin, entry] of this.entries) {
       if (entry.stampUs === undefined) this.entries.set(origin, { ...entry, stampUs });
       else if (stampUs - entry.stampUs > RETENTION_MS * 1000) this.entries.delete(origin);
-    }
-  }
-
-  /** Like `pruneByStamp`, for 0.2.0 servers, which send no positions. */
-  pruneByClock(nowMs: number): void {
-    for (const [origin, { raisedAtMs }] of this.entries) {
-      if (nowMs - raisedAtMs > RETENTION_MS) this.entries.delete(origin);
     }
   }
 

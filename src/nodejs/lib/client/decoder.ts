@@ -7,10 +7,8 @@ import { type EventData, REFUSED, REPLAY_EVENT } from "./state";
 export const EVENT = 2;
 /** The property of a manager that holds its `DecoderGuard`, also for other copies of this module. */
 const GUARD = Symbol.for("roomcast.decoderGuard");
-/** The start of an event of the default parser: the number of attachments, the namespace, and the offset of a kept message. */
-const TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\[(?:"~rc","([^"]*)",)?/;
-/** The end of a kept message from a 0.2.0 server: its mark, and the offset of connection state recovery. */
-const TEXT_MARK = /,\{"~":"([^"]*)"\}(?:,"[^"]*")?\]$/;
+/** The start of a kept message of the default parser: the number of attachments, the namespace, and the offset. */
+const TEXT_START = /^(?:2|5(\d+)-)(?:(\/[^,]*),)?\["~rc","([^"]*)",/;
 /** The start of a kept message in MessagePack, up to the length of its offset. The namespace precedes or follows the data. */
 const PACKED_START =
   /^\x83\xa4type.(?:\xa3nsp\xd9?.(\/[ -~]*))?\xa4data(?:[\x93-\x9f]|\xdc..|\xdd....)\xa3~rc([\xa0-\xbf])/s;
@@ -118,9 +116,8 @@ export class DecoderGuard {
 function identifyText(text: string): KeptMessage | undefined {
   const start = TEXT_START.exec(text);
   if (!start) return undefined;
-  const [, attachments = 0, nsp = "/", prefix] = start;
-  const offset = prefix ?? TEXT_MARK.exec(text.slice(-SEARCH_LENGTH))?.[1] ?? "";
-  const data = prefix ? [REPLAY_EVENT, offset, REFUSED] : [REFUSED, { "~": offset }];
+  const [, attachments = 0, nsp = "/", offset] = start;
+  const data = [REPLAY_EVENT, offset, REFUSED];
   return parseOffset(offset) && { nsp, attachments: Number(attachments), data };
 }
 

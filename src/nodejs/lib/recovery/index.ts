@@ -160,8 +160,7 @@ export class Recovery {
   serve(name: string, data: any): unknown {
     switch (name) {
       case "find":
-        // 0.1.0 servers request only the rooms.
-        return data.isNew ? this.migration.find(data.pid) : this.sessions.roomsOf(data.pid);
+        return this.migration.find(data.pid);
       case "take":
         return this.migration.take(data);
       case "holder":

@@ -2,7 +2,7 @@
 //
 // The engine's replay log, for `keepMissed`, cannot serve this purpose. A Socket.IO client presents only one offset, so its progress depends on the
 // order in which its server delivered all messages, including local ones. The engine keeps one order per sender, only broadcasts, and for at most
-// five minutes. It also knows rooms by their hashes, whereas 0.1.1 servers request them by name.
+// five minutes. It also knows rooms only by their hashes.
 
 import type { Payload } from "../packets";
 
@@ -38,7 +38,7 @@ const STEP_DIGITS = 36 ** 2;
 const FIRST_MS = 1e12;
 /** In the offset of a legacy-cluster message, this prefix and a hash of the message replace the server id. */
 export const LEGACY_PREFIX = "old-";
-/** An offset: a number, which is the time on newer servers, and a server id. */
+/** An offset: a number, which is a time or a counter, and a server id. */
 const OFFSET = /^[0-9a-z]{1,16}@[\w-]{1,32}$/;
 
 export class Log {
@@ -251,7 +251,7 @@ export function isOffset(text: string): boolean {
 }
 
 /**
- * The server that sent a message, and the send time on that server's clock. Emitters and 0.1.0 servers put a small counter there instead, which also
+ * The server that sent a message, and the send time on that server's clock. Emitters put a small counter there instead, which also
  * grows with each message.
  */
 export function readOffset(offset: string): { at: number; server: string } {

@@ -27,7 +27,7 @@ export interface StoredSession {
   names: string[];
   /** The client may reconnect until this time. */
   until: number;
-  /** The client needs nothing older than this. 0.1.0 servers omit it. */
+  /** The client needs nothing older than this. A transfer may omit it. */
   start?: number;
   /** The client is recovered only if it has all messages up to this time, for example because another server has evicted them. */
   lostAt?: number;

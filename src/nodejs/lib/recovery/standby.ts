@@ -2,7 +2,7 @@
 //
 // A standby is an adapter without clients, which neither Socket.IO nor the application knows. Opening the real namespace instead would skip the
 // application's check of its name. A standby stores sessions and logs their messages, until they expire or some server opens the real namespace.
-// The standbys of a server share a second server id, so other servers, also older ones, take sessions from them as from any server.
+// The standbys of a server share a second server id, so other servers take sessions from them as from any server.
 //
 // Emits to a parent namespace do not reach a standby, and `serverCount()` includes it for about a second after a client returns.
 

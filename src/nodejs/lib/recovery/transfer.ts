@@ -1,6 +1,6 @@
 // The JSON format in which servers transfer messages and sessions. (pure)
 //
-// The field names are part of the wire protocol, and must not change. 0.1.0 servers ignore most optional fields, and do not send them.
+// The field names are part of the wire protocol, and must not change.
 
 import type { Session } from "./host";
 import type { Log, Message, RoomChange } from "./log";
@@ -41,7 +41,7 @@ export interface WireSession {
   returns?: number;
   /** The newest offsets of emitters, up to which the client needs nothing beyond this transfer. */
   emitters?: string[];
-  /** Set if a server has ended the connection. 0.8.0 and older servers omit it. */
+  /** Set if a server has ended the connection. */
   isInterrupted?: true;
   /** The client's recent joins and leaves. */
   changes?: RoomChange[];

@@ -1,17 +1,13 @@
-// The forms in which clients receive an event, by replay protocol version. Outgoing listeners always see the plain event. (pure)
+// The forms of an event: for clients with and without replay, and in the log of connection state recovery. Outgoing listeners always see the
+// plain event. (pure)
 
-import { isMark } from "../client";
+import { OFFSET } from "../client/cursor";
 import { type Packets, type Payload, Received } from "../packets";
 
-/** The version of the replay protocol that a client speaks; 0 for a client that has not asked for replay. */
-export type Version = 0 | 1 | 2;
-
-/** The reserved event name of version 2. */
+/** The reserved event name of the client protocol. */
 export const REPLAY_EVENT = "~rc";
-/** The empty control, which tells a version-2 page that its server speaks this version. */
+/** The empty control, which tells a page that its server has replay. */
 export const GREETING = [REPLAY_EVENT, {}];
-/** Follows user data that looks like a mark, so that a version-1 page removes this argument instead. */
-export const ESCAPE = { "~": "" };
 /** A mark at the end of a payload begins within this many bytes of the end. */
 const MARK_BYTES = 64;
 
@@ -27,51 +23,47 @@ export interface LocalEvent {
   held?: string[] | true;
   /** The last argument that connection state recovery adds. */
   trailer?: string | null;
-  /** The id of the acknowledgement. */
-  id?: number;
 }
 
-/** Builds the packet for clients of one version. Its `data` is the plain event, for `onAnyOutgoing` listeners. */
-export function packetFor(packets: Packets, event: LocalEvent, version: Version): Received {
+/** The last argument of a logged event, with its offset. An empty mark follows user data that looks like a mark. */
+interface Mark {
+  "~": string;
+}
+
+/** Builds the packet for clients with or without replay. Its `data` is the plain event, for `onAnyOutgoing` listeners. */
+export function packetFor(packets: Packets, event: LocalEvent, hasReplay: boolean): Received {
   const plain = packets.event(event.payload, event.data, event.trailer);
-  const payload = payloadFor(packets, event, version);
-  const packet =
-    payload === event.payload ? plain : new Rewritten(packets, plain, packets.append(payload, event.trailer));
-  packet.id = event.id;
-  return packet;
-}
-
-/** The payload for clients of one version, without the trailer. */
-export function payloadFor(packets: Packets, event: LocalEvent, version: Version): Payload {
-  const { payload, offset } = event;
-  if (offset !== undefined && version !== 0) {
-    return version === 1
-      ? packets.extend(payload, [], [{ "~": offset }])
-      : packets.extend(payload, [REPLAY_EVENT, offset], []);
+  if (!hasReplay || event.offset === undefined) {
+    return plain;
   }
-  return version === 1 && endsInMark(packets, event) ? packets.extend(payload, [], [ESCAPE]) : payload;
+  const payload = packets.extend(event.payload, [REPLAY_EVENT, event.offset], []);
+  return new Rewritten(packets, plain, packets.append(payload, event.trailer));
 }
 
-/** Converts an event from the log of connection state recovery, which holds the version-1 form followed by the trailer. */
-export function fromRecoveryLog(logged: unknown[], version: Version): unknown[] {
-  const mark = logged.at(-2) as typeof ESCAPE;
-  if (version === 1 || !isMark(mark)) {
+/** The payload for the log of connection state recovery, without the trailer. Servers exchange their logs in this form. */
+export function toRecoveryLog(packets: Packets, event: LocalEvent): Payload {
+  const { payload, offset } = event;
+  const needsMark = offset !== undefined || endsInMark(packets, event);
+  return needsMark ? packets.extend(payload, [], [{ "~": offset ?? "" } satisfies Mark]) : payload;
+}
+
+/** Converts an event from the log of connection state recovery, which ends in the trailer. */
+export function fromRecoveryLog(logged: unknown[], hasReplay: boolean): unknown[] {
+  const mark = logged.at(-2);
+  if (!isMark(mark)) {
     return logged;
   }
   const plain = [...logged.slice(0, -2), logged.at(-1)];
-  return version === 2 && mark["~"] ? [REPLAY_EVENT, mark["~"], ...plain] : plain;
+  return hasReplay && mark["~"] ? [REPLAY_EVENT, mark["~"], ...plain] : plain;
 }
 
 /** The application's event in a direct record of the engine; `undefined` for a control. */
-export function fromDirect(data: unknown[], version: Version): unknown[] | undefined {
-  if (version === 2) {
-    return typeof data[1] === "string" ? data.slice(2) : undefined;
-  }
-  return isMark(data.at(-1)) ? data.slice(0, -1) : undefined;
+export function fromDirect(data: unknown[]): unknown[] | undefined {
+  return typeof data[1] === "string" ? data.slice(2) : undefined;
 }
 
 /** Whether the last argument looks like a mark. Decodes only payloads with a tilde near their end. */
-export function endsInMark(packets: Packets, { payload, data }: LocalEvent): boolean {
+function endsInMark(packets: Packets, { payload, data }: LocalEvent): boolean {
   if (data) {
     return isMark(data.at(-1));
   }
@@ -80,6 +72,11 @@ export function endsInMark(packets: Packets, { payload, data }: LocalEvent): boo
   return (
     body.subarray(Math.max(0, end - MARK_BYTES), end).includes(0x7e) && isMark(packets.decode(payload).at(-1))
   );
+}
+
+function isMark(value: unknown): value is Mark {
+  const text = (value as Partial<Mark> | null | undefined)?.["~"];
+  return typeof text === "string" && (text === "" || OFFSET.test(text)) && Object.keys(value!).length === 1;
 }
 
 /** A packet whose wire form differs from the form that listeners see. */

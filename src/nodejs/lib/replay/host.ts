@@ -16,8 +16,8 @@ export interface Host {
   socket(id: string): Socket | undefined;
   /** The field `roomcast` of the socket's `auth`, as the client has sent it. */
   handshake(socket: Socket): unknown;
-  /** Opens a session in the engine; `undefined` if the namespace is not in the cluster. */
-  openSession(id: string, handshake: string): NativeSession | undefined;
+  /** Opens a session in the engine; `undefined` if the namespace is not in the cluster, and `null` if the page's protocol is unsupported. */
+  openSession(id: string, handshake: string): NativeSession | null | undefined;
   /** Registers a request that the engine ends, and returns its id. */
   request(end: (missing: string[]) => void): number;
   /** Flushes the locally emitted messages to the engine. */

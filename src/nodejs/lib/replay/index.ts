@@ -10,20 +10,19 @@
 //   end at a refused packet, the client does without connection state recovery, which would repeat it.
 
 import type { BroadcastOptions } from "socket.io-adapter";
-import { isMark } from "../client";
 import { hangUp } from "../shutdown/hang-up";
 import type { Socket } from "../internals/types";
 import { wrapNextCall } from "../internals/wrap";
 import type { Payload, Received } from "../packets";
 import { isShared, nameOf, twin } from "../rooms";
-import { GREETING, type LocalEvent, endsInMark, fromRecoveryLog, packetFor, payloadFor } from "./forms";
+import { GREETING, type LocalEvent, fromRecoveryLog, packetFor, toRecoveryLog } from "./forms";
 import type { Host } from "./host";
 import { type RoomName, Session } from "./session";
 import { setImmediate } from "../timers";
 import type { Visitor } from "../writes/broadcasts";
 import type { Outlet } from "../writes/outlet";
 
-/** An event as clients of one protocol version get it. */
+/** An event as clients with, or without, replay get it. */
 interface Form {
   packet: Received;
   write: Visitor<Socket>;
@@ -33,8 +32,8 @@ interface Form {
 export class Replay {
   /** By socket id. */
   private readonly sessions = new Map<string, Session>();
-  /** The sessions of version 1 whose CONNECT packet has been written. Their pages take some user data for an offset. */
-  private readonly legacy = new Set<Session>();
+  /** Sockets whose handshake field the engine has refused. They are clients without replay. */
+  private readonly unsupported = new WeakSet<Socket>();
   /** Sockets whose session is closed. They never get another one. */
   private readonly ended = new WeakSet<Socket>();
   /** The engine's number of the last kept broadcast that was read from its queue. Later ones do not precede a leave or a disconnect. */
@@ -134,9 +133,6 @@ export class Replay {
     wrapNextCall(socket, "packet", (write) => (packet, options) => {
       write(packet, options);
       if (!this.ended.has(socket)) {
-        if (session.version === 1) {
-          this.legacy.add(session);
-        }
         session.connected();
       }
     });
@@ -158,7 +154,6 @@ export class Replay {
     const session = this.sessions.get(id);
     if (session) {
       this.sessions.delete(id);
-      this.legacy.delete(session);
       this.ended.add(session.socket);
       session.close();
     }
@@ -174,77 +169,56 @@ export class Replay {
     return this.sessions.get(id)?.isReplayed(name) ?? false;
   }
 
-  /** Whether an unkept event with these arguments needs an escape for some client here. */
-  isAmbiguous(data: unknown[]): boolean {
-    return this.legacy.size > 0 && isMark(data.at(-1));
-  }
-
   /** Writes an event to the selected sockets, each in its form. Every form is encoded at most once. */
   broadcast(event: LocalEvent, opts: BroadcastOptions): void {
-    const { packets } = this.host;
-    const isPlain =
-      event.offset === undefined
-        ? this.legacy.size === 0 || !endsInMark(packets, event)
-        : this.sessions.size === 0;
-    if (isPlain) {
-      this.host.broadcast(packetFor(packets, event, 0), opts);
+    if (event.offset === undefined || this.sessions.size === 0) {
+      this.host.broadcast(packetFor(this.host.packets, event, false), opts);
     } else {
       this.fanOut(event, opts);
     }
   }
 
-  /** Writes an event that has an acknowledgement id, and returns the number of recipients. */
-  broadcastWithAck(event: LocalEvent & { id: number }, opts: BroadcastOptions, ack: unknown): number {
-    let count = 0;
-    this.fanOut(event, opts, (socket) => {
-      count += 1;
-      socket.acks.set(event.id, ack);
-    });
-    return count;
-  }
-
-  /** The payload for the log of connection state recovery. It has the version-1 form, in which 0.2.0 servers exchange their logs. */
+  /** The payload for the log of connection state recovery. */
   toRecoveryLog(event: LocalEvent): Payload {
-    return payloadFor(this.host.packets, event, 1);
+    return toRecoveryLog(this.host.packets, event);
   }
 
   /** Converts the events that connection state recovery has for a socket. Pages drop the kept ones when the replay repeats them. */
   fromRecoveryLog(id: string, events: unknown[][]): unknown[][] {
-    const version = this.sessions.get(id)?.version ?? 0;
-    const converted = events.map((data) => fromRecoveryLog(data, version));
+    const hasReplay = this.sessions.has(id);
+    const converted = events.map((data) => fromRecoveryLog(data, hasReplay));
     // Over long-polling, these events precede the CONNECT packet.
-    return version === 2 && events.length > 0 ? [GREETING, ...converted] : converted;
+    return hasReplay && events.length > 0 ? [GREETING, ...converted] : converted;
   }
 
   /**
    * Pages get a kept event before any `onAnyOutgoing` listener runs. A listener that throws or broadcasts would otherwise let their cursors pass
    * an event that they lack.
    */
-  private fanOut(event: LocalEvent, opts: BroadcastOptions, beforeWrite?: (socket: Socket) => void): void {
+  private fanOut(event: LocalEvent, opts: BroadcastOptions): void {
     const { host } = this;
     const held = event.held === true ? true : new Set(event.held);
-    const forms: Form[] = [];
-    const listening: { socket: Socket; outlet?: Outlet; form: Form; isWritten: boolean }[] = [];
     const delivery = host.deliver(opts);
+    const forms: { plain?: Form; replay?: Form } = {};
+    const makeForm = (hasReplay: boolean): Form => {
+      const packet = packetFor(host.packets, event, hasReplay);
+      return { packet, write: delivery.writer(packet) };
+    };
+    const listening: { socket: Socket; outlet?: Outlet; form: Form; isWritten: boolean }[] = [];
     delivery.forEach((socket, outlet) => {
       const session = this.sessions.get(socket.id);
-      const isKept = session !== undefined && event.offset !== undefined;
+      const hasReplay = session !== undefined;
       const isHeld = held === true ? !isOnlyNamed(socket, opts.rooms) : held.size > 0 && held.has(socket.id);
-      if (isKept && (isHeld || session.isGated(opts.rooms, event.held === undefined))) {
+      if (hasReplay && (isHeld || session.isGated(opts.rooms, event.held === undefined))) {
         return;
       }
-      const version = session?.version ?? 0;
-      if (!forms[version]) {
-        const packet = packetFor(host.packets, event, version);
-        forms[version] = { packet, write: delivery.writer(packet) };
-      }
-      beforeWrite?.(socket);
-      const [form, hasListeners] = [forms[version], !!socket._anyOutgoingListeners?.length];
-      if (isKept || !hasListeners) {
+      const form = (forms[hasReplay ? "replay" : "plain"] ??= makeForm(hasReplay));
+      const hasListeners = !!socket._anyOutgoingListeners?.length;
+      if (hasReplay || !hasListeners) {
         form.write(socket, outlet);
       }
       if (hasListeners) {
-        listening.push({ socket, outlet, form, isWritten: isKept });
+        listening.push({ socket, outlet, form, isWritten: hasReplay });
       }
     });
     for (const { socket, outlet, form, isWritten } of listening) {
@@ -275,9 +249,15 @@ export class Replay {
       this.ended.add(socket);
       return undefined;
     }
+    if (this.unsupported.has(socket)) {
+      return undefined;
+    }
     // Connection state recovery reuses the id of a socket.
     this.close(id);
     const native = this.host.openSession(id, stringify(handshake));
+    if (native === null) {
+      this.unsupported.add(socket);
+    }
     if (!native) {
       return undefined;
     }

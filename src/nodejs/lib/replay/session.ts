@@ -1,7 +1,6 @@
 // The replay session of one socket: its handle in the engine, and its gate. While a room is gated, its kept messages reach the client only through
 // the replay, so live messages never overtake replayed ones.
 
-import { isMark } from "../client";
 import type { Socket } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeSession } from "../native";
@@ -9,7 +8,7 @@ import type { Payload } from "../packets";
 import { nameOf } from "../rooms";
 import { afterConnectionHandlers } from "../shutdown/handlers";
 import { closeOnDrop } from "./dropped-writes";
-import { ESCAPE, GREETING, REPLAY_EVENT, endsInMark, fromDirect } from "./forms";
+import { GREETING, REPLAY_EVENT, fromDirect } from "./forms";
 import { interleavePings } from "./heartbeats";
 import type { Host } from "./host";
 
@@ -27,7 +26,6 @@ const LOST = "lost";
 export type RoomName = string | null;
 
 export class Session {
-  readonly version: 1 | 2;
   stage: "connecting" | "connected" | "disconnecting" = "connecting";
   /** Rooms whose kept messages reach the client through the replay only, until the engine opens the gate. */
   private readonly gated = new Set<RoomName>();
@@ -59,7 +57,6 @@ export class Session {
       ),
     );
     interleavePings(socket.conn);
-    this.version = native.version;
     this.gate(native.gated() ? [null] : []);
   }
 
@@ -83,11 +80,7 @@ export class Session {
   /** The CONNECT packet has been written. The engine sends no direct record before this. */
   connected(): void {
     const { socket } = this;
-    if (this.version === 2) {
-      socket.packet({ type: EVENT, data: GREETING });
-    } else {
-      escapeEmits(socket);
-    }
+    socket.packet({ type: EVENT, data: GREETING });
     this.advance("connected");
     afterConnectionHandlers(socket, () => this.stage === "connected" && this.advance("admitted"));
   }
@@ -136,7 +129,7 @@ export class Session {
     this.replayed.delete(name);
     // The engine moves the page's cursor past the messages that this room has excepted.
     this.host.flush();
-    if (this.native.left(name, lastBroadcast, this.stage === "disconnecting") && this.version === 2) {
+    if (this.native.left(name, lastBroadcast, this.stage === "disconnecting")) {
       this.revoked.add(name);
     }
   }
@@ -187,7 +180,7 @@ export class Session {
 
   /** Writes replayed messages and controls. */
   private writeDirect(payloads: Payload[]): void {
-    const { socket, host, version } = this;
+    const { socket, host } = this;
     const { packets } = host;
     const readable = payloads.flatMap((payload) => this.readable(payload) ?? []);
     for (const payload of readable) {
@@ -195,10 +188,7 @@ export class Session {
         const [, control] = packets.decode(payload) as [string, { tickets?: [string, string | null][] }];
         control?.tickets?.forEach(([name, ticket]) => ticket === null && this.revoked.delete(name));
       }
-      // A version-1 page removes the mark, which can leave a string at the end.
-      const needsTrailer =
-        host.hasRecovery() &&
-        (packets.endsInText(payload) || (version === 1 && endsInMark(packets, { payload })));
+      const needsTrailer = host.hasRecovery() && packets.endsInText(payload);
       socket.client.writeToEngine(
         packets.event(payload, undefined, needsTrailer ? null : undefined).encoded(),
         {},
@@ -208,7 +198,7 @@ export class Session {
     this.credit();
     // After the writes, so that a message that a listener emits overtakes none of them.
     for (const payload of socket.listenersAnyOutgoing?.().length ? readable : []) {
-      const data = fromDirect(packets.decode(payload), version);
+      const data = fromDirect(packets.decode(payload));
       if (data) {
         socket.notifyOutgoingListeners?.({ data });
       }
@@ -226,7 +216,7 @@ export class Session {
     } catch (error) {
       this.host.warn("parser", `roomcast left a message out of a replay: ${(error as Error).message}`);
       this.unreadable += 1;
-      this.awaitsReport = this.version === 2;
+      this.awaitsReport = true;
       this.native.unreadable();
       return undefined;
     }
@@ -311,12 +301,4 @@ export class Session {
   private ungate(names: RoomName[]): void {
     names.forEach((name) => this.gated.delete(name));
   }
-}
-
-/** Escapes the events of `socket.emit`, which do not pass the adapter, for a version-1 client. */
-function escapeEmits(socket: Socket): void {
-  wrap(socket, "packet", (write) => (packet, options) => {
-    const isAmbiguous = packet.type === EVENT && isMark(packet.data.at(-1));
-    write(isAmbiguous ? { ...packet, data: [...packet.data, ESCAPE] } : packet, options);
-  });
 }

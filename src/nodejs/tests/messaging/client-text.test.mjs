@@ -51,7 +51,7 @@ test("a client's text stays within its line of the log", OPTIONS, async (t) => {
   server.node.warnings.warn("test", `the package quotes ${path}`);
   const manager = new Manager(server.url, { transports: ["websocket"], reconnection: false });
   // The engine logs a malformed field with its namespace.
-  const client = manager.socket(path, { auth: { roomcast: 1 } });
+  const client = manager.socket(path, { auth: { roomcast: { v: 2, tickets: 1 } } });
   t.after(() => client.disconnect());
   const quoting = () => lines.filter((line) => line.includes("/team-"));
   await until("both have logged", () => quoting().length === 2);

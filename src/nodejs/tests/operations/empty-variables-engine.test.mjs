@@ -32,13 +32,6 @@ describe(
       assert.equal(await program.ended, 0);
     });
 
-    test("TMPDIR does not split a reload from older workers, which use the working directory", async (t) => {
-      const program = startProgram(t, workers(".", ""));
-      await program.prints("2");
-      assert.equal(await program.ended, 0);
-      assert.match(program.stderr, /working directory, because TMPDIR is empty: restart all workers at once/);
-    });
-
     test("with an unknown name causes no warning", async (t) => {
       const program = startProgram(t, "await new Node().drain();", {
         ROOMCAST_SEED: "",

@@ -236,16 +236,12 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       sockets[0].emit("~rc", joined(["a"]));
       sockets[0].emit("~rc", `${ORIGIN}.1`, "said", 1);
       const next = await reconnect(client, sockets);
-      const { away, ...field } = next.handshake.auth.roomcast;
-      const seen = { [ORIGIN]: 1 };
-      assert.deepEqual(field, {
+      assert.deepEqual(next.handshake.auth.roomcast, {
         v: 2,
         was: [sockets[0].id],
         tickets: [["a", "ticket-a"]],
-        groups: [{ rooms: 1, position: POSITION, seen }],
-        seen,
+        groups: [{ rooms: 1, position: POSITION, seen: { [ORIGIN]: 1 } }],
       });
-      assert.ok(Number.isInteger(away));
       next.emit("~rc", `${ORIGIN}.1`, "said", 1);
       next.emit("~rc", `${ORIGIN}.2`, "said", 2);
       next.emit("~rc", { rejoined: [["a", "lost"]] });
@@ -331,7 +327,7 @@ for (const { name, load, parser, isOldest } of CLIENTS) {
       const events = record(t, client);
       await until("the server has the socket", () => sockets[0]);
       const endings = [
-        ["said", 0, { "~": `${ORIGIN}.1` }],
+        ["said", 0],
         ["~rc", joined(["a"], "lost")],
         ["~rc", `${ORIGIN}.2`, "said", 1],
         ["~rc", `${ORIGIN}.2`, "said", 1],
@@ -448,9 +444,8 @@ test("a namespace that is closed while it restarts stays closed", async (t) => {
 
 test("events for a connection's previous socket do not move the cursor, end a ticket or give the verdict `complete`", () => {
   const state = new ReplayState();
-  const receive = (control, mayBeStale) =>
-    state.receive(["~rc", control], { nowMs: 0, hasRecovery: false, mayBeStale });
-  state.handshake(1000, 0);
+  const receive = (control, mayBeStale) => state.receive(["~rc", control], mayBeStale);
+  state.handshake(1000);
   receive(
     {
       tickets: [
@@ -460,7 +455,7 @@ test("events for a connection's previous socket do not move the cursor, end a ti
     },
     false,
   );
-  const before = state.handshake(1000, 0);
+  const before = state.handshake(1000);
   const control = {
     tickets: [["a", null]],
     progress: [{ rooms: ["a"], seen: { [ORIGIN]: 7 } }],
@@ -472,12 +467,10 @@ test("events for a connection's previous socket do not move the cursor, end a ti
     ],
   };
   assert.deepEqual(receive(control, true), [["rejoined", "b", "t", false, "lost"]]);
-  assert.deepEqual(state.handshake(1000, 0), before);
+  assert.deepEqual(state.handshake(1000), before);
 });
 
-test("the oldest tickets are omitted first, and only their rooms are incomplete", (t) => {
-  // With a coarse clock, the rooms of two connections are in one group.
-  t.mock.method(Date, "now", () => 0);
+test("the oldest tickets are omitted first, and only their rooms are incomplete", () => {
   const page = offline(2000);
   const old = Array.from({ length: 200 }, (_, index) => `old-${index}`);
   page.open();
@@ -497,12 +490,6 @@ test("the oldest tickets are omitted first, and only their rooms are incomplete"
   page.open();
   assert.deepEqual(page.receive("~rc", { rejoined: [["old-198", null]] }), [
     ["rejoined", "old-198", "t", false, "invalid"],
-  ]);
-
-  // A 0.2.0 server treats a missing ticket as a first join.
-  page.open();
-  assert.deepEqual(page.receive("rejoined", "old-197", "t", true), [
-    ["rejoined", "old-197", "t", false, "invalid"],
   ]);
 });
 
@@ -606,36 +593,18 @@ test("malformed control messages are ignored", () => {
   assert.deepEqual(page.connect().tickets, []);
 });
 
-test("with 0.2.0 servers, marks are offsets, and a room that seen and away do not cover is incomplete", (t) => {
-  let nowMs = 1_000_000;
-  t.mock.method(Date, "now", () => nowMs);
+test("a plain `rejoined` before the server's first control is incomplete, and so is the room's next verdict", () => {
   const page = offline();
   page.open();
-  assert.deepEqual(page.receive("rejoined", "a", "ta", true), [["rejoined", "a", "ta", true]]);
-  page.receive("rejoined", "b", "tb", true);
-  assert.deepEqual(page.receive("said", 1, { "~": `${ORIGIN}.1` }), [["said", 1]]);
-  assert.deepEqual(page.receive("said", 1, { "~": `${ORIGIN}.1` }), []);
-  assert.deepEqual(page.receive("said", { "~": `${ORIGIN}.9` }, { "~": "" }), [
-    ["said", { "~": `${ORIGIN}.9` }],
-  ]);
-  assert.deepEqual(page.receive("rejoined", { own: true }), [["rejoined", { own: true }]]);
-  nowMs += 2000;
-  assert.deepEqual(page.open().groups, [{ rooms: 2, position: null, seen: { [ORIGIN]: 1 }, away: 2000 }]);
-
-  // The connection breaks before the second room is replayed.
-  page.receive("said", 2, { "~": `${ORIGIN}.2` });
-  page.receive("rejoined", "a", "ta", true);
-  nowMs += 1000;
-  const interrupted = page.open();
-  assert.deepEqual([interrupted.seen, interrupted.away], [{ [ORIGIN]: 1 }, 3000]);
-
-  page.receive("rejoined", "a", "ta", true);
-  nowMs += 40_000;
-  page.receive("said", 3, { "~": `${ORIGIN}.3` });
-  const later = page.open();
-  assert.deepEqual([later.seen, later.away, later.tickets.length], [{ [ORIGIN]: 3 }, 0, 2]);
-  assert.deepEqual(page.receive("rejoined", "a", "ta", true), [["rejoined", "a", "ta", true]]);
-  assert.deepEqual(page.receive("rejoined", "b", "tb", true), [["rejoined", "b", "tb", false, "expired"]]);
+  assert.deepEqual(page.receive("rejoined", "a", "t", true), [["rejoined", "a", "t", false, "invalid"]]);
+  for (const event of [
+    ["rejoined", { own: true }],
+    ["said", 1, { "~": `${ORIGIN}.1` }],
+  ]) {
+    assert.deepEqual(page.receive(...event), [event]);
+  }
+  assert.deepEqual(page.open().tickets, []);
+  assert.deepEqual(page.receive("~rc", joined(["a"])), [["rejoined", "a", "ticket-a", false, "invalid"]]);
 });
 
 test("the client loads with require, as an ES module without imports, and from a script tag", async (t) => {
@@ -643,7 +612,7 @@ test("the client loads with require, as an ES module without imports, and from a
   t.after(() => rmSync(folder, { recursive: true }));
   run(process.execPath, ["bundle.mjs", folder], PACKAGE);
   const names = Object.keys(createRequire(import.meta.url)("roomcast/client")).sort();
-  assert.deepEqual(names, ["isMark", "keepUp", "listPresence"]);
+  assert.deepEqual(names, ["keepUp", "listPresence"]);
 
   // The context has no Node.js globals, and linking an import fails.
   const program = `

@@ -284,16 +284,15 @@ for (const [name, parser] of Object.entries({ "the default parser": undefined, M
 }
 
 for (const script of ["socket.io", "socket.io-oldest"]) {
-  test(`the minified client of ${script} skips invalid JSON, also from a 0.2.0 server`, async (t) => {
+  test(`the minified client of ${script} skips invalid JSON`, async (t) => {
     const { client, socket } = await scripted(t, minified(script));
     const events = [];
     client.onAny((...event) => events.push(event.join()));
     const packets = [
-      '2["rejoined","a","t",true]',
-      '2["said",NaN,{"~":"AAAAAAAA.1"}]',
-      '2["said",2,{"~":"AAAAAAAA.2"}]',
+      '2["~rc",{"tickets":[["a","t"]],"live":["a"],"rejoined":[["a",null]]}]',
+      '2["~rc","AAAAAAAA.1","said",NaN]',
+      '2["~rc","AAAAAAAA.2","said",2]',
       '2["~rc","AAAAAAAA.3","said",Infinity]',
-      '2["said",NaN,{"~":"AAAAAAAA.4"}]',
       '2["~rc","AAAAAAAA.4","said",4]',
     ];
     packets.forEach((packet) => socket.conn.write(packet));

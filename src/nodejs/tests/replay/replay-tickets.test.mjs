@@ -12,6 +12,8 @@ import { test } from "node:test";
 import { Server } from "socket.io";
 import { io as connect } from "socket.io-client";
 import { createAdapter, rejoin } from "../../dist/index.js";
+import { until } from "../cluster.mjs";
+import { fieldWith, recordReplay } from "../support/page.mjs";
 
 /** Configures the test's servers with certificate files. */
 function useCertificates(t) {
@@ -37,7 +39,7 @@ function useCertificates(t) {
 /** Backdates a client's ticket for the room "board" to the start of its server, and signs it with the cluster name. */
 function forge(ticket) {
   const signed = Buffer.concat([Buffer.from(ticket, "base64url").subarray(0, 6), Buffer.alloc(8)]);
-  const text = Buffer.concat([Buffer.from("\0ticket\0"), signed, Buffer.from("/\0\x01board")]);
+  const text = Buffer.concat([Buffer.from("\0member\0"), signed, Buffer.from("/\0\x01board")]);
   return Buffer.concat([
     signed,
     createHmac("sha256", "roomcast").update(text).digest().subarray(0, 10),
@@ -55,20 +57,17 @@ async function assertRefusesForgery(t, options) {
   io.to("board").emit("said", "before the join");
   const visit = async (tickets) => {
     const socket = connect(`http://127.0.0.1:${http.address().port}`, {
-      auth: { roomcast: { tickets } },
+      auth: { roomcast: fieldWith(tickets) },
       forceNew: true,
     });
     t.after(() => socket.close());
-    const got = [];
-    socket.on("said", (text) => got.push(text));
-    const [ticket, isComplete] = await new Promise((resolve) =>
-      socket.on("rejoined", (room, ...rest) => room === "board" && resolve(rest)),
-    );
-    return { got, ticket, isComplete };
+    const record = recordReplay(socket);
+    await until("the room has a verdict", () => record.verdicts.has("board"));
+    return { got: record.got, ticket: record.tickets.get("board"), verdict: record.verdicts.get("board") };
   };
   const { ticket } = await visit([]);
-  const { got, isComplete } = await visit([["board", forge(ticket)]]);
-  assert.deepEqual({ got, isComplete }, { got: [], isComplete: false });
+  const { got, verdict } = await visit([["board", forge(ticket)]]);
+  assert.deepEqual({ got, verdict }, { got: [], verdict: "invalid" });
 }
 
 test("with certificates and no secret, replay does not start", (t) => {

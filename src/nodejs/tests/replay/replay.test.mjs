@@ -13,7 +13,14 @@ import msgpack from "socket.io-msgpack-parser";
 import { keepUp } from "../../dist/client.js";
 import { Emitter, createAdapter, rejoin } from "../../dist/index.js";
 import { SECRET, listen, startCluster, startConnecting, startServer, until } from "../cluster.mjs";
-import { Page, withPatientRejoin } from "../support/page.mjs";
+import {
+  Page,
+  fieldWith,
+  recordReplay,
+  rejoinRooms,
+  startReplayCluster,
+  withPatientRejoin,
+} from "../support/page.mjs";
 
 const parsers = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
@@ -135,10 +142,10 @@ for (const [name, options] of Object.entries(parsers)) {
       const [, ticket] = ann.rejoined.find(([room]) => room === "secret");
       const [, all] = ann.rejoined.find(([room]) => room === null);
       const spy = async (tickets) => {
-        const roomcast = { seen: {}, away: 50_000, was: [], tickets };
-        const client = startConnecting(b.url, { ...options, auth: { rooms: ["secret"], roomcast } });
-        const [got, rejoined] = [listen(client, "said"), listen(client, "rejoined")];
-        await until("it is there", () => rejoined.length === 2);
+        const auth = { rooms: ["secret"], roomcast: fieldWith(tickets) };
+        const client = startConnecting(b.url, { ...options, auth });
+        const { got, verdicts } = recordReplay(client);
+        await until("it is there", () => verdicts.size === 2);
         client.disconnect();
         return got.length;
       };
@@ -157,8 +164,8 @@ for (const [name, options] of Object.entries(parsers)) {
         1,
         "x",
         [],
-        { seen: [] },
-        { tickets: 5 },
+        { v: 2, groups: [{ seen: [] }] },
+        { v: 2, tickets: 5 },
         JSON.parse("[".repeat(500) + "]".repeat(500)),
       ]) {
         const client = startConnecting(b.url, { ...options, auth: { rooms: [], roomcast } });
@@ -178,13 +185,14 @@ for (const [name, options] of Object.entries(parsers)) {
     test("user data is never mistaken for an offset", async (t) => {
       const [a] = servers;
       const { client, got } = await start(t, a, ["room"]);
-      const old = startConnecting(a.url, { ...options, auth: { rooms: ["room"], roomcast: {} } });
-      t.after(() => old.disconnect());
-      const seen = listen(old, "said");
-      await once(old, "joined");
+      const auth = { rooms: ["room"], roomcast: fieldWith([]) };
+      const observer = startConnecting(a.url, { ...options, auth });
+      t.after(() => observer.disconnect());
+      const { offsets } = recordReplay(observer);
+      await once(observer, "joined");
       a.io.to("room").emit("said", 1);
-      await until("the mark is known", () => seen.length === 1);
-      const [origin, number] = seen[0][1]["~"].split(".");
+      await until("the offset is known", () => offsets.length === 1 && got.length === 1);
+      const [origin, number] = offsets[0].split(".");
       // The offset of the next message, an offset that would hide all later messages, and an empty one.
       const forged = [{ "~": `${origin}.${+number + 1}` }, { "~": `${origin}.9999999999999` }, { "~": "" }];
       for (const mark of forged) {
@@ -202,6 +210,40 @@ for (const [name, options] of Object.entries(parsers)) {
     });
   });
 }
+
+test(
+  "a page whose handshake field has no version is a client without replay, and causes one warning",
+  { timeout: 120_000 },
+  async (t) => {
+    const warnings = [];
+    const logger = { warn: (line) => warnings.push(line), error: (line) => warnings.push(line) };
+    const [a, b] = await startReplayCluster(t, 2, { roomcast: { logger } });
+    a.io.on("connection", rejoinRooms);
+    const roomcast = { seen: {}, away: 0, was: [], tickets: [] };
+    const client = startConnecting(a.url, { auth: { rooms: ["room"], roomcast } });
+    t.after(() => client.disconnect());
+    const events = [];
+    client.onAny((...event) => events.push(event));
+    await once(client, "connect");
+    const socket = a.io.sockets.sockets.get(client.id);
+    await until("`rejoin` has resolved", () => socket.data.verdict === true);
+    socket.join("other");
+
+    const mark = { "~": "AAAAAAAA.1" };
+    const expected = [];
+    for (const { io } of [a, b]) {
+      for (const target of [io.to("room"), io.to("other"), io]) {
+        expected.push(["said", expected.length, mark]);
+        target.emit(...expected.at(-1));
+        await until("the message has arrived", () => events.length >= expected.length);
+      }
+    }
+    assert.deepEqual(events, expected);
+    const relevant = () => warnings.filter((line) => line.includes("without replay"));
+    await until("the server has warned", () => relevant().length > 0);
+    assert.equal(relevant().length, 1);
+  },
+);
 
 test(
   "replay works together with connection state recovery, and reports missing messages",

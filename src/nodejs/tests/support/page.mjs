@@ -92,18 +92,22 @@ export class Page {
   }
 }
 
-/** The client from the 0.2.0 tutorial. It uses protocol version 1, and does not strip offsets from events. */
-export function tutorialPage(socket) {
-  const { auth } = socket;
-  const [seen, was, tickets] = [{}, [], new Map()];
-  let lastEventAt = Date.now();
-  socket.auth = (send) =>
-    send({ ...auth, roomcast: { seen, was, tickets: [...tickets], away: Date.now() - lastEventAt } });
-  socket.on("connect", () => was.push(socket.id));
-  socket.on("rejoined", (room, ticket) => tickets.set(room, ticket));
-  socket.onAny((...data) => {
-    const [origin, number] = data.at(-1)?.["~"]?.split(".") ?? [];
-    if (origin) [seen[origin], lastEventAt] = [Number(number), Date.now()];
+/** The `auth.roomcast` of a client that presents these tickets, and claims to have received nothing. */
+export function fieldWith(tickets) {
+  const groups = tickets.length > 0 ? [{ rooms: tickets.length, position: null, seen: {} }] : [];
+  return { v: 2, was: [], tickets, groups };
+}
+
+/** Records the `~rc` events of a client without `keepUp`: the offsets and arguments of its `said` events, and its tickets and verdicts by room. */
+export function recordReplay(client) {
+  const record = { offsets: [], got: [], tickets: new Map(), verdicts: new Map() };
+  client.on("~rc", (head, event, ...args) => {
+    if (event === "said") {
+      record.offsets.push(head);
+      record.got.push(args);
+    }
+    head.tickets?.forEach(([room, ticket]) => record.tickets.set(room, ticket));
+    head.rejoined?.forEach(([room, reason]) => record.verdicts.set(room, reason ?? true));
   });
-  return socket;
+  return record;
 }

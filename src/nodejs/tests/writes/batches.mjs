@@ -1,7 +1,7 @@
 // Helpers for the tests of batched writes.
 
 /** The `auth` of a new client that speaks version 2 of the replay protocol. */
-export const REPLAY_AUTH = { roomcast: { v: 2, was: [], tickets: [], groups: [], seen: {}, away: 0 } };
+export const REPLAY_AUTH = { roomcast: { v: 2, was: [], tickets: [], groups: [] } };
 
 /** Resolves in the same turn of the event loop, after the completed writes have made their transports ready. */
 export function nextTick() {

@@ -14,12 +14,11 @@ import msgpack from "socket.io-msgpack-parser";
 import { WebSocket } from "ws";
 import { Emitter, rejoin } from "../../../dist/index.js";
 import { SECRET, listen, metrics, startConnecting, startServer, until } from "../../cluster.mjs";
-import { Page, rejoinRooms, startReplayCluster, tutorialPage } from "../../support/page.mjs";
+import { Page, fieldWith, recordReplay, rejoinRooms, startReplayCluster } from "../../support/page.mjs";
 import { OneMessagePerTick } from "../ws-engines.mjs";
 import { PACKAGE } from "../../support/project.mjs";
 
 const LIMIT = { timeout: 250_000 };
-const OFFSET = /^[\w-]{8}\.\d+$/;
 const PARSERS = { "the default parser": {}, "socket.io-msgpack-parser": { parser: msgpack } };
 
 /** Starts servers that rejoin each client to the rooms in its `auth.rooms`. */
@@ -667,15 +666,18 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     const [server] = await start(t, 1);
     const rooms = ["game", "guesser"];
     const tickets = new Map();
-    const page = new Page(t, server, rooms, { prepare: tutorialPage });
+    const page = new Page(t, server, rooms);
     page.client.on("rejoined", (room, ticket) => tickets.set(room, ticket));
     await page.connect(server, rooms);
     await page.drop(server);
     server.io.to("game").except("guesser").emit("said", "the word is giraffe");
     server.io.to("game").emit("said", "guess");
-    page.client.auth = { rooms, roomcast: { tickets: [["game", tickets.get("game")]] } };
-    await page.connect(server, rooms);
-    assert.deepEqual(page.texts, ["guess"]);
+    const roomcast = fieldWith([["game", tickets.get("game")]]);
+    const changed = startConnecting(server.url, { auth: { rooms, roomcast } });
+    t.after(() => changed.disconnect());
+    const { got, verdicts } = recordReplay(changed);
+    await until("both rooms have a verdict", () => rooms.every((room) => verdicts.has(room)));
+    assert.deepEqual(got, [["guess"]]);
   });
 });
 
@@ -686,12 +688,11 @@ describe("replay is transparent to the application", LIMIT, () => {
     test(`each client gets its own form of a message, with ${name}`, async (t) => {
       const [a, b] = await start(t, 2, options);
       const page = await Page.open(t, a, ["room"], options);
-      const tutorial = await Page.open(t, a, ["room"], { ...options, prepare: tutorialPage });
       const plain = new Page(t, a, ["room"], { ...options, prepare: (client) => client });
       const events = [];
       plain.client.onAny((event) => events.push(event));
       await once(plain.client.connect(), "connect");
-      const pages = [page, tutorial, plain];
+      const pages = [page, plain];
       const outgoing = pages.map(() => []);
       pages.forEach((each, index) =>
         socketOf(a, each).onAnyOutgoing((_, ...args) => outgoing[index].push(args)),
@@ -700,7 +701,7 @@ describe("replay is transparent to the application", LIMIT, () => {
         client.on("said", (...args) => typeof args.at(-1) === "function" && args.at(-1)("ok")),
       );
 
-      /** Emits to all three clients, and returns the extra arguments that the tutorial client receives. */
+      /** Emits to both clients, and checks what they and their outgoing listeners receive. */
       const check = async (args, emit) => {
         const result = emit();
         await Promise.all([result, ...pages.map((each) => each.receives(1))]);
@@ -709,13 +710,11 @@ describe("replay is transparent to the application", LIMIT, () => {
         );
         const normal = (data) =>
           data.map((value) => (value?.byteLength === undefined ? value : Buffer.from(value)));
-        assert.deepEqual([received[0].map(normal), received[2].map(normal)], [[args], [args]]);
+        assert.deepEqual([received[0].map(normal), received[1].map(normal)], [[args], [args]]);
         assert.deepEqual(
           outgoing.map((list) => list.splice(0).map(normal)),
-          [[args], [args], [args]],
+          [[args], [args]],
         );
-        assert.deepEqual(normal(received[1][0].slice(0, args.length)), args);
-        return received[1][0].slice(args.length);
       };
       for (const { io } of [a, b]) {
         for (const args of [
@@ -725,24 +724,19 @@ describe("replay is transparent to the application", LIMIT, () => {
           [mark],
           Array.from({ length: 20 }, (_, index) => index),
         ]) {
-          const [offset, ...more] = await check(args, () => io.to("room").emit("said", ...args));
-          assert.match(offset["~"], OFFSET);
-          assert.deepEqual(more, []);
+          await check(args, () => io.to("room").emit("said", ...args));
         }
-        assert.deepEqual(await check([1], () => io.volatile.emit("said", 1)), []);
-        assert.deepEqual(await check([mark], () => io.volatile.emit("said", mark)), [{ "~": "" }]);
-        const ask = async () =>
-          assert.deepEqual(await io.timeout(20_000).emitWithAck("said", mark), ["ok", "ok", "ok"]);
-        assert.deepEqual(await check([mark], ask), [{ "~": "" }]);
+        await check([1], () => io.volatile.emit("said", 1));
+        await check([mark], () => io.volatile.emit("said", mark));
+        await check([mark], async () =>
+          assert.deepEqual(await io.timeout(20_000).emitWithAck("said", mark), ["ok", "ok"]),
+        );
       }
-      assert.deepEqual(await check([mark], () => a.io.local.emit("said", mark)), [{ "~": "" }]);
-      assert.deepEqual(
-        await check([mark], () => pages.forEach((each) => socketOf(a, each).emit("said", mark))),
-        [{ "~": "" }],
-      );
+      await check([mark], () => a.io.local.emit("said", mark));
+      await check([mark], () => pages.forEach((each) => socketOf(a, each).emit("said", mark)));
       assert.deepEqual([...new Set(events)], ["said"]);
 
-      await Promise.all([page.drop(a), tutorial.drop(a)]);
+      await page.drop(a);
       a.io.to("room").emit("said", "in the gap", Buffer.from("bytes"));
       const replayed = [];
       b.io.use(
@@ -751,17 +745,15 @@ describe("replay is transparent to the application", LIMIT, () => {
           next()
         ),
       );
-      for (const each of [page, tutorial]) {
-        assert.deepEqual(await each.connect(b, ["room"]), [true]);
-        assert.deepEqual(
-          each.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]),
-          [["in the gap", "bytes"]],
-        );
-      }
+      assert.deepEqual(await page.connect(b, ["room"]), [true]);
+      assert.deepEqual(
+        page.got.map(([text, bytes]) => [text, String(Buffer.from(bytes))]),
+        [["in the gap", "bytes"]],
+      );
       // If a room was not live yet, its replay also has earlier messages, which the client drops.
       assert.deepEqual(
         replayed.filter(([event, text]) => event !== "said" || text === "in the gap"),
-        Array(2).fill(["said", "in the gap", 1]),
+        [["said", "in the gap", 1]],
       );
     });
   }
