@@ -4,7 +4,7 @@ import contextlib
 import contextvars
 import inspect
 from collections.abc import Callable, Hashable
-from typing import Any
+from typing import Any, cast
 
 from . import _messages, _native, _options, _replay
 from ._emitters import Emitter
@@ -144,7 +144,7 @@ class Adapter:
             warn_once("`rejoin` only joins: replay needs the manager's argument keep_missed=True")
         wanted = [room for room in rooms_in(rooms) if room is not None]
         if isinstance(rooms, tuple):
-            # Programs for 0.4.0 mean one room, and those for 0.5.0 several.
+            # A tuple can be a room, or a collection of rooms.
             warn_once(
                 "`rejoin` takes a tuple both as several rooms and as one, so the client gets the "
                 "messages of all of them: write `[room]` for a room that is a tuple, or "
@@ -172,7 +172,7 @@ class Adapter:
             return _replay.Verdict("pending")
         with contextlib.suppress(Error):
             await request.result()
-            return _replay.Verdict(*request.missing)
+            return _replay.Verdict(*cast("list[_replay.VerdictReason]", request.missing))
         # This server has stopped.
         return _replay.Verdict("pending")
 

@@ -83,8 +83,8 @@ class Candidate:
 
 @dataclasses.dataclass(eq=False)
 class Application:
-    #: The first one is that of the application's first manager.
-    names: list[str]
+    #: What its workers have in common: at startup, the ordinal of its first manager.
+    name: str
     #: The file that has created the manager.
     source: str
     #: Whether it has a name that no other worker has.
@@ -112,14 +112,14 @@ class Application:
             found = Unnamed.CONTAINED
         self.is_apart = not isinstance(found, str)
         name = f"held by {found}" if isinstance(found, str) else candidate.alias
-        if not self.is_apart and self.names != [name]:
+        if not self.is_apart and self.name != name:
             logger.info(
                 "a manager that was created while the web server was running joins those that "
                 "other workers hold in the same way (%s): if they belong to different tenants, "
                 "give each a `cluster` name",
                 found,
             )
-        self.names = [name]
+        self.name = name
         if is_final or found is Unnamed.CONTAINED:
             self.candidate = None
 
@@ -141,7 +141,7 @@ class Application:
             places = [f"{parent.pid} {self.source}"]
         if self.is_apart and addresses and not is_server:
             warn_once(APART)
-        return [f"python {name} {place}" for name in self.names for place in places]
+        return [f"python {self.name} {place}" for place in places]
 
 
 _count = 0
@@ -172,14 +172,11 @@ def register(
     is_new = application is None
     if application is None:
         name = _name_of_import() if is_late else str(_count)
-        application = Application([name or secrets.token_hex(8)], source, is_apart=name is None)
+        application = Application(name or secrets.token_hex(8), source, is_apart=name is None)
         if name is None:
             application.candidate = _candidate()
         application.module, application.is_unnamed = _importing_module(), is_unnamed
         _unnamed[application.module] += is_unnamed
-    elif not is_late:
-        # Workers of 0.4.0 know only the manager's own ordinal.
-        application.names[1:] = [str(_count)]
     if application.candidate:
         parts = [*owners, server, server.eio, server.manager]
         # A Flask application that already serves may have several tenants.

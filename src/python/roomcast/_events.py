@@ -8,7 +8,7 @@ import json
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from . import _messages
 from ._errors import logger
@@ -37,10 +37,6 @@ class Member:
     """Its UDP address, as `ip:port`."""
     state: MemberState
     """`live`, `suspect`, `unreachable`, `leaving` or `dead`."""
-
-    if TYPE_CHECKING:
-        # Programs for 0.4.0 may pass any `str` as the state.
-        def __init__(self, id: str, address: str, state: str) -> None: ...
 
 
 @dataclasses.dataclass(frozen=True)
@@ -74,18 +70,6 @@ class ClusterEvent:
     """For `lost`, the number of messages."""
     outgoing: bool = False
     """For `lost`, whether this server was their sender."""
-
-    if TYPE_CHECKING:
-        # Programs for 0.4.0 may pass any `str` as the state.
-        def __init__(
-            self,
-            type: Literal["join", "state", "leave", "lost"],
-            server: str,
-            address: str | None = None,
-            state: str | None = None,
-            messages: int = 0,
-            outgoing: bool = False,
-        ) -> None: ...
 
 
 @dataclasses.dataclass(frozen=True)

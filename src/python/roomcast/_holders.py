@@ -3,8 +3,8 @@
 A lazy factory keeps its only application in a variable. A dispatcher keeps its tenants in a
 container, and perhaps the newest one in a variable too. The search runs none of the program's code.
 
-This search is frozen. Released programs need it, but it gains no new cases: a program that it does
-not recognize gives its manager a `cluster` name.
+The managers document this exception for a lazy factory. The search gains no new cases: a program
+that it does not recognize gives its manager a `cluster` name.
 
 A router's list of routes is a container too, so a factory that mounts Socket.IO in Starlette needs
 a name. Tenants that take turns in one variable, and are held nowhere else, look like one.

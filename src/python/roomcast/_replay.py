@@ -6,7 +6,7 @@ import dataclasses
 import datetime
 import hashlib
 import json
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from . import client
 from ._private import Environ, Headers
@@ -35,10 +35,6 @@ class Verdict:
 
     reason: VerdictReason | None = None
     """Why the replay is incomplete, or `None` if it is complete."""
-
-    if TYPE_CHECKING:
-        # Programs for 0.4.0 may pass any `str`.
-        def __init__(self, reason: str | None = None) -> None: ...
 
     def __bool__(self) -> bool:
         return self.reason is None

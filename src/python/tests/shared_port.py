@@ -30,8 +30,6 @@ def logged_workers(server: WebServer) -> list[int]:
 
 def check_reload(kind: str, package: Path, folder: Path) -> None:
     """Reloads from `package` to today's. The clients lose no message, and no WebSocket is forwarded afterwards."""
-    # Workers before 0.8.0 forward their WebSockets.
-    can_pass = (package / "roomcast/_forwarding/passing.py").exists()
     current = folder / "current"
     current.symlink_to(package)
     status = f"127.0.0.1:{free_port()}"
@@ -46,7 +44,7 @@ def check_reload(kind: str, package: Path, folder: Path) -> None:
         options = {"replay": True, "reconnection": True, "reconnectionDelay": 200, "reconnectionDelayMax": 500}
         clients.extend(js_clients(server.url, 8, auth={"user": "Ann"}, **options))
         until(lambda: all(it.transport == "websocket" and verdicts(it, "lobby") for it in clients), lambda: clients)
-        return metric(status, "passed_websockets_total" if can_pass else "forwarded_clients")
+        return metric(status, "passed_websockets_total")
 
     def say() -> bool:
         # A worker that ends may close a connection before it has read the request.

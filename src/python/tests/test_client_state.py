@@ -75,11 +75,11 @@ def test_the_cursor_drops_expired_origins_and_has_a_limit():
     assert state.handshake(LIMIT)["groups"][0]["seen"] == {"BBBBBBBB": 1}
 
 
-def test_a_server_of_0_2_0_gives_no_complete_verdict_and_no_extra_argument():
+def test_a_plain_verdict_before_the_first_control_is_incomplete_and_so_is_the_next_one():
     state = ReplayState()
     state.handshake(LIMIT)
     assert state.receive(["rejoined", "a", "old", True]) == [["rejoined", "a", "old", False, "invalid"]]
-    assert [state.receive(["said", 1, {"~": "AAAAAAAA.1"}]) for _ in range(2)] == [[["said", 1]], []]
+    assert state.receive(["said", 1, {"~": "AAAAAAAA.1"}]) == [["said", 1, {"~": "AAAAAAAA.1"}]]
     state.handshake(LIMIT)
     assert [event[4] for event in state.receive(joined("a"))] == ["invalid"]
 

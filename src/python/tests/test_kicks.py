@@ -248,7 +248,7 @@ def test_late_joins_leave_no_ghost(cluster, number, end):
     server, watcher = cluster.servers[number], cluster.servers[number - 1]
     room = f"{server.id} {end}"
     watcher.do("watch", room, None)
-    auth = {"join": [room], "rejoin": room, "roomcast": {"tickets": []}, "refuse": end == "is refused"}
+    auth = {"join": [room], "rejoin": room, "roomcast": {"v": 2}, "refuse": end == "is refused"}
     client = WebSocketClient(server, auth | ({"fail": "disconnect"} if "failing" in end else {}))
     if end == "is refused":
         read_until(client, "44")

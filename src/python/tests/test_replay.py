@@ -52,6 +52,22 @@ def test_a_client_gets_past_nan_and_is_told():
     assert client.received("said") == [1, 2, 3, 4]
 
 
+def test_a_page_whose_handshake_field_has_no_version_is_a_client_without_replay_and_causes_one_warning():
+    cluster = Cluster("asgi", "threading")
+    server = cluster.servers[0]
+    client = cluster.client(server, auth={"roomcast": {"seen": {}, "away": 0, "was": [], "tickets": []}})
+    assert client.call("do", "rejoin", "me", "plain") == {"reason": None}
+    expected = []
+    for sender in cluster.servers:
+        value = {"~": f"AAAAAAAA.{len(expected)}"}
+        expected.append(("said", [value]))
+        sender.do("say", "plain", [value])
+        until(lambda: len(client.events) >= len(expected), lambda: client.events)
+    assert [(name, list(args)) for name, args in client.events] == expected
+    until(lambda: "without replay" in server.output, lambda: server.output)
+    assert server.output.count("without replay") == 1
+
+
 def test_rejoin_takes_a_tuple_as_several_rooms(cluster):
     client = cluster.client(cluster.servers[0], replay=True)
     assert client.call("do", "rejoin_tuple", "me", ["one", "other"]) == {"reason": None}

@@ -5,7 +5,7 @@ import itertools
 from collections import deque
 from typing import Any, TypeGuard
 
-from .cursor import MAX_NUMBER, OFFSET, Cursor, RecentOffsets, parse_offset
+from .cursor import MAX_NUMBER, Cursor, RecentOffsets, parse_offset
 from .handshake import FrozenRoom, Handshake, ResumePoint, Room, build_handshake
 
 # An event name, followed by the arguments.
@@ -47,8 +47,8 @@ class ReplayState:
         self._recency = itertools.count()
         # The handshake of the current connection.
         self._sent = Handshake({}, set())
-        # Whether the current server got the field, and has not identified itself as version 2.
-        self._may_be_legacy = False
+        # Whether the current server got the field, and has not sent a control yet.
+        self._awaits_greeting = False
         # Rooms that were joined without a ticket on this connection, until their first verdict.
         self._first_joins: set[Room] = set()
         # Rooms with a gap that no server knows of, until the application is told.
@@ -74,7 +74,7 @@ class ReplayState:
             rooms.append(FrozenRoom(room, membership.ticket, membership.frozen))
         self._position = None
         self._seen = Cursor()
-        self._may_be_legacy = True
+        self._awaits_greeting = True
         self._first_joins.clear()
         self._sent = build_handshake(rooms, self._socket_ids, max_bytes)
         return self._sent.field
@@ -86,14 +86,14 @@ class ReplayState:
 
     def connected_untracked(self) -> None:
         """Records a connection without the field, whose rooms get no tickets."""
-        self._may_be_legacy = False
+        self._awaits_greeting = False
         self._reported_since_untracked = set()
 
     def receive(self, event: Event) -> list[Event]:
         """Processes an event from the server, and returns the application's events for it."""
         if event[0] != REPLAY_EVENT:
-            return self._receive_legacy(event) if self._may_be_legacy else [event]
-        self._may_be_legacy = False
+            return [self._distrust_verdict(event) if self._awaits_greeting else event]
+        self._awaits_greeting = False
         head = event[1] if len(event) > 1 else None
         if isinstance(head, str):
             return [event[2:]] if len(event) > 2 and self._accept(head) else []
@@ -249,23 +249,19 @@ class ReplayState:
             else:
                 self._suspects.add(room)
 
-    def _receive_legacy(self, event: Event) -> list[Event]:
-        """A 0.2.0 server appends offsets as marks, and sends `rejoined` as an ordinary event.
-
-        It does not understand this client's cursors, so its verdicts prove nothing.
+    def _distrust_verdict(self, event: Event) -> Event:
+        """A server that sends `rejoined` as a plain event has not understood the handshake field,
+        so its verdict proves nothing.
         """
         match event:
-            case [_, *_, {"~": str(mark), **others}] if not others and (
-                not mark or OFFSET.fullmatch(mark)
-            ):
-                return [event[:-1]] if not mark or self._recent.add(mark) else []
             case ["rejoined", str() | None as room, None, bool(), *_]:
-                return [self._leave(room)]
+                return self._leave(room)
             case ["rejoined", str() | None as room, str(ticket), bool(), *_]:
+                # The next server would take a room without a ticket for a first join.
                 if room not in self._rooms:
                     self._unreported_gaps.add(room)
-                return [_rejoined(room, ticket, "invalid")]
-        return [event]
+                return _rejoined(room, ticket, "invalid")
+        return event
 
 
 def _rejoined(room: Room, ticket: str | None, reason: str | None) -> Event:

@@ -72,7 +72,7 @@ class Core:
         self._listeners = listeners.Tracker()
         # Those of the running server.
         self._keys: list[str] = []
-        self._names: list[str] = []
+        self._application_name: str | None = None
         # The id of a server that is moving, and its emits from before the bind.
         self._moved_id: str | None = None
         self._early_emits = 0
@@ -354,7 +354,7 @@ class Core:
         self._keys = fixed or []
         if fixed is None and (application := self._application):
             self._keys = application.server_keys = application.keys(addresses, is_server=True)
-            self._names = application.names[:1]
+            self._application_name = application.name
             if addresses:
                 application.warn_if_apart()
         engine: dict[str, object] = {"id": self._moved_id} if self._moved_id else {}
@@ -433,7 +433,7 @@ class Core:
                 return
             self._listeners.add(found)
             step = self.lifecycle.on_bind(listeners.bound(found), server.is_alone())
-            if self._application and self._application.names[:1] != self._names:
+            if self._application and self._application.name != self._application_name:
                 step = self.lifecycle.on_rename()
             if step is Step.NONE:
                 return

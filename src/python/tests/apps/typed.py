@@ -85,9 +85,6 @@ def accepted_rooms(manager: roomcast.Manager, names: list[str], mixed: list[obje
 def arguments_of_released_programs(text: str, packet_class: type[object]) -> None:
     roomcast.Manager(serializer=text, json=json)
     roomcast.Manager(serializer=packet_class)
-    roomcast.Member("a", "127.0.0.1:7946", text)
-    roomcast.ClusterEvent("state", "a", state=text)
-    roomcast.Verdict(text)
 
 
 def seed_functions() -> None:
