@@ -2,7 +2,7 @@
 
 /**
  * Updates the sentences in place, so that selected text stays selected.
- * @param {Assessment | null | undefined} assessment
+ * @param {Assessment | undefined} assessment
  * @param {Map<string, string>} names Replacements for the server names in the sentences.
  */
 function showAnswers(assessment, names) {

@@ -1,7 +1,5 @@
 // The banner: the health of the cluster in one line, the three answers, and the problems.
 
-// Further problems are collapsed. Beside the three answers, all are.
-const SHOWN_PROBLEMS = 3;
 const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "losses", "drops"];
 
 /** @param {Problem} problem @returns {Grade} */
@@ -21,12 +19,7 @@ function showHealth(report, topology) {
     return;
   }
   const grade = problems.some((problem) => gradeOf(problem) === "bad") ? "bad" : "warn";
-  showBanner(
-    grade,
-    report.assessment?.headline ?? legacyHeadline(problems, topology),
-    rolloutSummary(topology.servers),
-    report,
-  );
+  showBanner(grade, report.assessment.headline, rolloutSummary(topology.servers), report);
 }
 
 /**
@@ -42,37 +35,11 @@ function showBanner(grade, title, detail, report) {
   write($("banner-detail"), detail);
   const problems = report?.problems ?? [],
     now = report?.time_unix_ms ?? 0;
-  const shown = report?.assessment ? 0 : SHOWN_PROBLEMS;
-  const collapsed = problems.slice(shown);
   const names = abbreviations(report?.servers ?? []);
   showAnswers(report?.assessment, names);
-  listProblems($("problems"), problems.slice(0, shown), now, names);
-  listProblems($("more-problems"), collapsed, now, names);
-  write(
-    $("more-title"),
-    shown ? count(collapsed.length, "more problem") : `${count(collapsed.length, "problem")} in detail`,
-  );
-  $("more").hidden = !collapsed.length;
-}
-
-/**
- * For the report of a server before 0.7.0, which a load balancer can choose.
- * @param {Problem[]} problems
- * @param {Topology} topology
- */
-function legacyHeadline(problems, { servers, links }) {
-  const unreachable = servers.filter(isUnreachable).length;
-  if (unreachable) {
-    // From one side, a split cannot be told from servers that have all stalled or lost power.
-    const share = `${unreachable} of ${count(servers.filter(isRunning).length, "server")} unreachable`;
-    return unreachable > 1 ? `Split or outage: ${share}` : share;
-  }
-  const down = links.filter((link) => link.state === "down").length;
-  if (down && problems.some((problem) => problem.kind === "link_down"))
-    return `Partial partition: ${count(down, "link")} down`;
-  const crashed = problems.find((problem) => problem.kind === "crashed");
-  if (crashed) return `${count(crashed.servers.length, "server")} crashed`;
-  return problems.length ? count(problems.length, "problem") : "Not healthy";
+  listProblems($("more-problems"), problems, now, names);
+  write($("more-title"), `${count(problems.length, "problem")} in detail`);
+  $("more").hidden = !problems.length;
 }
 
 /**
@@ -116,5 +83,4 @@ function listProblems(list, problems, now, names) {
       kind === "crashed" ? timeAgo(since_unix_ms, now) : `for ${duration(Math.max(0, now - since_unix_ms))}`,
     );
   });
-  list.hidden = !problems.length;
 }

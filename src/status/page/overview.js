@@ -57,7 +57,7 @@ class Overview {
   #draw() {
     if (this.#isPaused) return;
     const { report, error, receivedAt } = this.#feed;
-    // One failed request is no outage: behind a load balancer, it can hit a server that is too old or has just ended.
+    // One failed request is no outage: behind a load balancer, it can hit a server that has just ended.
     const isOutage = this.#hasStatusFailed && (error || Date.now() - receivedAt > 2 * CLUSTER_POLL_MS);
     const fresh = this.#feed.isFresh && !isOutage ? report : null;
     const local =

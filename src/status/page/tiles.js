@@ -99,7 +99,7 @@ const compact = (rate) =>
   rate < 1000 ? perSecond(rate) : rate.toLocaleString("en", { notation: "compact" });
 
 /**
- * Servers before 0.7.0 do not report their forwarded clients.
+ * A server that has not responded has no metrics, so the sum can be a lower bound.
  *
  * @param {Server[]} servers
  * @returns {string}

@@ -7,13 +7,12 @@ interface ClusterReport {
   healthy: boolean;
   problems: Problem[];
   servers: ServerReport[];
-  /** Behind a load balancer, the report can come from an older server, which sends neither this nor the following fields. */
-  incidents?: Incident[];
-  incomplete_causes?: IncompleteCause[];
-  outcomes?: Outcomes;
-  domains?: DomainReport[];
-  notes?: string[];
-  assessment?: Assessment | null;
+  incidents: Incident[];
+  incomplete_causes: IncompleteCause[];
+  outcomes: Outcomes;
+  domains: DomainReport[];
+  notes: string[];
+  assessment: Assessment;
 }
 
 interface Assessment {
