@@ -138,7 +138,8 @@ def test_the_handshake_field_may_be_json_in_a_string(name):
         return client
 
     first = join({})
-    tickets = dict(json.loads(pair) for pair in re.findall(r'\[(?:"chat"|null),"[^"]+"\]', "".join(first.packets)))
+    controls = [json.loads(packet[2:])[1] for packet in first.packets if packet.startswith('42["~rc",{')]
+    tickets = dict(pair for control in controls for pair in control.get("tickets", []) + control.get("renewed", []))
     JavaLike(server.address).send(server.address, '42["say","chat","missed"]')
     until(lambda: first.poll(server.address) and first.has("missed"))
     second = join({"tickets": list(tickets.items()), "groups": [{"rooms": 2}]})
