@@ -167,12 +167,6 @@ pub use node::{ClientSlices, Node, NodeBuilder};
 pub use quic::tls::{ClusterSecret, PemFiles, SecretError};
 #[cfg(feature = "events")]
 pub use quic::wire::events::SocketIoParser;
-/// The older name of [`SocketIoParser`].
-// The compiler does not warn of a deprecated import. It would warn of a type alias, but `use roomcast::Parser::MsgPack` fails with an
-// alias.
-#[cfg(feature = "events")]
-#[deprecated(note = "use `SocketIoParser`")]
-pub use quic::wire::events::SocketIoParser as Parser;
 #[cfg(feature = "status")]
 pub use serve::{AnyServer, Keys, KeysBuilder, Serve, any_server, connections, serve};
 #[cfg(all(feature = "socketioxide", feature = "status"))]

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use crate::node::Node;
 use crate::peers::peer::count;
-use crate::quic::wire::extensions::Extension;
 
 /// The warning for a server whose clients may send more than the cluster or the binding's `queue` carries. Each size has the name of its
 /// setting.
@@ -48,9 +47,4 @@ pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = u
     let backlogs = &node.engine().backlogs;
     backlogs.bytes.store(bytes, Ordering::Relaxed);
     evicted.for_each(|bytes| backlogs.count_eviction(bytes));
-}
-
-/// Whether a server of version 0.1.0 is linked, or was a moment ago.
-pub fn has_older(node: &Node) -> bool {
-    node.engine().router.peers().iter().any(|peer| !peer.is_dead() && peer.lacks(Extension::LongHeaders))
 }

@@ -78,7 +78,7 @@ fn judge(cluster: &ClusterReport, expected: usize) -> Result<(), String> {
         _ if ready >= expected => Ok(()),
         0 => Err(format!("expected {expected} ready servers, found {ready}")),
         old => Err(format!(
-            "expected {expected} ready servers, found {ready}, and {old} that are too old to say"
+            "expected {expected} ready servers, found {ready}, and {old} that were built without the feature `status`"
         )),
     }
 }

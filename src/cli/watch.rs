@@ -59,7 +59,6 @@ fn show(server: &NodeId, tapped: &Tapped) -> io::Result<()> {
             format!("{count} events of {server} are left out: they arrived faster than they could be printed")
         }
         Tapped::Closed(reason) => format!("not watching {server}: {reason}"),
-        Tapped::TooOld => format!("not watching {server}: its version is too old"),
     };
     writeln!(io::stderr(), "roomcast: {}", escape(&note))
 }

@@ -13,7 +13,6 @@ use crate::base::tasks;
 use crate::peers::liveness::Evidence;
 use crate::peers::liveness::witnesses::{Finding, Server, WitnessState, judge};
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, decode_body, encode_body};
 
 /// The name of the server event. Its payload is the suspect, and its response is whether the witness has no link to it.
@@ -54,8 +53,7 @@ fn describe(peer: &Peer) -> Server {
     let state = match (peer.may_have_clients(), peer.is_responsive()) {
         (false, _) => WitnessState::Ended,
         (true, false) => WitnessState::Silent,
-        (true, true) if peer.knows(Extension::Witness) => WitnessState::Witness,
-        (true, true) => WitnessState::TooOld,
+        (true, true) => WitnessState::Witness,
     };
     let closed_ms = peer.liveness().inquiry().map(|inquiry| inquiry.since_ms);
     Server { place: peer.place(), state, heard_ms: peer.heard_ms(), closed_ms }

@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 use super::router::retention::Retention;
 use crate::base::ids::{NodeId, PeerSlot};
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{Header, ListedMember, MemberRecord, decode_body, encode_frame};
 
 #[derive(Default)]
@@ -82,33 +81,20 @@ impl Directory {
         if std::mem::replace(seen, list.version) == list.version {
             return None;
         }
-        // An older emitter would take them for live servers.
-        let gets_away = to.slot != PeerSlot::EMITTER || to.knows(Extension::Retention);
-        let away = list.away.iter().filter(|(_, until_ms)| gets_away && now_ms < *until_ms);
+        let away = list.away.iter().filter(|(_, until_ms)| now_ms < *until_ms);
         let away = away.map(|(member, until_ms)| (member, Some(until_ms - now_ms)));
         // An emitter must not wait for a server that is known only from hearsay, because it may have left.
-        let hearsay_ttl = (gets_away && to.slot == PeerSlot::EMITTER).then_some(0);
+        let hearsay_ttl = (to.slot == PeerSlot::EMITTER).then_some(0);
         let members = list
             .members
             .iter()
             .map(|(member, has_connected)| (member, hearsay_ttl.filter(|_| !has_connected)));
-        let listed = members.chain(away);
-        if to.knows(Extension::MemberTtl) {
-            encode_frame(&Header::Members, &listed.collect::<Vec<_>>()).ok()
-        } else {
-            encode_frame(&Header::Members, &listed.map(|(member, _)| member).collect::<Vec<_>>()).ok()
-        }
+        encode_frame(&Header::Members, &members.chain(away).collect::<Vec<_>>()).ok()
     }
 
     /// Forwards a peer's member list to membership.
     pub(super) fn receive(&self, from: &Arc<Peer>, payload: &Bytes, retention: Option<&Retention>) {
-        let members = if from.knows(Extension::MemberTtl) {
-            decode_body(payload)
-        } else {
-            let without_ttl = |members: Vec<_>| members.into_iter().map(|member| (member, None)).collect();
-            decode_body(payload).map(without_ttl)
-        };
-        if let (Some(received), Ok(mut members)) = (self.received.get(), members) {
+        if let (Some(received), Ok(mut members)) = (self.received.get(), decode_body(payload)) {
             if let Some(retention) = retention {
                 // An emitter must not miss a list, so the channel only wakes membership.
                 retention.receive_list(from, std::mem::take(&mut members));

@@ -19,7 +19,7 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::load::LoadReport;
-use crate::quic::wire::{BroadcastHeader, FrameLimits, Header, RoomsPart};
+use crate::quic::wire::{BroadcastHeader, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
@@ -55,10 +55,6 @@ impl LinkHost for Engine {
 
     fn config(&self) -> &LinkConfig {
         &self.links.config
-    }
-
-    fn limits(&self) -> FrameLimits {
-        self.router.config.limits
     }
 
     fn is_leaving(&self) -> bool {

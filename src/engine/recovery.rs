@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::router::Router;
 use crate::base::ids::InstanceId;
 use crate::quic::wire::flags::VOLATILE;
-use crate::quic::wire::{BroadcastHeader, ENGINE_SENDER, RESERVED, header_size};
+use crate::quic::wire::{BroadcastHeader, ENGINE_SENDER, RESERVED};
 
 /// The number in an offset is the Unix time in milliseconds times this, plus a step below 1,024.
 const NUMBERS_PER_MS: u64 = 36 * 36;
@@ -67,10 +67,7 @@ impl RecoveryOffsets {
             socket: header.socket,
             trace: header.trace,
         };
-        let is_long = |header: &BroadcastHeader<'_>| {
-            header_size::measure(header, &[], &router.config.limits).is_ok_and(|length| length.is_long)
-        };
-        let fits = router.check(&marked, &[], payload_len).is_ok() && (!is_long(&marked) || is_long(header));
+        let fits = router.check(&marked, &[], payload_len).is_ok();
         let published = if fits { publish(&marked) } else { publish(header) };
         self.lanes.lock().idle.push(lane);
         published

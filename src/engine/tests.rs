@@ -97,7 +97,7 @@ impl Wire {
         frames.iter().for_each(|frame| frame.write_to(&mut small, &mut out));
         out.push(small.into());
         let (mut bytes, mut count) = (Bytes::from(out.concat()), 0);
-        while let Some(length) = frame_len(&bytes, &to.limits()).unwrap() {
+        while let Some(length) = frame_len(&bytes, &to.router.config.limits).unwrap() {
             let frame = bytes.split_to(LENGTH_BYTES + length).slice(LENGTH_BYTES..);
             let (header, used) = decode_header(&frame).unwrap();
             to.deliver(&self.peers[1 - from], &header, frame.slice(used..), None);
@@ -561,31 +561,24 @@ fn a_command_that_a_server_does_not_get_is_counted() {
     assert_eq!(dropped.load(Ordering::Relaxed), 1);
 }
 
-/// Before a command, and when a server leaves, others get earlier broadcasts for clients that are just joining. Servers of 0.1.0 would also
-/// give them to clients that have moved there since, a second time.
+/// Before a command, and when a server leaves, others get earlier broadcasts for clients that are just joining.
 #[test]
-fn servers_of_an_older_version_get_no_old_broadcasts() {
-    for is_older in [false, true] {
-        let (wire, clients, _others) = two(false);
-        if is_older {
-            wire.peers[0].pretend_older();
-        }
-        wire.sync_rooms(1);
-        let (engine, ns) = (&clients.handle.engine, NamespaceId::new("/chat").unwrap());
-        let to = || BroadcastHeader { rooms: ["room"].into(), ..everyone("/chat", PayloadKind::Native) };
-        let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());
-        assert_eq!(emit().targeted, 0);
-        let late = usize::from(!is_older);
-        for op in [Op::Leave, Op::Join] {
-            let outgoing =
-                OutgoingRequest { op, names: ["other"].into(), to: to(), targets: Targets::All, here: false };
-            engine.rpc.command(outgoing, &Bytes::new());
-            assert_eq!(wire.carry(0), if op == Op::Leave { 1 + late } else { 1 });
-        }
-        assert_eq!(emit().targeted, 0);
-        engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
-        assert_eq!(wire.carry(0), late);
+fn a_command_and_a_goodbye_follow_the_earlier_broadcasts() {
+    let (wire, clients, _others) = two(false);
+    wire.sync_rooms(1);
+    let (engine, ns) = (&clients.handle.engine, NamespaceId::new("/chat").unwrap());
+    let to = || BroadcastHeader { rooms: ["room"].into(), ..everyone("/chat", PayloadKind::Native) };
+    let emit = || engine.router.emit(&ns, &[ns.room("room")], to(), &Bytes::new());
+    assert_eq!(emit().targeted, 0);
+    for op in [Op::Leave, Op::Join] {
+        let outgoing =
+            OutgoingRequest { op, names: ["other"].into(), to: to(), targets: Targets::All, here: false };
+        engine.rpc.command(outgoing, &Bytes::new());
+        assert_eq!(wire.carry(0), if op == Op::Leave { 2 } else { 1 });
     }
+    assert_eq!(emit().targeted, 0);
+    engine.router.rooms.routes.leave(&Pushes::new(&engine.router));
+    assert_eq!(wire.carry(0), 1);
 }
 
 /// Messages of 200 KiB for servers without a link. When the memory is full, each new message replaces one old message, not more.

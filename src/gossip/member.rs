@@ -1,6 +1,7 @@
 //! The public view of cluster members.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::base::event::MemberState;
 use crate::base::ids::{Incarnation, NodeId};
@@ -51,20 +52,45 @@ impl Conflict {
     }
 }
 
-/// Membership timeouts in milliseconds. Applications set [`MembershipConfig`](crate::config::MembershipConfig) instead.
-#[derive(Clone, Debug)]
-pub struct MembersConfig {
-    /// See [`MembershipConfig::dead_linger`](crate::config::MembershipConfig::dead_linger). Default is 60,000.
-    pub dead_linger_ms: u64,
-    /// See [`MembershipConfig::unheard`](crate::config::MembershipConfig::unheard). Default is 10,000.
-    pub unheard_ms: u64,
-    /// See [`MembershipConfig::unreachable`](crate::config::MembershipConfig::unreachable). Default is 3,000.
-    pub unreachable_ms: u64,
+/// Failure detection timeouts for cluster members.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MembershipConfig {
+    /// How long a dead member stays in the list and is still dialled. Default is 60 s.
+    pub dead_linger: Duration,
+    /// How long a member without a link stays suspect before it is declared dead, if gossip never reported it alive. If gossip has seen its
+    /// heartbeat and the heartbeat stops advancing, it is declared dead after four gossip intervals. Default is 10 s.
+    pub unheard: Duration,
+    /// How long a member that gossip reports alive may lack a link before it becomes unreachable. Default is 3 s.
+    pub unreachable: Duration,
 }
 
-impl Default for MembersConfig {
+impl Default for MembershipConfig {
     fn default() -> Self {
-        Self { dead_linger_ms: 60_000, unheard_ms: 10_000, unreachable_ms: 3_000 }
+        Self {
+            dead_linger: Duration::from_secs(60),
+            unheard: Duration::from_secs(10),
+            unreachable: Duration::from_secs(3),
+        }
+    }
+}
+
+/// The same in milliseconds, as the member table counts time.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberTimeouts {
+    pub(crate) dead_linger_ms: u64,
+    pub(crate) unheard_ms: u64,
+    pub(crate) unreachable_ms: u64,
+}
+
+impl MembershipConfig {
+    pub(crate) fn timeouts(&self) -> MemberTimeouts {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        MemberTimeouts {
+            dead_linger_ms: ms(self.dead_linger),
+            unheard_ms: ms(self.unheard),
+            unreachable_ms: ms(self.unreachable),
+        }
     }
 }
 

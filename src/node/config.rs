@@ -8,8 +8,7 @@ use tokio::sync::Semaphore;
 pub use crate::engine::MissedConfig;
 pub use crate::engine::RequestsConfig;
 pub use crate::gossip::chitchat::GossipConfig;
-#[deprecated(note = "use `MembershipConfig`, whose fields are of the type `Duration`")]
-pub use crate::gossip::member::MembersConfig;
+pub use crate::gossip::member::MembershipConfig;
 pub use crate::peers::config::LinkConfig;
 pub use crate::quic::endpoint::QuicConfig;
 
@@ -60,9 +59,6 @@ pub struct Config {
     pub gossip: GossipConfig,
     /// When members become unreachable or dead, and when they are removed.
     pub membership: MembershipConfig,
-    /// The `membership` fields in milliseconds. A non-default value here overrides the one in `membership`.
-    #[deprecated(note = "use `membership`, whose fields are of the type `Duration`")]
-    pub members: MembersConfig,
     /// How clients are drained when the server leaves.
     pub drain: DrainConfig,
     /// Replay log retention for reconnecting clients, used with `RoomcastAdapterCtr::keep_missed`.
@@ -72,7 +68,6 @@ pub struct Config {
 }
 
 impl Default for Config {
-    #[expect(deprecated, reason = "programs may still set `members`")]
     fn default() -> Self {
         Self {
             memory_bytes: MEMORY_BYTES,
@@ -86,7 +81,6 @@ impl Default for Config {
             quic: QuicConfig::default(),
             gossip: GossipConfig::default(),
             membership: MembershipConfig::default(),
-            members: MembersConfig::default(),
             drain: DrainConfig::default(),
             #[cfg(feature = "events")]
             missed: MissedConfig::default(),
@@ -168,44 +162,6 @@ impl Config {
             None
         }
     }
-
-    /// The `membership` timeouts, with any overrides from `members`.
-    #[expect(deprecated, reason = "programs may still set `members`")]
-    pub(crate) fn members(&self) -> MembersConfig {
-        let (times, given, default) = (&self.membership, &self.members, MembersConfig::default());
-        let choose = |time: Duration, given: u64, default: u64| {
-            if given == default { u64::try_from(time.as_millis()).unwrap_or(u64::MAX) } else { given }
-        };
-        MembersConfig {
-            dead_linger_ms: choose(times.dead_linger, given.dead_linger_ms, default.dead_linger_ms),
-            unheard_ms: choose(times.unheard, given.unheard_ms, default.unheard_ms),
-            unreachable_ms: choose(times.unreachable, given.unreachable_ms, default.unreachable_ms),
-        }
-    }
-}
-
-/// Failure detection timeouts for cluster members.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct MembershipConfig {
-    /// How long a dead member stays in the list and is still dialled. Default is 60 s.
-    pub dead_linger: Duration,
-    /// How long a member without a link stays suspect before it is declared dead, if gossip never reported it alive. If gossip has seen its
-    /// heartbeat and the heartbeat stops advancing, it is declared dead after four gossip intervals. Default is 10 s.
-    pub unheard: Duration,
-    /// How long a member that gossip reports alive may lack a link before it becomes unreachable. Default is 3 s.
-    pub unreachable: Duration,
-}
-
-impl Default for MembershipConfig {
-    fn default() -> Self {
-        let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = MembersConfig::default();
-        Self {
-            dead_linger: Duration::from_millis(dead_linger_ms),
-            unheard: Duration::from_millis(unheard_ms),
-            unreachable: Duration::from_millis(unreachable_ms),
-        }
-    }
 }
 
 /// How a leaving server drains its clients: in batches, which the API calls slices.
@@ -229,27 +185,5 @@ impl Default for DrainConfig {
             interval: Duration::from_millis(200),
             clients_timeout: Duration::from_secs(15),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[expect(deprecated, reason = "programs may still set `members`")]
-    fn deprecated_member_timeouts_override_the_membership_config() {
-        let times = |config: &Config| {
-            let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = config.members();
-            [dead_linger_ms, unheard_ms, unreachable_ms]
-        };
-        let mut config = Config::default();
-        assert_eq!(times(&config), [60_000, 10_000, 3_000]);
-        config.membership.dead_linger = Duration::from_secs(1);
-        config.membership.unheard = Duration::MAX;
-        assert_eq!(times(&config), [1_000, u64::MAX, 3_000]);
-        config.members =
-            MembersConfig { dead_linger_ms: 2_000, unreachable_ms: 5, ..MembersConfig::default() };
-        assert_eq!(times(&config), [2_000, u64::MAX, 5]);
     }
 }

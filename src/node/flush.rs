@@ -36,11 +36,4 @@ impl Node {
     pub async fn flush_within(&self, timeout: Duration) -> Result<(), FlushError> {
         self.engine().flushes.flush(timeout).await
     }
-
-    /// For simulations: flushes as if all other servers ran version 0.4.0.
-    #[cfg(feature = "events")]
-    #[doc(hidden)]
-    pub fn flush_without_substitutes(&self) {
-        self.engine().replay.has_no_substitutes.store(true, std::sync::atomic::Ordering::Relaxed);
-    }
 }

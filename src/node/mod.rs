@@ -48,7 +48,6 @@ use crate::peers::close::{CloseCode, ExitKind};
 use crate::peers::link::LinkHost;
 use crate::quic::endpoint::Endpoint;
 use crate::quic::tls::ClusterName;
-use crate::quic::wire::extensions::Extension;
 
 /// How long after startup a server holds back clients while it has found no other server.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -410,10 +409,6 @@ impl Inner {
         self.forwarder.stop();
         let has_drained = self.has_drained.try_lock().is_ok_and(|drained| *drained);
         let end = if has_drained { ExitKind::Drained } else { end };
-        let older = self.engine.router.peers().into_iter().filter(|peer| peer.lacks(Extension::ScopedLosses));
-        for link in older.filter_map(|peer| peer.link()) {
-            link.close(CloseCode::Left, &end.goodbye(false));
-        }
         let goodbye = end.goodbye(self.engine.is_idle());
         self.endpoint.quinn().close(quinn::VarInt::from_u32(CloseCode::Left as u32), goodbye.as_bytes());
         self.actors.stop();

@@ -245,12 +245,6 @@ impl NativeNode {
         }
     }
 
-    /// Whether a server of version 0.1.0 is linked, or was a moment ago.
-    #[napi]
-    pub fn has_older(&self) -> bool {
-        self.node().is_ok_and(|node| bridge::has_older(&node))
-    }
-
     /// Adds a namespace of the Socket.IO server with the id `server`, whose parser may be binary. Messages for the namespace contain the
     /// number `receiver`. `has_replay` enables replay for reconnecting clients.
     #[napi]
@@ -577,17 +571,11 @@ impl Namespace {
         self.adapter.unreadable(&rooms);
     }
 
-    /// Whether a server of 0.2.0 or older is linked.
+    /// Begins the replay session of a socket. `field` is `auth.roomcast` in JSON. `None` if the client is served without replay.
     #[napi]
-    pub fn needs_escape(&self) -> bool {
-        self.adapter.needs_escape()
-    }
-
-    /// Begins the replay session of a socket. `field` is `auth.roomcast` in JSON.
-    #[napi]
-    pub fn session(&self, id: String, field: String) -> Result<Session> {
+    pub fn session(&self, id: String, field: String) -> Result<Option<Session>> {
         let _runtime = runtime()?.enter();
-        Ok(Session { session: self.adapter.session(&id, &field) })
+        Ok(self.adapter.session(&id, &field).map(|session| Session { session }))
     }
 
     /// Removes the namespace from the cluster. It receives no more messages, but can still send.
@@ -614,12 +602,6 @@ pub struct DirectRecord {
 
 #[napi]
 impl Session {
-    /// The version of the client protocol.
-    #[napi(getter)]
-    pub fn version(&self) -> u32 {
-        self.session.version()
-    }
-
     /// Whether broadcasts to the whole namespace were gated at the start.
     #[napi]
     pub fn gated(&self) -> bool {

@@ -79,12 +79,7 @@ impl PeerActor {
             ctx.cancel_future(report);
         }
         let since_ms = self.host.clock().now_ms();
-        let link = Link::new(
-            established.conn.clone(),
-            since_ms,
-            Arc::<Peer>::downgrade(&self.peer),
-            self.runtime.clone(),
-        );
+        let link = Link::new(established.conn.clone(), since_ms, self.runtime.clone());
         // Set before the task starts, because the next message to this actor may have to close the link.
         self.peer.link_up(Arc::new(link), &established.extensions);
         self.notify(Change::Up);

@@ -60,7 +60,7 @@ impl ExitKind {
         }
     }
 
-    /// The reason, for a server that may be [idle](is_idle_goodbye). Older servers take any longer reason for a drain.
+    /// The reason, for a server that may be [idle](is_idle_goodbye).
     pub(crate) fn goodbye(self, is_idle: bool) -> String {
         String::from_utf8_lossy(self.reason()).into_owned() + if is_idle { IDLE } else { "" }
     }

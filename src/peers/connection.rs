@@ -1,13 +1,11 @@
-//! The QUIC connection of a link, and the messages that bypass its ordered stream: gossip, surveys, and volatile messages for servers
-//! before 0.7.0.
+//! The QUIC connection of a link, and the messages that bypass its ordered stream: gossip and surveys.
 //!
-//! These use datagrams or one-shot streams, and are dropped rather than queued. `link::unreliable` receives them.
+//! Each has a stream of its own, and is dropped rather than queued. `link::side_streams` receives them.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -19,7 +17,6 @@ use tokio::time::timeout;
 
 use super::close::CloseCode;
 use crate::base::event::DropReason;
-use crate::base::ids::Seq;
 use crate::base::tasks;
 use crate::quic::endpoint::SIDE_BYTES;
 use crate::quic::stream::OutStream;
@@ -27,14 +24,9 @@ use crate::quic::stream::OutStream;
 /// The maximum size of a survey message, in bytes. It can list every server.
 pub(super) const MAX_SURVEY_BYTES: usize = 256 * 1024;
 /// The maximum number of concurrent streams per lane. The total stays below the QUIC stream limit.
-/// Further large volatile messages for a server before 0.7.0 are dropped.
 const MAX_STREAMS: usize = 16;
-/// The maximum size of all messages being written on one lane, in bytes. A single message may be larger.
-const MAX_BYTES: usize = 32 << 20;
-/// The maximum volatile bytes in flight. They count against the QUIC receive window of the whole connection, which the peer extends in
-/// steps of an eighth. Both windows here plus one such step fit into [`SIDE_BYTES`], so the link's ordered stream always has its share.
-const VOLATILE_WINDOW: usize = SIDE_BYTES as usize / 4;
-/// The maximum gossip and survey bytes in flight.
+/// The maximum gossip and survey bytes in flight. They count against the QUIC receive window of the whole connection, which the peer extends
+/// in steps of an eighth. This window plus one such step fit into [`SIDE_BYTES`], so the link's ordered stream always has its share.
 const GOSSIP_WINDOW: usize = SIDE_BYTES as usize / 8;
 /// The maximum size of one write, in bytes.
 const MAX_WRITE_BYTES: usize = 32 * 1024;
@@ -42,17 +34,10 @@ const MAX_WRITE_BYTES: usize = 32 * 1024;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of a stream with a gossip message.
 pub(super) const GOSSIP: u8 = 1;
-/// The first byte of a stream with a volatile message.
-pub(super) const VOLATILE: u8 = 2;
 /// The first byte of a stream with a survey message: see [`Extension::Survey`](crate::quic::wire::extensions::Extension::Survey).
 pub(super) const SURVEY: u8 = 3;
 
-/// Counts the messages that are dropped after a send has accepted them.
-pub(crate) trait DropCounter: Send + Sync {
-    fn count_drop(&self, reason: DropReason);
-}
-
-/// The connection of a link, for volatile messages and gossip.
+/// The connection of a link, for gossip and surveys.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) conn: Connection,
@@ -64,13 +49,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(
-        conn: Connection,
-        since_ms: u64,
-        drops: Weak<dyn DropCounter>,
-        runtime: Handle,
-    ) -> Self {
-        Self { conn, since_ms, streams: Streams::new(drops, runtime), is_paused: AtomicBool::new(false) }
+    pub(crate) fn new(conn: Connection, since_ms: u64, runtime: Handle) -> Self {
+        Self { conn, since_ms, streams: Streams::new(runtime), is_paused: AtomicBool::new(false) }
     }
 
     /// Pauses or resumes the link. While it is paused, ordered messages stay queued and volatile messages and gossip are dropped, so that
@@ -120,12 +100,10 @@ impl Link {
 /// The streams that are being written.
 #[derive(Debug)]
 struct Streams {
-    volatile: Arc<Lane>,
     gossip: Arc<Lane>,
     survey: Arc<Lane>,
-    /// The runtime for the write tasks. Users may emit from threads without a runtime.
+    /// The runtime for the write tasks.
     runtime: Handle,
-    drops: Weak<dyn DropCounter>,
 }
 
 /// The streams of one kind. Each lane has its own limits, so that it cannot block other lanes or the ordered stream.
@@ -133,80 +111,53 @@ struct Streams {
 struct Lane {
     /// The first byte of each stream.
     kind: &'static [u8; 1],
-    /// QUIC sends streams with a higher priority first. The link's ordered stream has priority 0.
-    priority: i32,
     /// The flow control window: one permit for each byte that may be in flight.
     window: Arc<Semaphore>,
     /// One permit for each stream.
     streams: Arc<Semaphore>,
-    /// One permit for each byte of the messages being written.
-    bytes: Arc<Semaphore>,
-}
-
-impl Lane {
-    fn new(kind: &'static [u8; 1], priority: i32, window: Arc<Semaphore>) -> Arc<Self> {
-        let [streams, bytes] = [MAX_STREAMS, MAX_BYTES].map(|permits| Arc::new(Semaphore::new(permits)));
-        Arc::new(Self { kind, priority, window, streams, bytes })
-    }
-
-    /// Reserves capacity for a message until the result is dropped. `None` if the lane is full.
-    fn try_reserve(&self, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
-        let stream = Arc::clone(&self.streams).try_acquire_owned().ok()?;
-        let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(bytes.min(MAX_BYTES) as u32).ok()?;
-        Some([stream, bytes])
-    }
 }
 
 impl Streams {
-    fn new(drops: Weak<dyn DropCounter>, runtime: Handle) -> Self {
-        let gossip_window = Arc::new(Semaphore::new(GOSSIP_WINDOW));
-        Self {
-            volatile: Lane::new(&[VOLATILE], -1, Arc::new(Semaphore::new(VOLATILE_WINDOW))),
-            gossip: Lane::new(&[GOSSIP], 1, Arc::clone(&gossip_window)),
-            survey: Lane::new(&[SURVEY], 1, gossip_window),
-            runtime,
-            drops,
-        }
+    fn new(runtime: Handle) -> Self {
+        let window = Arc::new(Semaphore::new(GOSSIP_WINDOW));
+        let lane = |kind| {
+            Arc::new(Lane {
+                kind,
+                window: Arc::clone(&window),
+                streams: Arc::new(Semaphore::new(MAX_STREAMS)),
+            })
+        };
+        Self { gossip: lane(&[GOSSIP]), survey: lane(&[SURVEY]), runtime }
     }
 }
 
 impl Drop for Streams {
     fn drop(&mut self) {
         // The link has ended, so the tasks that wait for permits must end, too.
-        self.volatile.window.close();
         self.gossip.window.close();
     }
 }
 
 impl Link {
-    /// Sends a volatile frame to an older server. Under backpressure it fails with [`DropReason::NotWritable`] instead of waiting. If the peer supports
-    /// [`Extension::DatagramSeq`](crate::quic::wire::extensions::Extension::DatagramSeq), `after` is the sequence number of the last frame
-    /// emitted before this one.
-    pub(crate) fn send_volatile(&self, mut frame: Bytes, after: Option<Seq>) -> Result<(), DropReason> {
-        if self.is_paused() {
-            return Err(DropReason::NotWritable);
-        }
-        if self.conn.max_datagram_size().is_none_or(|max| frame.len() + size_of::<Seq>() > max) {
-            let drops = Weak::clone(&self.streams.drops);
-            return self.send_on_new_stream(&self.streams.volatile, frame, move || {
-                drops.upgrade().inspect(|drops| drops.count_drop(DropReason::NotWritable));
-            });
-        }
-        if let Some(after) = after {
-            frame = [&frame[..], &after.0.to_le_bytes()].concat().into();
-        }
-        if self.conn.datagram_send_buffer_space() < frame.len() {
-            return Err(DropReason::NotWritable);
-        }
-        self.conn.send_datagram(frame).map_err(|_| DropReason::NotWritable)
-    }
-
     /// Sends a gossip message. Fails with [`DropReason::NotWritable`] if it would have to wait.
     pub(crate) fn send_gossip(&self, message: Bytes) -> Result<(), DropReason> {
         if self.is_paused() {
             return Err(DropReason::NotWritable);
         }
-        self.send_on_new_stream(&self.streams.gossip, message, || {})
+        let lane = Arc::clone(&self.streams.gossip);
+        let reservation =
+            Arc::clone(&lane.streams).try_acquire_owned().map_err(|_| DropReason::NotWritable)?;
+        let Poll::Ready(Ok(stream)) =
+            pin!(self.conn.open_uni()).poll(&mut Context::from_waker(Waker::noop()))
+        else {
+            return Err(DropReason::NotWritable);
+        };
+        let stream = OutStream::from(stream);
+        tasks::spawn_on(&self.streams.runtime, async move {
+            let _reservation = reservation;
+            write(stream, &lane, message).await;
+        });
+        Ok(())
     }
 
     /// Sends a survey message, waiting for a free stream. Returns `None` if the message was not written completely.
@@ -219,30 +170,12 @@ impl Link {
         let (_reservation, stream) = timeout(STALL_TIMEOUT, open).await.ok()??;
         write(stream.into(), lane, message).await
     }
-
-    /// Sends a message on a new stream, if one can be opened immediately. Calls `on_failure` if the message cannot be written completely.
-    fn send_on_new_stream(
-        &self,
-        lane: &Arc<Lane>,
-        message: Bytes,
-        on_failure: impl FnOnce() + Send + 'static,
-    ) -> Result<(), DropReason> {
-        let reservation = lane.try_reserve(message.len()).ok_or(DropReason::NotWritable)?;
-        let Some(Ok(stream)) = poll_once(self.conn.open_uni()) else { return Err(DropReason::NotWritable) };
-        let (stream, lane) = (OutStream::from(stream), Arc::clone(lane));
-        tasks::spawn_on(&self.streams.runtime, async move {
-            let _reservation = reservation;
-            if write(stream, &lane, message).await.is_none() {
-                on_failure();
-            }
-        });
-        Ok(())
-    }
 }
 
 /// Writes a message. Returns `None` if the stream is closed or stalls. The stream is then dropped, which resets it.
 async fn write(mut stream: OutStream, lane: &Lane, mut message: Bytes) -> Option<()> {
-    stream.set_priority(lane.priority).ok()?;
+    // Ahead of the link's ordered stream, which has priority 0.
+    stream.set_priority(1).ok()?;
     let mut kind = Bytes::from_static(lane.kind);
     while !message.is_empty() {
         let bytes = message.split_to(message.len().min(MAX_WRITE_BYTES));
@@ -266,13 +199,5 @@ struct InFlight {
 impl AsRef<[u8]> for InFlight {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
-    }
-}
-
-pub(super) fn poll_once<F: Future>(future: F) -> Option<F::Output> {
-    let mut future = pin!(future);
-    match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(output) => Some(output),
-        Poll::Pending => None,
     }
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use crate::base::ids::{Incarnation, NodeId};
 use crate::quic::wire::FrameError;
+use crate::quic::wire::extensions::OLDEST_PEER;
 
 /// Why a link could not be established, or has ended. If the other server is still a member, this server dials it again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,6 +117,14 @@ pub enum LinkError {
     /// The other server is in another cluster on the same range of ports, and its process or this one runs both clusters.
     #[error("the port belongs to another cluster of this application")]
     Neighbour,
+    /// The other server or emitter runs a release that this one cannot link to.
+    #[error(
+        "this peer runs roomcast {version}, but {OLDEST_PEER} or newer is required: update it to {OLDEST_PEER} first"
+    )]
+    TooOld {
+        /// Its version.
+        version: String,
+    },
 }
 
 impl LinkError {

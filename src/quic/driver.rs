@@ -1,11 +1,9 @@
 //! Schedules quinn's connection drivers: one task per connection, which processes its incoming packets and sends its outgoing ones.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::net::UdpSocket;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -18,28 +16,6 @@ use tokio::task::unconstrained;
 use super::coalesce::Coalescer;
 use super::mtu::with_largest;
 use super::offload::Offload;
-
-thread_local! {
-    /// The priority of the connection most recently dialled or accepted on this thread.
-    static NEWEST: RefCell<DriverPriority> = RefCell::default();
-}
-
-/// When a connection's driver task runs: immediately, or after all other ready tasks.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DriverPriority(Arc<AtomicBool>);
-
-impl DriverPriority {
-    /// The priority of the connection that was just dialled or accepted on this thread.
-    pub(crate) fn of_newest() -> Self {
-        NEWEST.with_borrow(Clone::clone)
-    }
-
-    /// Makes the driver run last, so that the other tasks' writes are batched into fewer packets. This pays off when many tasks write to
-    /// one connection. On a link, one task writes nearly everything, and waiting would only delay responses.
-    pub(crate) fn gather(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Runs QUIC on tokio.
 #[derive(Debug, Default)]
@@ -87,9 +63,6 @@ impl Runtime for Drivers {
     }
 
     fn spawn(&self, mut driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        let priority = DriverPriority::default();
-        NEWEST.set(priority.clone());
-        let mut should_yield = false;
         let mut largest = 0;
         let mut coalescer = Coalescer::default();
         let mut offload = Offload::default();
@@ -104,12 +77,6 @@ impl Runtime for Drivers {
             slots.push(Arc::downgrade(&slot.0));
         }
         tokio::spawn(poll_fn(move |cx| {
-            should_yield = !should_yield && priority.0.load(Ordering::Relaxed);
-            if should_yield {
-                // tokio moves a task that wakes itself to the back of the run queue.
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
             let mut slot = slot.0.lock();
             slot.take_if(|driver| {
                 driver.waker.clone_from(cx.waker());
@@ -125,27 +92,5 @@ impl Runtime for Drivers {
 
     fn now(&self) -> Instant {
         TokioRuntime.now()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_batching_driver_runs_after_the_tasks_that_write() {
-        let order = Arc::new(Mutex::new(Vec::new()));
-        let note = |label| {
-            let order = Arc::clone(&order);
-            async move { order.lock().push(label) }
-        };
-        Drivers::default().spawn(Box::pin(note("gathers")));
-        DriverPriority::of_newest().gather();
-        Drivers::default().spawn(Box::pin(note("another connection")));
-        tokio::spawn(note("writes"));
-        while order.lock().len() < 3 {
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(*order.lock(), ["another connection", "writes", "gathers"]);
     }
 }

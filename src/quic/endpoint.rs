@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::congestion::ObservedCubicConfig;
 use super::dial_pacing::DialPacer;
-use super::driver::{DriverPriority, Drivers};
+use super::driver::Drivers;
 use super::layer::SocketLayer;
 use super::mtu::MtuDiscovery;
 use super::release::Release;
@@ -38,14 +38,10 @@ const INITIAL_WINDOW_BYTES: u64 = 64 << 10;
 /// The packet reordering threshold for loss detection. QUIC's default is three, but some routes reorder more, and each packet declared lost
 /// slows the link down. Losses are still detected by the time threshold of 9/8 of a round trip.
 const REORDERING_THRESHOLD: u32 = 1_000;
-/// The size in bytes of each link's send buffer and receive buffer for volatile messages. The oldest are dropped first.
-const DATAGRAM_BYTES: usize = 1 << 20;
-/// The maximum bytes of volatile messages and gossip in flight on a link. They bypass the frame stream.
+/// The size in bytes of each connection's send buffer and receive buffer for datagrams, which are a trunk's probes.
+const DATAGRAM_BYTES: usize = 16 << 10;
+/// The part of a link's flow control window that the frame stream leaves to gossip and surveys, in bytes.
 pub(crate) const SIDE_BYTES: u32 = 1 << 20;
-/// Without a trunk, the receive window of one forwarded stream: the bytes that a peer may send before the client has read them.
-const FORWARDED_STREAM_BYTES: u32 = 64 << 10;
-/// Without a trunk, the maximum unread bytes that clients may send to this server through one peer.
-pub(crate) const FORWARDING_WINDOW_BYTES: u32 = 256 << 20;
 /// The maximum number of concurrent forwarded streams to one peer. A WebSocket occupies one for its whole lifetime.
 pub(crate) const MAX_FORWARDED: u32 = 16_384;
 /// The maximum number of incoming connections waiting to be accepted.
@@ -112,10 +108,10 @@ impl QuicConfig {
             .keep_alive_interval(Some(self.keep_alive_interval()))
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
             // The peer's stream window limits frames. quinn counts acknowledged data until it frees the buffer, so frames may occupy two
-            // windows here. The rest stays free for volatile messages and gossip.
+            // windows here. The rest stays free for gossip.
             .send_window(u64::from(self.window_bytes) + total_window)
             .stream_receive_window(self.window_bytes.into())
-            // Enough for a full stream window plus volatile messages and gossip. quinn grants flow control credit in steps of an eighth.
+            // Enough for a full stream window plus gossip. quinn grants flow control credit in steps of an eighth.
             .receive_window(VarInt::from_u64(total_window * 8 / 7).unwrap_or(VarInt::MAX))
             .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
             .datagram_send_buffer_size(DATAGRAM_BYTES)
@@ -139,19 +135,6 @@ impl QuicConfig {
             .max_idle_timeout(IdleTimeout::try_from(trunk_timeout).ok())
             // The silence before an outage counts towards the timeout.
             .keep_alive_interval(Some(self.keep_alive_interval().min(trunk_timeout / 5)));
-        transport
-    }
-
-    /// The transport settings for forwarding connections without a trunk. Each stream can fill only its own window, so backpressure from a slow
-    /// client delays neither other clients nor links.
-    fn legacy_transport(&self, discovery: MtuDiscovery) -> TransportConfig {
-        let mut transport = self.transport(discovery);
-        transport
-            .stream_receive_window(FORWARDED_STREAM_BYTES.into())
-            .receive_window((MAX_FORWARDED * FORWARDED_STREAM_BYTES).into())
-            .max_concurrent_bidi_streams(0u8.into())
-            .max_concurrent_uni_streams(0u8.into())
-            .datagram_receive_buffer_size(None);
         transport
     }
 }
@@ -270,24 +253,15 @@ impl Endpoint {
         self.current.lock().0.clone()
     }
 
-    /// Dials a connection for session forwarding. One to a server before 0.7.0 has no trunk.
+    /// Dials a connection for session forwarding.
     pub(crate) fn dial_for_forwarding(
         &self,
         addr: SocketAddr,
         server_name: &str,
-        has_trunk: bool,
     ) -> Result<Connecting, ConnectError> {
         let mut config = self.for_forwarding.lock().clone().ok_or(ConnectError::NoDefaultClientConfig)?;
-        config.transport_config(Arc::new(if has_trunk {
-            self.config.trunk_transport(self.discovery, self.trunk_timeout)
-        } else {
-            self.config.legacy_transport(self.discovery)
-        }));
-        let connecting = self.quinn().connect_with(config, addr, server_name)?;
-        if !has_trunk {
-            DriverPriority::of_newest().gather();
-        }
-        Ok(connecting)
+        config.transport_config(Arc::new(self.config.trunk_transport(self.discovery, self.trunk_timeout)));
+        self.quinn().connect_with(config, addr, server_name)
     }
 
     /// When the current certificate expires.
@@ -372,8 +346,8 @@ mod tests {
             let packets = dialed.stats().path.current_mtu;
             assert!(packets > 1472, "this machine takes larger packets than {packets} bytes from itself");
 
-            accepted.send_datagram(bytes::Bytes::from_static(b"volatile")).unwrap();
-            assert_eq!(&dialed.read_datagram().await.unwrap()[..], b"volatile");
+            accepted.send_datagram(bytes::Bytes::from_static(b"probe")).unwrap();
+            assert_eq!(&dialed.read_datagram().await.unwrap()[..], b"probe");
         }
     }
 

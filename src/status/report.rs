@@ -378,10 +378,7 @@ impl LinkReport {
         Self {
             peer: peer.id.to_string(),
             incarnation: peer.incarnation.0,
-            // 0.1.0 does not send its version.
-            version: peer
-                .extensions()
-                .map(|extensions| extensions.version.clone().unwrap_or_else(|| "0.1.0".to_owned())),
+            version: peer.extensions().map(|extensions| extensions.version.clone()),
             state: state.to_owned(),
             round_trip_us: link.as_ref().map(|link| link.round_trip().as_micros() as u64),
             uptime_ms: link.as_ref().map(|link| now_ms.saturating_sub(link.since_ms)),

@@ -243,29 +243,18 @@ fn presence_matches_the_released_bytes() {
 #[test]
 fn extensions_match_the_released_bytes() {
     let mut recording = Recording::of("extension");
+    let own = extensions::decode(&extensions::encode(false, None)).unwrap();
+    let release = recording.check_bytes("list of 0.10.0", extensions::tests::of_release("0.10.0", 25));
+    let release = extensions::decode(&release).unwrap();
+    assert!(own.has_required() && release.has_required() && !release.has(Extension::Rights));
     let numbers = [
         Extension::Version,
-        Extension::LongHeaders,
-        Extension::QueuedBefore,
         Extension::Forwarding,
-        Extension::JoinBarrier,
-        Extension::Presence,
-        Extension::DatagramSeq,
-        Extension::LostCount,
-        Extension::Replay,
         Extension::Survey,
-        Extension::Tap,
-        Extension::MemberTtl,
+        Extension::FailureDomain,
+        Extension::Rights,
     ];
     recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
-    recording.check_bytes("numbers of 0.4.0", [Extension::Retention as u8, Extension::HostReplicas as u8]);
-    recording.check_bytes("numbers of 0.5.0", [Extension::Substitute as u8]);
-    let numbers = [Extension::Witness, Extension::FailureDomain, Extension::SessionFlush];
-    recording.check_bytes("numbers of 0.6.0", numbers.map(|extension| extension as u8));
-    recording.check_bytes(
-        "numbers of 0.7.0",
-        [Extension::Trunk as u8, Extension::ScopedLosses as u8, Extension::OrderedVolatile as u8],
-    );
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),
         ("frame barrier", Header::Barrier { until_us: 1 << 33 }),

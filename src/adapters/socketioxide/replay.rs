@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use socketioxide_core::adapter::errors::SocketError;
-use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
-use socketioxide_core::packet::{Packet, PacketData};
+use socketioxide_core::adapter::{BroadcastOptions, Room, SocketEmitter};
+use socketioxide_core::packet::Packet;
 use socketioxide_core::parser::Parse;
 use socketioxide_core::{Sid, Value};
 
@@ -16,10 +16,8 @@ use super::workarounds::overflow::{Recipient, payload_bytes};
 use super::workarounds::unguarded::{Decision, Unguarded};
 use crate::base::hash::HashSet;
 use crate::base::tasks;
-use crate::engine::replay::offset::Encoded;
-use crate::engine::replay::{Admission, Gate, LogEntry, ReplayTarget, ResumeRequest, RoomName, Session};
+use crate::engine::replay::{Admission, Gate, LogEntry, ReplayTarget, RoomName, Session};
 use crate::quic::wire::PayloadKind;
-use crate::quic::wire::events::encode_value;
 use crate::rooms::late_join::JOIN_GRACE_US;
 
 /// The maximum number of offsets per socket in [`Sessions::early`](super::sessions::Sessions::early).
@@ -106,7 +104,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             return None;
         }
         self.session(sid).inspect(|before| before.close());
-        let session = self.read_field(auth).map(|field| {
+        let session = self.read_field(auth).and_then(|field| {
             let target = Box::new(Target {
                 adapter: self.me(),
                 kind: self.kind,
@@ -114,24 +112,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
                 recipient: self.backlogs.get(sid),
                 unguarded,
             });
-            Arc::new(
-                Session::open(
-                    &self.ctr.engine.replay,
-                    &self.ns,
-                    sid.as_str(),
-                    ResumeRequest::read(&field),
-                    target,
-                )
-                .0,
-            )
+            let (session, _) =
+                Session::open(&self.ctr.engine.replay, &self.ns, sid.as_str(), &field, target)?;
+            Some(Arc::new(session))
         });
         let early = {
             let sessions = &mut self.members.lock().sessions;
             sessions.has_middleware |= !is_connected;
             sessions.by_socket.remove(&sid);
             if let Some(session) = &session {
-                sessions.legacy += usize::from(session.version.needs_escape());
-                sessions.by_socket.insert(sid, (session.id, session.version, Arc::downgrade(session)));
+                sessions.by_socket.insert(sid, (session.id, Arc::downgrade(session)));
             }
             sessions.early.remove(&sid)
         };
@@ -156,7 +146,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     pub(super) fn session(&self, sid: Sid) -> Option<Arc<Session>> {
-        self.ctr.has_replay.then(|| self.members.lock().sessions.by_socket.get(&sid)?.2.upgrade()).flatten()
+        self.ctr.has_replay.then(|| self.members.lock().sessions.by_socket.get(&sid)?.1.upgrade()).flatten()
     }
 
     /// Delivers a broadcast to the selected local sockets. `late_us` is as in [`Adapter::deliver`](crate::engine::Adapter::deliver).
@@ -175,29 +165,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             if may_have_sessions {
                 return self.deliver_through(gate, &packet, opts, late_us);
             }
-        } else if let Some(escaped) = self.escaped_for_legacy(&packet) {
-            return self.with_present_before(late_us, JOIN_GRACE_US, opts, |opts| {
-                self.deliver_escaped(&packet, &escaped, opts)
-            });
         }
         self.with_present_before(late_us, JOIN_GRACE_US, opts, |opts| self.enqueue(packet, opts))
-    }
-
-    /// The escaped event for 0.2.0 clients, if one is connected here and would mistake the last argument for an offset.
-    pub(super) fn escaped_for_legacy(&self, packet: &Packet) -> Option<Packet> {
-        (self.ctr.has_replay && self.members.lock().sessions.legacy > 0)
-            .then(|| self.escaped(packet))
-            .flatten()
-    }
-
-    /// The event with an empty offset, if its last argument looks like one.
-    pub(super) fn escaped(&self, packet: &Packet) -> Option<Packet> {
-        let (PacketData::Event(event, None) | PacketData::BinaryEvent(event, None)) = &packet.inner else {
-            return None;
-        };
-        let (payload, attachments) = encode_value(event.clone());
-        let encoded = Encoded { kind: self.kind, attachments: &attachments, payload: &payload };
-        Some(Packet::event(packet.ns.clone(), encoded.value_of(&encoded.escaped()?)?))
     }
 
     /// Warns that `rejoin` is a plain join if replay is disabled, or if the adapter has not seen the socket's handshake.
@@ -269,30 +238,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
-    fn deliver_escaped(
-        &self,
-        plain: &Packet,
-        escaped: &Packet,
-        opts: BroadcastOptions,
-    ) -> Result<(), Vec<SocketError>> {
-        let (is_volatile, mut errors) = (opts.has_flag(BroadcastFlags::Volatile), Vec::new());
-        for sid in self.local.sockets(opts) {
-            let is_legacy = self.session(sid).is_some_and(|session| session.version.needs_escape());
-            let mut only = BroadcastOptions::new(sid);
-            if is_volatile {
-                only.add_flag(BroadcastFlags::Volatile);
-            }
-            errors.extend(
-                self.enqueue(if is_legacy { escaped } else { plain }.clone(), only)
-                    .err()
-                    .into_iter()
-                    .flatten(),
-            );
-        }
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
-    }
-
-    /// The `roomcast` field of a handshake. A value that is not valid as JSON becomes `false`, which counts as malformed.
+    /// The `roomcast` field of a handshake. A value that is not valid as JSON becomes `false`, which gets no replay.
     fn read_field(&self, auth: Option<&Value>) -> Option<serde_json::Value> {
         let parser = self.local.parser();
         match parser.decode_default::<Auth<serde_json::Value>>(auth) {

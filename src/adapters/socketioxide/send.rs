@@ -125,14 +125,10 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         timeout: Option<Duration>,
     ) -> Result<AckStream<E>, AskError> {
         self.check_name(&packet)?;
-        // All sockets receive the same packet, so it is escaped only while a 0.2.0 server or client is involved.
-        let is_for_legacy = self.ctr.has_replay && self.ctr.engine.replay.has_legacy_peer();
-        let for_servers = is_for_legacy.then(|| self.escaped(&packet)).flatten();
-        let message = self.message(for_servers.as_ref().unwrap_or(&packet), opts)?;
+        let message = self.message(&packet, opts)?;
         if message.is_some() {
             self.ctr.check_in_cluster(&self.ns)?;
         }
-        let packet = self.escaped_for_legacy(&packet).unwrap_or(packet);
         let mut acks = None;
         let emit_locally = || {
             acks = self.locally(opts, |local_opts| self.enqueue_with_ack(packet, local_opts, timeout));

@@ -243,10 +243,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             Op::Deliver if to.kind == PayloadKind::Native => {}
             Op::Deliver => {
                 let packet = self.packet(to, request.payload)?;
-                // If the cluster has a 0.2.0 server, the sender has already escaped it.
-                let escaped =
-                    self.escaped_for_legacy(&packet).filter(|_| !self.ctr.engine.replay.has_legacy_peer());
-                let packet = escaped.unwrap_or(packet);
                 let acks = self.enqueue_with_ack(packet, opts, header.timeout());
                 respond_with_acks(StallTolerantAcks::new(acks, self.ctr.active()), reply.clone());
             }

@@ -6,15 +6,13 @@ use socketioxide_core::Sid;
 
 use crate::base::hash::HashMap;
 use crate::engine::replay::offset::Offset;
-use crate::engine::replay::{Session, SessionId, Version};
+use crate::engine::replay::{Session, SessionId};
 
 /// The replay sessions of a namespace.
 #[derive(Default)]
 pub(super) struct Sessions {
     /// A socket owns its session.
-    pub(super) by_socket: HashMap<Sid, (SessionId, Version, Weak<Session>)>,
-    /// The number of [`Version::Legacy`] sessions, including any that have ended since the last cleanup.
-    pub(super) legacy: usize,
+    pub(super) by_socket: HashMap<Sid, (SessionId, Weak<Session>)>,
     /// Whether a middleware shows this adapter each handshake before the socket can get a broadcast.
     pub(super) has_middleware: bool,
     /// Without such a middleware: the offsets of the broadcasts that a socket received before its connect handler ran. Its replay skips
@@ -35,7 +33,6 @@ impl Sessions {
     /// Removes the entries of disconnected sockets.
     pub(super) fn clean_up(&mut self, is_local: impl Fn(Sid) -> bool) {
         self.by_socket.retain(|_, (.., session)| session.strong_count() > 0);
-        self.legacy = self.by_socket.values().filter(|(_, version, _)| version.needs_escape()).count();
         self.early.retain(|sid, _| is_local(*sid));
     }
 }

@@ -36,11 +36,7 @@ pub fn name_session(node: &Node, id: &str) -> String {
 /// Whether a session id encodes another server as its owner. `None` if no server of this cluster has issued it.
 pub fn is_elsewhere(node: &Node, id: &str) -> Option<bool> {
     let forwarder = node.forwarder();
-    let owner = forwarder.ids.read(&forwarder.ids.respell(id)).map(|(_, owner)| owner);
-    if owner.is_none() {
-        forwarder.unknown();
-    }
-    owner.map(|owner| owner != forwarder.owner())
+    forwarder.ids.read(&forwarder.ids.respell(id)).map(|(_, owner)| owner != forwarder.owner())
 }
 
 /// Keeps a key in this process, and its release waiting, until it is dropped.
@@ -120,7 +116,7 @@ impl PipeListener {
         }
         let (near, pipe) = Pipe::pair(number, &self.queue);
         let far_end = stream.far_end();
-        tasks::spawn(async move { _ = splice(stream, near, far_end).await });
+        tasks::spawn(async move { _ = splice(stream, near, Some(far_end)).await });
         Some(pipe.with_admission(admission))
     }
 }

@@ -291,7 +291,7 @@ fn splice_upgrade(
                 drop((response, early));
                 let far_end = stream.far_end();
                 if has_begun
-                    && !splice(client, stream, far_end).await.unwrap_or(true)
+                    && !splice(client, stream, Some(far_end)).await.unwrap_or(true)
                     && let Some(forwarder) = forwarder.upgrade()
                 {
                     count_stalled(&Arc::downgrade(&forwarder.router));

@@ -20,9 +20,7 @@ use crate::base::ids::{Incarnation, InstanceId, NodeId, RoomKey};
 use crate::bridge::messages::{Broadcast, Message};
 use crate::bridge::queue::{Queue, encode};
 use crate::engine::replay::offset::origin_name;
-use crate::engine::replay::{
-    LogEntry, Overflow, ReplayTarget, ResumeRequest, RoomName, Session, SessionId, Unread,
-};
+use crate::engine::replay::{LogEntry, Overflow, ReplayTarget, RoomName, Session, SessionId, Unread};
 use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::events::encode_value;
 use crate::quic::wire::flags::BROADCAST;
@@ -106,14 +104,9 @@ impl Namespace {
         self.handle.engine.replay.on_unreadable(&self.handle.ns, &borrowed(rooms));
     }
 
-    /// Whether a legacy server is linked, whose clients would mistake an offset-like last argument for an offset.
-    pub fn needs_escape(&self) -> bool {
-        self.handle.engine.replay.has_legacy_peer()
-    }
-
-    /// Begins the session of a socket. `field` is `auth.roomcast` in JSON.
-    pub fn session(&self, id: &str, field: &str) -> ReplaySession {
-        let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
+    /// Begins the session of a socket. `field` is `auth.roomcast` in JSON. `None` if the client is served without replay.
+    pub fn session(&self, id: &str, field: &str) -> Option<ReplaySession> {
+        let field = serde_json::from_str(field).unwrap_or_default();
         let (queue, receiver) = (Arc::clone(&self.queue), self.receiver);
         let target = Target {
             queue,
@@ -126,9 +119,9 @@ impl Namespace {
             reader: Arc::default(),
         };
         let (session, is_gated) =
-            Session::open(&self.handle.engine.replay, &self.handle.ns, id, request, Box::new(target.clone()));
+            Session::open(&self.handle.engine.replay, &self.handle.ns, id, &field, Box::new(target.clone()))?;
         self.sessions.lock().ids.entry(short_id(id).into()).or_default().push(session.id);
-        ReplaySession { session, target, all: Arc::clone(&self.sessions), is_gated }
+        Some(ReplaySession { session, target, all: Arc::clone(&self.sessions), is_gated })
     }
 
     /// A pending join may lack a broadcast. If its client has replay, it is told.
@@ -170,11 +163,6 @@ impl Namespace {
 }
 
 impl ReplaySession {
-    /// The version of the client protocol.
-    pub fn version(&self) -> u32 {
-        self.session.version as u32
-    }
-
     /// Reports that the client has received its CONNECT packet. If the gate of the whole namespace opens at once, returns the broadcasts
     /// that the client has missed there, as records.
     pub fn connected(&self) -> Option<Vec<(String, Bytes)>> {

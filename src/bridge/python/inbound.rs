@@ -63,7 +63,9 @@ impl Adapter for Clients {
             clients
                 .retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.takes_volatile()));
         }
-        if !self.write_plain(&clients, payload, &header.attachments) && !is_volatile {
+        if !self.write(&clients, Write { payload, attachments: &header.attachments, ack: None })
+            && !is_volatile
+        {
             let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
             let rooms: HashSet<&str> = header.rooms.iter().copied().collect();
             let named = clients.iter().filter(|client| is_to_one || rooms.contains(&*client.sink.id));

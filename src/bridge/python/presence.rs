@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::writer::Write;
 use super::{Client, Clients};
 use crate::base::hash::HashSet;
 use crate::bridge::Result;
@@ -92,7 +93,7 @@ impl PresenceSource for Clients {
                 && lists.admit(list, newcomers.is_some())
         };
         let clients: Vec<_> = members.values().filter(is_recipient).cloned().collect();
-        if !self.write_plain(&clients, payload, &header.attachments) {
+        if !self.write(&clients, Write { payload, attachments: &header.attachments, ack: None }) {
             for client in clients {
                 client.sink.lists.lock().resync(&client.sink.id, |known| Arc::ptr_eq(known, list));
             }

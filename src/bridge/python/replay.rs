@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use socketioxide_core::Value;
 
 use super::rooms::ticket_name;
-use super::writer::{Recipient, Write, Writer};
+use super::writer::{Recipient, Writer};
 use super::{Client, Clients, Room};
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
-use crate::engine::replay::offset::Encoded;
-use crate::engine::replay::{Admission, ReplayTarget, ResumeRequest, Session};
+use crate::engine::replay::{Admission, ReplayTarget, Session};
 use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::PayloadKind;
 
@@ -65,14 +63,17 @@ impl Clients {
         if !replay.is_enabled() {
             return;
         }
-        let request = ResumeRequest::read(&serde_json::from_str(field).unwrap_or_default());
+        let field = serde_json::from_str(field).unwrap_or_default();
         let target = Target {
             writer: Arc::clone(&self.writer),
             recipient: client.sink.recipient.clone(),
             kind: self.kind,
         };
-        let (session, _) = Session::open(replay, self.table.ns(), &client.sink.id, request, Box::new(target));
-        let _ = client.sink.replay.set(session);
+        if let Some((session, _)) =
+            Session::open(replay, self.table.ns(), &client.sink.id, &field, Box::new(target))
+        {
+            let _ = client.sink.replay.set(session);
+        }
     }
 
     /// Delivers a logged message to the clients with replay, and leaves only those in the list that get the plain event.
@@ -88,19 +89,6 @@ impl Clients {
                 session.is_none_or(|session| gate.deliver(session.id, has_joined(client)) == Admission::Plain)
             });
         });
-    }
-
-    /// Writes an event without an offset. A client of 0.2.0 gets it escaped if it would take the last argument for one.
-    pub(super) fn write_plain(&self, clients: &[Client], payload: &Bytes, attachments: &[u32]) -> bool {
-        let is_legacy =
-            |client: &Client| client.sink.replay.get().is_some_and(|it| it.version.needs_escape());
-        let write = Write { payload, attachments, ack: None };
-        let encoded = Encoded { kind: self.kind, attachments, payload };
-        let Some(escaped) = clients.iter().any(is_legacy).then(|| encoded.escaped()).flatten() else {
-            return self.write(clients, write);
-        };
-        let (legacy, others): (Vec<_>, Vec<_>) = clients.iter().cloned().partition(is_legacy);
-        self.write(&others, write) & self.write(&legacy, Write { payload: &escaped, ..write })
     }
 }
 

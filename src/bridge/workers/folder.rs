@@ -66,12 +66,6 @@ impl Folder {
         Self::open_existing("/dev/shm")
     }
 
-    /// The folder of workers before 0.6.0 with an empty `TMPDIR`, which they take for the working directory. It is never created.
-    pub(super) fn in_working_directory() -> Option<Self> {
-        let is_empty = std::env::var_os("TMPDIR").is_some_and(|path| path.is_empty());
-        (is_empty && Path::new(&own_name()).is_dir()).then(|| Self::open_existing("."))?
-    }
-
     /// A folder that does not depend on the environment. Windows has none.
     pub(super) fn common() -> Option<Self> {
         Self::fallback().or_else(|| Self::open_existing("/tmp"))

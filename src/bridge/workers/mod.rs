@@ -107,16 +107,8 @@ impl StartTurn {
         let has_siblings = |folder: &Folder| folder.list::<Record>(&keys).is_ok_and(|it| !it.is_empty());
         let mut folder = Folder::find(temp_dir)?;
         if !has_siblings(&folder) {
-            if let Some(older) = Folder::in_working_directory().filter(has_siblings) {
-                // Moving would split the workers in a reload.
-                let path = older.canonical_name();
-                tracing::warn!(%path, "older workers keep the cluster's files in the working directory, because TMPDIR is empty: \
-                    restart all workers at once, and remove that folder");
-                folder = older;
-            } else {
-                // The temporary folder may have been unusable when the siblings started.
-                folder = Folder::fallback().filter(has_siblings).unwrap_or(folder);
-            }
+            // The temporary folder may have been unusable when the siblings started.
+            folder = Folder::fallback().filter(has_siblings).unwrap_or(folder);
         }
         let lock = folder.take_turn().await?;
         let mut siblings = folder.list(&keys)?;

@@ -35,7 +35,7 @@ pub(super) struct Strangers {
     pub(super) folder: Folder,
     /// The keys of the notices.
     pub(super) keys: Vec<String>,
-    /// The keys of the workers that have settings if this one has none, and the reverse. Workers of 0.4.0 post no notices.
+    /// The keys of the workers that have settings if this one has none, and the reverse.
     pub(super) opposite_keys: Vec<String>,
 }
 

@@ -50,8 +50,6 @@ pub(super) struct Server {
     pub(super) is_behind: bool,
     /// Whether it is the replica of some unconfirmed messages.
     pub(super) is_replica: bool,
-    /// Whether it can copy messages from this server's log.
-    pub(super) can_substitute: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -169,9 +167,7 @@ impl Snapshot {
 
     /// `None` if every remedy needs a suspect server, or another domain.
     fn remedy(&self) -> Option<Remedy> {
-        let can_copy = |server: &Server| {
-            server.takes_copies() && server.can_substitute && server.distance >= self.required
-        };
+        let can_copy = |server: &Server| server.takes_copies() && server.distance >= self.required;
         // The newest server is the last to go in a rolling update.
         if let Some(server) = self.select(can_copy).into_iter().max_by_key(|it| self.servers[*it].incarnation)
         {
@@ -212,13 +208,11 @@ mod tests {
         distance: Replica::OtherDomain,
         is_behind: false,
         is_replica: false,
-        can_substitute: true,
     };
     const BEHIND: Server = Server { is_behind: true, ..UP };
     const SUSPECT: Server = Server { state: Responsiveness::Suspect, ..BEHIND };
     const ENDED: Server = Server { state: Responsiveness::Ended, ..BEHIND };
     const SIBLING: Server = Server { distance: Replica::SameHost, ..UP };
-    const OLD: Server = Server { can_substitute: false, ..UP };
 
     fn replica(server: Server) -> Server {
         Server { is_replica: true, ..server }
@@ -266,7 +260,13 @@ mod tests {
             ("the newest", unconfirmed(&[Server { incarnation: 2, ..UP }, UP]), &[0], substitute(0), &[0]),
             ("only its replica", unconfirmed(&[replica(UP), UP]), &[0], substitute(1), &[0]),
             ("asked once", unconfirmed(&[replica(BEHIND)]), &[0], substitute(0), &[0]),
-            ("a suspect replica", unconfirmed(&[UP, UP, replica(SUSPECT), OLD]), &[1], substitute(1), &[1]),
+            (
+                "a suspect replica",
+                unconfirmed(&[UP, UP, replica(SUSPECT), SIBLING]),
+                &[1],
+                substitute(1),
+                &[1],
+            ),
             ("a replica too near", unconfirmed(&[UP, replica(SIBLING)]), &[0], substitute(0), &[0]),
             ("the only other host", unconfirmed(&[SIBLING, replica(SUSPECT)]), none, None, &[1]),
             (
@@ -278,12 +278,12 @@ mod tests {
             ),
             (
                 "no substitute",
-                unconfirmed(&[OLD, replica(ENDED), handed_over]),
+                unconfirmed(&[SIBLING, replica(ENDED), handed_over]),
                 &[0, 2],
                 notice(&[0, 2]),
                 &[0, 2],
             ),
-            ("no notice either", unconfirmed(&[replica(OLD), SUSPECT]), &[0], None, &[0, 1]),
+            ("no notice either", unconfirmed(&[replica(SIBLING), SUSPECT]), none, None, &[1]),
             ("alone", unconfirmed(&[]), none, notice(&[]), none),
         ] {
             assert_eq!(decide(&snapshot), Decision::Wait { ask: ask.to_vec(), remedy }, "{case}");

@@ -1,7 +1,7 @@
 //! A server's flush: waits until its earlier messages no longer depend on it.
 //!
 //! Like an emitter's flush, it waits for the acknowledgements in the outboxes. Heartbeats bring those only twice a second, so it asks with
-//! an empty request, whose end proves the receipt of all frames before it. Every released server ends a request that it does not know.
+//! an empty request, whose end proves the receipt of all frames before it. A server ends a request that it does not know.
 //!
 //! Invariant: each peer has at most one such request in flight. Calls that arrive meanwhile share the next one. [`decision`] has the rules.
 
@@ -227,8 +227,6 @@ impl Flushes {
             state,
             log,
             distance: self.router().distance(peer),
-            #[cfg(feature = "events")]
-            can_substitute: self.replay.can_substitute(peer),
             ..Server::default()
         }
     }

@@ -17,7 +17,6 @@ use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::backlog::WeakMap;
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 
 /// The Engine.IO packet that clients ignore.
 pub(crate) const NOOP: u8 = b'6';
@@ -133,7 +132,7 @@ impl Flush {
     }
 
     /// Asks the owner, once the client has had its [`UPGRADE_TIME`]. The flush is pending for at most `limit`, and no longer
-    /// if the owner is too old or has gone.
+    /// if the owner has gone.
     pub(crate) fn request(self: &Arc<Self>, limit: Duration) {
         if self.id.is_empty() {
             return;
@@ -183,7 +182,7 @@ impl Flush {
     /// Returns false if the owner will never flush. After other errors, the next request may succeed.
     async fn send(&self) -> bool {
         let Some(forwarder) = self.forwarder.upgrade() else { return false };
-        let Some(peer) = self.owner().filter(|it| it.knows(Extension::SessionFlush)) else {
+        let Some(peer) = self.owner() else {
             return false;
         };
         let preamble = Preamble { is_flush: true, ..Preamble::default() };

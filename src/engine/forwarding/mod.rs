@@ -2,13 +2,12 @@
 //!
 //! Forwarding never uses the link. The forwarding server dials a separate QUIC connection at the first request. So clients cannot fill the
 //! link's flow control window, and never delay frames or heartbeats. Both sides begin this connection with a Hello: see
-//! [`Extension::Forwarding`]. Only the dialler opens a [`Stream`], which is a channel of the connection's [trunk](crate::quic::trunk) and carries
+//! [`Extension::Forwarding`](crate::quic::wire::extensions::Extension::Forwarding). Only the dialler opens a [`Stream`], which is a channel of the connection's [trunk](crate::quic::trunk) and carries
 //! HTTP/1.1: each WebSocket has its own stream, while a session's other requests may share one.
 
 pub(crate) mod address;
 #[cfg_attr(not(feature = "status"), expect(dead_code, reason = "only a web server serves requests"))]
 pub(crate) mod admission;
-mod carrier;
 pub(crate) mod duplicate_polls;
 pub(crate) mod flush;
 #[cfg_attr(not(feature = "status"), expect(dead_code, reason = "only a web server routes by key"))]
@@ -39,7 +38,6 @@ use tokio::time::{sleep, timeout};
 
 use self::address::ClientAddress;
 use self::admission::Admission;
-use self::carrier::Carrier;
 use self::duplicate_polls::DuplicatePollDetector;
 use self::flush::SessionFlushes;
 #[cfg(feature = "status")]
@@ -60,9 +58,9 @@ use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
 use crate::peers::handshake::{self, Established, ServerIdentity};
 use crate::peers::peer::{ForwardingConnection, LinkState, Peer, count};
-use crate::quic::endpoint::{Endpoint, FORWARDING_WINDOW_BYTES, MAX_FORWARDED};
+use crate::quic::endpoint::{Endpoint, MAX_FORWARDED};
+use crate::quic::trunk::Channel;
 use crate::quic::trunk::mux::Side;
-use crate::quic::wire::extensions::Extension;
 
 /// The Engine.IO packet that closes a session.
 #[cfg(feature = "status")]
@@ -125,13 +123,8 @@ pub(crate) struct Forwarder {
     pub(crate) has_request_state: AtomicBool,
     /// Whether the warning about a missing listener was logged.
     has_warned: AtomicBool,
-    /// Whether the warning about a server without forwarding support was logged.
-    has_warned_of_legacy: AtomicBool,
     /// Whether the warning about a request that failed although its owner runs was logged.
     has_warned_of_failure: AtomicBool,
-    /// Makes this server treat all others as older than 0.7.0.
-    #[cfg(test)]
-    shuns_trunks: AtomicBool,
 }
 
 impl Forwarder {
@@ -158,10 +151,7 @@ impl Forwarder {
             pool: Arc::default(),
             has_request_state: false.into(),
             has_warned: Default::default(),
-            has_warned_of_legacy: Default::default(),
             has_warned_of_failure: false.into(),
-            #[cfg(test)]
-            shuns_trunks: false.into(),
         })
     }
 
@@ -173,21 +163,6 @@ impl Forwarder {
     /// Returns the client-facing id for the Engine.IO id of a local session.
     pub(crate) fn name(&self, session: &str) -> String {
         self.ids.name(session, self.owner())
-    }
-
-    /// Handles a request for an unknown session whose id encodes no owner. Warns if a server of version 0.1.0 is linked, because that
-    /// version issues such ids.
-    pub(crate) fn unknown(&self) {
-        let is_older = |peer: &Arc<Peer>| peer.link().is_some() && !peer.knows(Extension::Forwarding);
-        let Some(older) = self.router.peers().into_iter().find(is_older) else { return };
-        self.failed();
-        if !self.has_warned_of_legacy.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                node = %self.router.id, peer = %older.id,
-                "a client's session is not known here, and the other server is too old to be asked for it: use sticky sessions \
-                 until all servers are newer than 0.1.0"
-            );
-        }
     }
 
     /// Opens a stream to another server.
@@ -227,13 +202,9 @@ impl Forwarder {
 
     async fn try_open(&self, peer: &Arc<Peer>, preamble: Preamble) -> Result<Stream, ForwardError> {
         let permit = peer.forwarding.reserve(1).ok_or(ForwardError::Full)?;
-        let ForwardingConnection { conn, trunk } = self.connection(peer).await?;
+        let ForwardingConnection { trunk, .. } = self.connection(peer).await?;
         let lost = |error: std::io::Error| LinkError::Lost(error.to_string());
-        let carrier = match trunk {
-            Some(trunk) => Carrier::Channel(trunk.open().map_err(lost)?),
-            None => conn.open_bi().await.map_err(|error| connection_error(&error))?.into(),
-        };
-        Ok(Stream::begin(carrier, preamble, permit).await.map_err(lost)?)
+        Ok(Stream::begin(trunk.open().map_err(lost)?, preamble, permit).await.map_err(lost)?)
     }
 
     /// Returns when a request has waited long enough for its stream. It measures active time, so a stall of this server does not count.
@@ -270,9 +241,9 @@ impl Forwarder {
         count(&self.router.counters.forwarding_failures, 1);
     }
 
-    /// The peer with this instance id, if it is reachable and supports forwarding.
+    /// The peer with this instance id, if it is reachable.
     fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
-        self.find(owner).filter(|peer| !self.is_gone(peer) && peer.knows(Extension::Forwarding))
+        self.find(owner).filter(|peer| !self.is_gone(peer) && peer.has_linked())
     }
 
     fn find(&self, instance: InstanceId) -> Option<Arc<Peer>> {
@@ -313,8 +284,7 @@ impl Forwarder {
         // The link's remote address can be dialled even if the peer's address has changed since its start.
         let addr = peer.link().map_or(peer.advertise(), |link| link.remote());
         let identity = (self.identity)();
-        let has_trunk = self.has_trunk(peer.knows(Extension::Trunk));
-        let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name(), has_trunk);
+        let connecting = self.endpoint.dial_for_forwarding(addr, &identity.cluster.server_name());
         let host = self.trunk_host(&peer);
         let limits = self.router.config.limits;
         // A longer dial would retransmit too rarely to notice the end of an outage.
@@ -330,13 +300,10 @@ impl Forwarder {
                     CloseCode::Stale.close(&conn, "another incarnation of the server was expected");
                     let _ = sender.send(LinkError::Lost("another server is listening at its address".into()));
                 }
-                Ok(Established { conn, .. }) if has_trunk => match conn.open_bi().await {
+                Ok(Established { conn, .. }) => match conn.open_bi().await {
                     Ok(stream) => drop(tasks::spawn(host.start(Side::Dialer, conn, stream, drop))),
                     Err(error) => _ = sender.send(connection_error(&error)),
                 },
-                Ok(Established { conn, .. }) => {
-                    peer.forwarding.adopt(Side::Dialer, ForwardingConnection { conn, trunk: None });
-                }
                 // One side has timed out, or the owner has reached its limit of handshakes.
                 Err(error @ (LinkError::Lost(_) | LinkError::Closed(_))) => {
                     tracing::debug!(node = %identity.id, peer = %peer.id, %error, "failed to dial for forwarding");
@@ -378,17 +345,15 @@ impl Forwarder {
             // The other server dials again.
             return CloseCode::Stale.close(&conn, "the servers have no link");
         };
-        let has_trunk = self.has_trunk(established.extensions.has(Extension::Trunk));
-        // The limits are raised before the welcome, after which the other server opens streams. One more stream is for the handshake.
-        conn.set_max_concurrent_bi_streams(VarInt::from_u32(if has_trunk { 2 } else { MAX_FORWARDED + 1 }));
-        conn.set_receive_window(VarInt::from_u32(FORWARDING_WINDOW_BYTES));
+        // Raised before the welcome, after which the other server opens the trunk's stream beside that of the handshake.
+        conn.set_max_concurrent_bi_streams(VarInt::from_u32(2));
         if established.welcome(&(self.identity)()).await.is_err() || established.send.finish().is_err() {
             return;
         }
-        let serve = |carrier| {
+        let serve = |channel| {
             let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
             let dispatched = dispatch(
-                carrier,
+                channel,
                 Arc::clone(&self.ids),
                 self.acceptors(),
                 polls,
@@ -400,15 +365,7 @@ impl Forwarder {
         let serve_all = async {
             // Until its first stream, the dialler may have abandoned the connection.
             let Ok(first) = conn.accept_bi().await else { return };
-            if has_trunk {
-                let accept = |channel| serve(Carrier::Channel(channel));
-                return self.trunk_host(&peer).start(Side::Owner, conn.clone(), first, accept).await;
-            }
-            peer.forwarding.adopt(Side::Owner, ForwardingConnection { conn: conn.clone(), trunk: None });
-            serve(first.into());
-            while let Ok(stream) = conn.accept_bi().await {
-                serve(stream.into());
-            }
+            self.trunk_host(&peer).start(Side::Owner, conn.clone(), first, serve).await;
         };
         let left = async {
             let _ = self.has_left.subscribe().wait_for(|left| *left).await;
@@ -420,15 +377,6 @@ impl Forwarder {
             () = serve_all => {}
             () = left => {}
         }
-    }
-
-    /// Whether a forwarding connection has a trunk.
-    fn has_trunk(&self, has_extension: bool) -> bool {
-        #[cfg(test)]
-        if self.shuns_trunks.load(Ordering::Relaxed) {
-            return false;
-        }
-        has_extension
     }
 
     fn acceptors(&self) -> Vec<Acceptor> {
@@ -470,14 +418,14 @@ impl Forwarder {
 /// Hands a stream to the first open listener, preferably one with sessions. A server that has never had a listener refuses the stream. One whose listeners have closed
 /// is shutting down, and only resets it.
 async fn dispatch(
-    carrier: Carrier,
+    channel: Channel,
     ids: Arc<SessionIds>,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
     flushes: Arc<SessionFlushes>,
     keys: Arc<Keys>,
 ) {
-    let Ok((mut stream, preamble)) = Stream::accept(carrier, &polls).await else { return };
+    let Ok((mut stream, preamble)) = Stream::accept(channel, &polls).await else { return };
     let Preamble { client, is_flush, is_keyed, session, is_upgrade, .. } = preamble;
     let admission = if is_keyed {
         let Ok(key_use) = keyed::admit(&keys, &mut stream).await else { return };

@@ -18,7 +18,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::address::ClientAddress;
 use super::admission::SessionDigest;
-use super::carrier::is_refusal;
 use super::duplicate_polls::{SessionKey, is_unique};
 use super::pool::PoolKey;
 use super::receipts::Receipt;
@@ -151,7 +150,7 @@ impl Forwarder {
     /// Sends the first request of a stream.
     async fn send_first(
         &self,
-        stream: Stream,
+        mut stream: Stream,
         has_receipt: bool,
         request: Request,
     ) -> Result<(SendRequest<Body>, Response), String> {
@@ -175,9 +174,7 @@ impl Forwarder {
             None
         };
         let mut response = connection.send_request(request).await.map_err(failed)?;
-        if let Some(far_end) = far_end {
-            response.extensions_mut().insert(far_end);
-        }
+        response.extensions_mut().insert(far_end);
         if let Some(receipt) = receipt {
             response.extensions_mut().insert(receipt);
         }
@@ -235,7 +232,7 @@ impl Forwarder {
     fn unanswered(&self, cause: Option<&io::Error>) {
         static WARNED: Once = Once::new();
         self.failed();
-        if cause.is_some_and(is_refusal) {
+        if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "another server refuses requests of its clients that this server forwards: see its log for the reason. \

@@ -13,12 +13,11 @@ use tokio::time::timeout;
 
 use super::address::ClientAddress;
 use super::admission::{Admission, SessionDigest};
-use super::carrier::Carrier;
 use super::duplicate_polls::{DuplicatePollDetector, Progress, SessionKey};
 use super::splice::STALL_TIME;
 use crate::base::tasks;
 use crate::engine::keys::KeyUse;
-use crate::quic::trunk::FarEnd;
+use crate::quic::trunk::{Channel, FarEnd};
 
 /// In the preamble, a session key follows this byte.
 const HAS_RECEIPT: u8 = 1;
@@ -37,7 +36,7 @@ const IS_UPGRADE: u8 = 6;
 #[derive(Debug)]
 pub(crate) struct Stream {
     /// `None` only while the stream is dropped.
-    carrier: Option<Carrier>,
+    channel: Option<Channel>,
     /// Set on the owner if the end of the incoming data is the receipt for a poll's response.
     poll: Option<watch::Sender<Progress>>,
     /// Set when an HTTP server uses the stream. Such a server closes a connection by dropping it, and written data must still be sent, as
@@ -125,21 +124,21 @@ fn take_field<const BYTES: usize>(rest: &mut &[u8], tag: u8) -> Option<[u8; BYTE
 impl Stream {
     /// Begins a stream by sending its preamble.
     pub(super) async fn begin(
-        carrier: Carrier,
+        channel: Channel,
         preamble: Preamble,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        let mut stream = Self::new(carrier, Some(permit));
+        let mut stream = Self::new(channel, Some(permit));
         AsyncWriteExt::write_all(&mut stream, &preamble.encode()).await?;
         Ok(stream)
     }
 
     /// Reads the preamble of an incoming stream.
     pub(super) async fn accept(
-        carrier: Carrier,
+        channel: Channel,
         polls: &DuplicatePollDetector,
     ) -> io::Result<(Self, Preamble)> {
-        let mut stream = Self::new(carrier, None);
+        let mut stream = Self::new(channel, None);
         let length = stream.read_u8().await?;
         let mut bytes = vec![0; usize::from(length)];
         AsyncReadExt::read_exact(&mut stream, &mut bytes).await?;
@@ -149,9 +148,9 @@ impl Stream {
         Ok((stream, preamble))
     }
 
-    fn new(carrier: Carrier, permit: Option<OwnedSemaphorePermit>) -> Self {
+    fn new(channel: Channel, permit: Option<OwnedSemaphorePermit>) -> Self {
         Self {
-            carrier: Some(carrier),
+            channel: Some(channel),
             poll: None,
             is_served: false,
             has_request_state: false,
@@ -162,38 +161,33 @@ impl Stream {
         }
     }
 
-    fn carrier(&mut self) -> &mut Carrier {
-        self.carrier.as_mut().expect("only the end of the stream takes it")
+    fn channel(&mut self) -> &mut Channel {
+        self.channel.as_mut().expect("only the end of the stream takes it")
     }
 
-    /// `None` without a trunk.
-    pub(crate) fn far_end(&self) -> Option<FarEnd> {
-        match self.carrier.as_ref()? {
-            Carrier::Channel(channel) => Some(channel.far_end()),
-            Carrier::Legacy(..) => None,
-        }
+    pub(crate) fn far_end(&mut self) -> FarEnd {
+        self.channel().far_end()
     }
 
-    /// Whether a task has to drive the stream, instead of a binding that may be blocked. A receipt has a deadline, and a QUIC stream keeps
-    /// the socket of a stopped server open.
+    /// Whether a task has to drive the stream, instead of a binding that may be blocked. A receipt has a deadline.
     #[cfg(feature = "bridge")]
     pub(crate) fn needs_task(&self) -> bool {
-        self.poll.is_some() || matches!(self.carrier, Some(Carrier::Legacy(..)))
+        self.poll.is_some()
     }
 
     /// Tells the forwarding server that this server cannot serve the stream. The caller logs why.
     pub(super) fn refuse(mut self) {
-        if let Some(carrier) = self.carrier.take() {
-            carrier.refuse();
+        if let Some(channel) = self.channel.take() {
+            channel.refuse();
         }
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let Some(mut carrier) = self.carrier.take() else { return };
+        let Some(mut channel) = self.channel.take() else { return };
         if self.is_served {
-            carrier.finish();
+            channel.finish();
         }
         // An HTTP server may close the connection right after its response, before the receipt can have arrived.
         let mut poll = self.poll.take().filter(|poll| *poll.borrow() == Progress::Responded);
@@ -201,7 +195,7 @@ impl Drop for Stream {
             && let Ok(runtime) = Handle::try_current()
         {
             let receipt =
-                poll_fn(move |cx| poll_read(&mut carrier, &mut poll, cx, &mut ReadBuf::new(&mut [0])));
+                poll_fn(move |cx| poll_read(&mut channel, &mut poll, cx, &mut ReadBuf::new(&mut [0])));
             tasks::spawn_on(&runtime, async { _ = timeout(STALL_TIME, receipt).await });
         }
     }
@@ -209,13 +203,13 @@ impl Drop for Stream {
 
 /// Reads, and reports the end of the data as the receipt for `poll`.
 fn poll_read(
-    carrier: &mut Carrier,
+    channel: &mut Channel,
     poll: &mut Option<watch::Sender<Progress>>,
     cx: &mut Context<'_>,
     buf: &mut ReadBuf<'_>,
 ) -> Poll<io::Result<()>> {
     let capacity = buf.remaining();
-    let result = ready!(carrier.poll_read(cx, buf));
+    let result = ready!(Pin::new(channel).poll_read(cx, buf));
     // Nothing was read at the end of the stream, or after an error.
     if capacity > 0
         && buf.remaining() == capacity
@@ -229,21 +223,21 @@ fn poll_read(
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { carrier, poll, .. } = self.get_mut();
-        poll_read(carrier.as_mut().ok_or(io::ErrorKind::NotConnected)?, poll, cx, buf)
+        let Self { channel, poll, .. } = self.get_mut();
+        poll_read(channel.as_mut().ok_or(io::ErrorKind::NotConnected)?, poll, cx, buf)
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.is_sealed {
-            self.carrier().finish();
+            self.channel().finish();
             return Poll::Ready(Ok(buf.len()));
         }
         if let Some(poll) = &self.poll {
             poll.send_replace(Progress::Responded);
         }
-        self.carrier().poll_write(cx, buf)
+        Pin::new(self.channel()).poll_write(cx, buf)
     }
 
     /// Does nothing, because written data is sent without a further call.
@@ -252,14 +246,13 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.carrier().finish();
+        self.channel().finish();
         Poll::Ready(Ok(()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::carrier::REFUSED;
     use super::*;
     use crate::quic::wire::recorded::Recording;
 
@@ -303,9 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_and_the_preamble_match_the_released_bytes() {
+    fn the_preamble_matches_the_released_bytes() {
         let mut recording = Recording::of("forwarding");
-        recording.check_body("refusal code", &REFUSED.into_inner());
         let plain = Preamble { client: ClientAddress::parse("[fd00::7]:40000"), ..Preamble::default() };
         let poll = Preamble { receipt: Some(SessionKey::of("AAAAAAAAAAAAAAHs")), ..plain };
         let flush = Preamble { is_flush: true, ..Preamble::default() };

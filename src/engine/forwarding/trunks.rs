@@ -48,7 +48,7 @@ impl TrunkHost {
             }
         };
         let running = Arc::clone(&trunk).run(conn.clone(), stream, accept, on_saturated);
-        host.peer.forwarding.adopt(side, ForwardingConnection { conn: conn.clone(), trunk: Some(trunk) });
+        host.peer.forwarding.adopt(side, ForwardingConnection { conn: conn.clone(), trunk });
         async move {
             let ended = running.await;
             host.report_end(side, &conn, &ended);

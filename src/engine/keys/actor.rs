@@ -15,7 +15,6 @@ use super::{Keys, ReleaseReason};
 use crate::base::ids::{Incarnation, InstanceId, PeerSlot};
 use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone, servers};
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::keys::{KEYS_EVENT, KeyMessage, Role};
 use crate::quic::wire::{Op, PayloadKind, decode_body, encode_body};
 use crate::rooms::actor::{Ping, Stop};
@@ -42,7 +41,6 @@ pub(crate) struct KeyActor {
     /// The latest peer of each member, which keeps its evidence after the router has dropped it.
     peers: BTreeMap<InstanceId, Arc<Peer>>,
     is_ticking: bool,
-    has_warned_of_version: bool,
 }
 
 /// The application's wishes, or this server's role, have changed.
@@ -78,7 +76,6 @@ impl Keys {
 
     fn pass_on(&self, from: &Arc<Peer>, payload: Option<Bytes>) {
         if let Some((actor, _)) = self.actor.get().filter(|_| from.slot != PeerSlot::EMITTER)
-            && from.knows(Extension::Keys)
             && actor.try_send(Received(Arc::clone(from), payload)).is_err()
         {
             count(&self.router.counters.requests_rejected, 1);
@@ -108,7 +105,6 @@ impl KeyActor {
                 standing: Box::new(standing),
                 peers: BTreeMap::new(),
                 is_ticking: false,
-                has_warned_of_version: false,
             }
         });
         let _ = keys.actor.set((address.clone(), table));
@@ -132,12 +128,8 @@ impl KeyActor {
             keys.release_all(ReleaseReason::Conflict);
         }
         let mut gaps = Vec::new();
-        for peer in keys.router.peers() {
-            if peer.knows(Extension::Keys) {
-                gaps.extend(self.track(&peer));
-            } else if peer.is_responsive() && keys.is_enabled() {
-                self.warn_of_version(&peer);
-            }
+        for peer in keys.router.peers().iter().filter(|peer| peer.has_linked()) {
+            gaps.extend(self.track(peer));
         }
         let name = keys.router.id.clone();
         let instance = InstanceId::new(&name, incarnation);
@@ -197,13 +189,6 @@ impl KeyActor {
         let command =
             OutgoingRequest { op: Op::ServerEvent, names: [KEYS_EVENT].into(), to, targets, here: false };
         self.rpc.command(command, &payload);
-    }
-
-    fn warn_of_version(&mut self, peer: &Peer) {
-        if !std::mem::replace(&mut self.has_warned_of_version, true) {
-            tracing::warn!(node = %self.rpc.router.id, peer = %peer.id,
-                "a server is too old for keys, so it serves the clients of all keys by itself until it is updated");
-        }
     }
 }
 

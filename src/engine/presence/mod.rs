@@ -4,8 +4,6 @@
 //! responds with a snapshot of its clients in these rooms, followed by deltas ([`publisher`]). [`subscriber`] receives the responses, and
 //! [`watches`] holds the merged result. A *watch* is the handle that the application holds. A *subscription* is its counterpart on each
 //! responding server. If a request ends, the next one starts with new snapshots.
-//!
-//! Clients on servers without [`Extension::Presence`](crate::quic::wire::extensions::Extension::Presence) are not listed.
 
 pub(crate) mod groups;
 mod publisher;

@@ -15,7 +15,6 @@ use crate::engine::rpc::fan_in::{ClusterSubscription, Source, Sources, subscribe
 use crate::engine::rpc::responses::ResponseStream;
 use crate::engine::rpc::{OutgoingRequest, Rpc};
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{FrameError, Op, RoomChange, WatchChange, decode_body, encode_body, parts};
 
 /// The namespace in requests for rooms of several namespaces. Socket.IO paths begin with `/`, so they cannot clash with it.
@@ -36,8 +35,7 @@ impl ClusterSubscription for Presence {
     }
 
     async fn subscribe(self: &Arc<Self>, source: &Source<PendingWatches>) {
-        // A server that does not advertise this extension is not linked yet, or runs version 0.1.0. Its clients are not listed.
-        if source.peer.as_ref().is_none_or(|peer| peer.knows(Extension::Presence)) {
+        if source.peer.as_ref().is_none_or(|peer| peer.has_linked()) {
             self.watch(source).await;
         }
         // Watches do not wait for an unreachable server.

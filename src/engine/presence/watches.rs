@@ -18,7 +18,6 @@ use crate::engine::presence::roster::{Change, Changes, ClientKey, Delta, Roster,
 use crate::engine::rpc::fan_in::Sources;
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::RoomChange;
-use crate::quic::wire::extensions::Extension;
 
 /// The maximum number of clients listed per room. Further clients are omitted, which is counted and logged. Cost: about 300 bytes per
 /// client.
@@ -192,8 +191,7 @@ impl PresenceWatch {
 
     /// Waits for a snapshot from every reachable server, for at most `timeout`. Returns the servers whose snapshots are missing.
     pub(crate) async fn complete(&self, timeout: Duration) -> Vec<NodeId> {
-        let responds =
-            |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable && !peer.lacks(Extension::Presence);
+        let responds = |peer: &Arc<Peer>| peer.state() != LinkState::Unreachable;
         let is_awaited = |peer: &Option<Arc<Peer>>| peer.as_ref().is_none_or(responds);
         let missing = || {
             let (sources, state) = (self.presence.watches.sources.all(), self.watched.state.lock());

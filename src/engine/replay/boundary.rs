@@ -48,8 +48,6 @@ pub(crate) struct PeerView<'a> {
     pub(crate) added_us: u64,
     /// How long it had run by then, according to the two wall clocks. Stamps would not do, because they stay ahead after a jump.
     pub(crate) age_when_added_us: u64,
-    /// For a server of 0.2.0 or older: how far its monotonic clock is ahead, once heartbeats have measured that.
-    pub(crate) legacy_clock_us: Option<i64>,
     pub(crate) observation: Observation,
 }
 

@@ -9,7 +9,6 @@ use super::publish::is_replayable;
 use super::{Gate, Incomplete, Overflow, Replay, SessionId, room_keys};
 use crate::base::ids::NamespaceId;
 use crate::quic::wire::BroadcastHeader;
-use crate::quic::wire::extensions::Extension;
 
 /// The most rooms in one report to another server.
 const ROOMS_PER_REQUEST: usize = 16_384;
@@ -30,7 +29,7 @@ impl Replay {
     pub(crate) fn on_unsent(&self, ns: &NamespaceId, rooms: &[&str]) {
         self.record_own_unkept(ns, rooms);
         let keys = room_keys(ns, rooms);
-        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Substitute)) {
+        for peer in self.router.peers().iter().filter(|peer| peer.has_linked()) {
             for rooms in keys.chunks(ROOMS_PER_REQUEST) {
                 drop(self.request(peer, Kind::Unsent(rooms.to_vec())));
             }

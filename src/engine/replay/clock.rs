@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Every stamp is at least this. Numbers below it come from an emitter, or from a 0.2.0 server.
+/// Every stamp is at least this. Numbers below it come from an emitter.
 pub(crate) const FIRST_STAMP: u64 = 1 << 48;
 /// JavaScript has no larger exact integer.
 const LAST_STAMP: u64 = (1 << 53) - 1;

@@ -11,7 +11,6 @@ use super::{Replay, instance_of};
 use crate::base::ids::{InstanceId, PeerSlot};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 
 impl Replay {
     /// The ledger may have inherited the crash of a server before its peer existed.
@@ -58,7 +57,7 @@ impl Replay {
         if !self.is_active.load(Ordering::SeqCst) {
             return;
         }
-        for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Retention)) {
+        for peer in self.router.peers().iter().filter(|peer| peer.has_linked()) {
             drop(self.request(peer, Kind::EmitterGap(instance_of(emitter))));
         }
     }

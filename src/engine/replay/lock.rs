@@ -16,7 +16,6 @@ use crate::engine::MissingReason;
 use crate::engine::stats::causes::RecentCause;
 use crate::peers::liveness::Evidence;
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 
 /// Dropping it executes the outputs, and then releases the lock.
 pub(super) struct Locked<'a> {
@@ -59,7 +58,7 @@ impl Replay {
 
     /// Notes the replication mode that other servers have reported for a peer that has never been linked.
     pub(crate) fn report_mode(&self, peer: &Peer) {
-        if peer.extensions().is_none() {
+        if !peer.has_linked() {
             let is_reported = self.state.read(|state| state.ledger.was_cross_domain(instance_of(peer)));
             peer.note(Evidence::CrossDomainReported(is_reported));
         }
@@ -67,7 +66,6 @@ impl Replay {
 
     /// Call it with the lock, so that the state sees no view after a newer one.
     pub(super) fn view<'a>(&self, peer: &'a Peer) -> PeerView<'a> {
-        let routes = &self.router.rooms.routes;
         // The link is set last, so a view with a link has its extensions.
         let link_ms = peer.link().filter(|_| is_linked(peer)).map(|link| link.since_ms);
         PeerView {
@@ -81,7 +79,6 @@ impl Replay {
             added_us: peer.added_us,
             age_when_added_us: (self.router.incarnation.0.saturating_add(peer.added_us))
                 .saturating_sub(peer.incarnation.0),
-            legacy_clock_us: peer.lacks(Extension::Replay).then(|| routes.difference_us(peer.slot)).flatten(),
             observation: Observation {
                 place: peer.place(),
                 replication_mode: peer.replay.mode(),

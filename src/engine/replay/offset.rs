@@ -3,11 +3,11 @@
 //! | form | who gets it |
 //! |---|---|
 //! | `[event, ...args]` | clients without replay, and the log |
-//! | `[event, ...args, {"~": OFFSET}]` | other servers, and clients of 0.2.0 |
-//! | `["~rc", OFFSET, event, ...args]` | clients with version 2 of the client protocol |
+//! | `[event, ...args, {"~": OFFSET}]` | other servers |
+//! | `["~rc", OFFSET, event, ...args]` | clients with replay |
 //!
-//! User data can imitate the second form, so an event without an offset gets an empty one there if its last argument looks like one. It
-//! cannot imitate the third.
+//! User data can imitate the second form, so only a flag in the frame tells it from the first. A server of 0.10.0 also sends that flag with an
+//! empty offset, if the last argument looks like one.
 
 use std::fmt::{self, Write};
 
@@ -132,7 +132,7 @@ impl<'a> Encoded<'a> {
     }
 
     /// The offset in the last argument, and the bytes before that argument.
-    pub(crate) fn trailer(self) -> Option<(Option<Offset>, &'a [u8])> {
+    fn trailer(self) -> Option<(Option<Offset>, &'a [u8])> {
         let (event, _) = self.split()?;
         let (before, text) = if self.kind == PayloadKind::SocketIoText {
             let event = event.strip_suffix(TEXT_END)?;
@@ -160,21 +160,15 @@ impl<'a> Encoded<'a> {
 
 /// The length and the items of a MessagePack list that is not empty.
 fn read_list(bytes: &[u8]) -> Option<(u32, &[u8])> {
-    match *bytes {
-        [len @ 0x91..=0x9f, ref items @ ..] => Some((u32::from(len & 0x0f), items)),
-        [0xdc, a, b, ref items @ ..] => Some((u32::from(u16::from_be_bytes([a, b])), items)),
-        [0xdd, a, b, c, d, ref items @ ..] => Some((u32::from_be_bytes([a, b, c, d]), items)),
-        _ => None,
-    }
+    let mut items = bytes;
+    let len = rmp::decode::read_array_len(&mut items).ok().filter(|len| *len > 0)?;
+    Some((len, items))
 }
 
 fn list_header(len: u32) -> Vec<u8> {
-    let [a, b, c, d] = len.to_be_bytes();
-    match len {
-        0..16 => vec![0x90 | d],
-        16..0x1_0000 => vec![0xdc, c, d],
-        _ => vec![0xdd, a, b, c, d],
-    }
+    let mut header = rmp::encode::ByteBuf::new();
+    let Ok(_) = rmp::encode::write_array_len(&mut header, len);
+    header.into_vec()
 }
 
 /// For a text of at most 31 bytes.
@@ -233,15 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn only_data_that_looks_like_an_offset_is_escaped() {
+    fn an_empty_offset_shields_data_that_looks_like_an_offset() {
         for kind in KINDS {
             for text in ["", "AAAAAAAA.1"] {
                 let plain = encode(kind, &[json!("event"), json!({ "~": text })]);
-                let escaped = encoded(kind, &plain).escaped().unwrap();
+                let escaped = encoded(kind, &plain).with_trailer(None).unwrap();
                 assert_eq!(encoded(kind, &escaped).without_trailer(), Some((None, plain)));
             }
             for last in [json!({ "~": "text" }), json!("AAAAAAAA.1")] {
-                assert_eq!(encoded(kind, &encode(kind, &[json!("event"), last])).escaped(), None);
+                assert_eq!(encoded(kind, &encode(kind, &[json!("event"), last])).without_trailer(), None);
             }
             assert_eq!(encoded(kind, &encode(kind, &[])).with_trailer(None), None);
         }

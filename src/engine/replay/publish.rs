@@ -20,8 +20,7 @@ use crate::engine::fan_out::FanOut;
 use crate::engine::router::{Copies, Receipt};
 use crate::peers::peer::Peer;
 use crate::quic::wire::events::check_encoded;
-use crate::quic::wire::extensions::Extension;
-use crate::quic::wire::flags::{FIRST_MESSAGE, HAS_TRAILER, VOLATILE};
+use crate::quic::wire::flags::{HAS_TRAILER, VOLATILE};
 use crate::quic::wire::{BroadcastHeader, PayloadKind, RESERVED};
 
 /// The source of a broadcast.
@@ -59,15 +58,13 @@ impl Replay {
     ) -> (T, Receipt) {
         self.router.taps.copy(None, header, payload);
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
-        let with_trailer = || BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
         if is_replayable(header) && self.is_enabled() && !matches!(source, Source::Unkept) {
             let mut state = self.lock();
             let offset = state.next_offset(source, self.router.config.is_emitter);
             if let Some(wire) = encoded.with_trailer(Some(offset)) {
-                let mut trailed = with_trailer();
+                let trailed = BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
                 let Some(stamp) = offset.stamp() else {
                     state.note_emitted(offset);
-                    trailed.flags |= if offset.number == 1 { FIRST_MESSAGE } else { 0 };
                     return (
                         deliver(None),
                         self.router.emit_copies(ns, route, trailed, &wire, Copies::Everywhere).0,
@@ -89,11 +86,7 @@ impl Replay {
         if is_replayable(header) {
             self.record_own_unkept(ns, &header.rooms);
         }
-        let send = || match self.is_enabled().then(|| encoded.escaped()).flatten() {
-            Some(escaped) => self.router.emit(ns, route, with_trailer(), &escaped),
-            None => self.router.emit(ns, route, header.clone(), payload),
-        };
-        fan_out.run(|| deliver(None), send)
+        fan_out.run(|| deliver(None), || self.router.emit(ns, route, header.clone(), payload))
     }
 
     /// Receives a broadcast from another server: logs it, and calls `deliver` with the event in the form for clients without replay.
@@ -109,8 +102,7 @@ impl Replay {
         if header.kind == PayloadKind::Native || !(has_replay || header.flags & HAS_TRAILER != 0) {
             return deliver(payload, None);
         }
-        // 0.2.0 sets no flag.
-        let has_trailer = header.flags & HAS_TRAILER != 0 || from.lacks(Extension::Replay);
+        let has_trailer = header.flags & HAS_TRAILER != 0;
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let (offset, plain) =
             has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
@@ -140,8 +132,7 @@ impl Replay {
             state.stamp_on_arrival(&mut message, age_us, || self.router.best_replica());
         }
         let logged = if from.slot == PeerSlot::EMITTER {
-            let follows = from.lacks(Extension::Retention) && state.follows_on_link(&message, header.flags);
-            state.log_from_emitter(message, follows, || !self.router.peers().is_empty())
+            state.log_from_emitter(message, || !self.router.peers().is_empty())
         } else {
             state.log_message(message)
         };

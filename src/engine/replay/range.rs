@@ -11,8 +11,7 @@ use crate::rooms::late_join::JOIN_GRACE_US;
 /// The highest number that a client has received from each origin: a version vector.
 pub(crate) type Cursor = HashMap<InstanceId, u64>;
 
-/// The entry of a cursor that stands for all emitters: the client has their messages that had reached any server by this stamp. It travels in
-/// the cursor, so that older servers ignore it.
+/// The entry of a cursor that stands for all emitters: the client has their messages that had reached any server by this stamp.
 pub(crate) const ALL_EMITTERS: InstanceId = InstanceId([0xff; 6]);
 
 /// The stamps up to which a client needs no message, whatever its cursor says about their origin.
@@ -49,8 +48,6 @@ pub(crate) struct ReplayRange {
     pub(crate) earliest: Stamp,
     /// The client has every message up to this stamp. 0 if no server has given it a position.
     pub(crate) position: Stamp,
-    /// An estimate of the position from the client's stopwatch, where 0.2.0 is involved. It never makes a replay skip a message.
-    pub(crate) estimate: Stamp,
     /// The cursor that the client has sent. Rooms share it.
     pub(crate) claimed: Arc<Cursor>,
     /// The cursor of this connection.
@@ -110,6 +107,6 @@ impl ReplayRange {
 
     /// The stamp up to which no loss counts.
     pub(super) fn judged_from(&self) -> Stamp {
-        self.position.max(self.estimate).max(self.since)
+        self.position.max(self.since)
     }
 }

@@ -13,7 +13,6 @@ use super::backfill::exchange::{Kind, MessageRange, Part, REQUEST, Request};
 use super::client_hash;
 use super::clock::Stamp;
 use super::ledger::{Backup, Horizon, Host, LivenessReport, LogFate, Record, Site};
-use super::legacy::server as legacy;
 use super::log::Digests;
 use super::log::Message;
 use super::log::emitters::Summary;
@@ -22,14 +21,14 @@ use super::range::{ALL_EMITTERS, Cursor};
 use super::removals::Removal;
 use super::room_id::{Digest, RoomId};
 use super::session::needs::Query;
-use super::session::protocol::{Control, ResumeRequest, Version};
-use super::session::ticket::{Body, MARKED, Membership, Past, Since, Standing, Ticket};
+use super::session::protocol::{Control, ResumeRequest};
+use super::session::ticket::{Body, MARKED, Membership, Past, Standing, Ticket};
 use super::verdict::{Incomplete, Loss};
 use crate::base::domain::{Domain, Place};
 use crate::base::ids::{Incarnation, InstanceId, NamespaceId, NodeId};
 use crate::quic::tls::ClusterSecret;
 use crate::quic::wire::PayloadKind;
-use crate::quic::wire::flags::{FIRST_MESSAGE, HAS_TRAILER};
+use crate::quic::wire::flags::HAS_TRAILER;
 use crate::quic::wire::recorded::Recording;
 
 const A: InstanceId = InstanceId([1, 2, 3, 4, 5, 6]);
@@ -66,7 +65,6 @@ fn names_flags_and_hashes_match_the_released_bytes() {
     let mut recording = Recording::of("replay constant");
     recording.check_bytes("event", REQUEST);
     recording.check_bytes("trailer flag", [HAS_TRAILER]);
-    recording.check_bytes("first message flag", [FIRST_MESSAGE]);
     recording.check_body("client hash", &client_hash("AAAAAAAAAAAAAAHs"));
     let instance = InstanceId::new(&NodeId::new("a").unwrap(), Incarnation(STAMP));
     recording.check_body("instance", &instance);
@@ -95,8 +93,6 @@ fn requests_match_the_released_bytes() {
         ("take over", Kind::TakeOver { predecessors: vec![A, B] }),
         ("handed over", Kind::HandedOver(HANDED_OVER)),
         ("not handed over", Kind::HandedOver(LogFate::Crashed)),
-        ("emitter loss", Kind::EmitterLoss),
-        ("emitted before link", Kind::EmittedBeforeLink(A)),
     ] {
         recording.check_body(name, &request(kind, "replay"));
     }
@@ -162,17 +158,8 @@ fn response_parts_match_the_released_bytes() {
 fn retention_matches_the_released_bytes() {
     let mut recording = Recording::of("replay retention");
     let newest = Offset { origin: A, number: 300 };
-    let query = Query {
-        room: ROOM,
-        position: Stamp(STAMP),
-        first_readable: Stamp(301),
-        cursor: vec![(A, 7), (ALL_EMITTERS, STAMP + 2)],
-    };
-    let fetch =
-        |queries| Kind::FetchWithEmitters { version: 9, emitters_version: 10, alive: vec![A, B], queries };
+    recording.check_body("all emitters", &ALL_EMITTERS);
     for (name, kind) in [
-        ("request fetch", fetch(Some(vec![query]))),
-        ("request fetch of all rooms", fetch(None)),
         ("request journals", Kind::Journals(vec![newest, Offset { origin: B, number: 0 }])),
         ("request emitter gap", Kind::EmitterGap(A)),
     ] {
@@ -189,14 +176,13 @@ fn retention_matches_the_released_bytes() {
     for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
         let emitters = Some((Stamp(STAMP + 1), vec![A]));
         let control = Control { position: Some(OFFSET), emitters, ..Control::default() };
-        recording.check_bytes(&format!("control in {parser}"), flushed(control, Version::Current, kind));
+        recording.check_bytes(&format!("control in {parser}"), flushed(control, kind));
     }
 }
 
 #[test]
 fn a_late_meeting_matches_the_released_bytes() {
     let mut recording = Recording::of("replay meeting");
-    recording.check_bytes("extension", [crate::quic::wire::extensions::Extension::LateMeeting as u8]);
     recording.check_body("part", &vec![Part::LateMeeting(Stamp(STAMP))]);
 }
 
@@ -305,34 +291,14 @@ fn covered_servers_and_room_lists_match_the_released_bytes() {
 }
 
 #[test]
-fn the_exchange_with_0_2_0_matches_the_released_bytes() {
-    let mut recording = Recording::of("replay legacy");
-    recording.check_bytes("event", legacy::LEGACY_REQUEST);
-    let query =
-        Query { room: ROOM, position: Stamp(0), first_readable: Stamp(0), cursor: vec![(A, 7), (B, STAMP)] };
-    recording.check_body("request", &(query.room, query.cursor));
-    let about = json!({ "dropped_us": 300, "clocks": [[A, { "ahead_us": -70_000, "known_us": 5 }]] });
-    recording.check_body("about", &from_fields::<Vec<legacy::Part>>(json!([{ "About": about }])));
-    let message = json!({
-        "offset": OFFSET, "at_us": 70_000, "rooms": [ROOM, 21], "except": [22], "sender": 23,
-        "kind": ATTACHED.kind, "attachments": ATTACHED.attachments, "payload": ATTACHED.with_trailer(Some(OFFSET)),
-    });
-    recording.check_body("message", &from_fields::<Vec<legacy::Part>>(json!([{ "Message": message }])));
-}
-
-#[test]
 fn tickets_match_the_released_bytes() {
     let mut recording = Recording::of("replay ticket");
     let keys = [ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()];
-    for (time, since) in
-        [("stamp", Since::Stamp(Stamp(STAMP))), ("issuer clock", Since::IssuerClock(-70_000))]
-    {
-        for (scope, room) in [("room", Some("grün")), ("namespace", None)] {
-            let ticket = Ticket { issuer: B, since };
-            let recorded =
-                recording.check_bytes(&format!("{scope} with {time}"), ticket.sign(&keys, "/chat", room));
-            assert_eq!(Ticket::read(&keys, str::from_utf8(&recorded).unwrap(), "/chat", room), Some(ticket));
-        }
+    for (scope, room) in [("room", Some("grün")), ("namespace", None)] {
+        let ticket = Ticket { issuer: B, since: Stamp(STAMP) };
+        let recorded =
+            recording.check_bytes(&format!("{scope} with stamp"), ticket.sign(&keys, "/chat", room));
+        assert_eq!(Ticket::read(&keys, str::from_utf8(&recorded).unwrap(), "/chat", room), Some(ticket));
     }
     recording.check_body("issuer with an unreported gap", &MARKED);
 }
@@ -368,12 +334,10 @@ fn control_events_match_the_released_bytes() {
         rejoined: [(None, None), (room("lobby"), Some(Incomplete::Evicted))].into(),
     };
     for (parser, kind) in [("text", TEXT.kind), ("MessagePack", MSGPACK.kind)] {
-        for (name, version, control) in [
-            ("hello", Version::Current, Control { is_hello: true, ..Control::default() }),
-            ("update", Version::Current, update()),
-            ("legacy events", Version::Legacy, update()),
-        ] {
-            recording.check_bytes(&format!("{name} in {parser}"), flushed(control, version, kind));
+        for (name, control) in
+            [("hello", Control { is_hello: true, ..Control::default() }), ("update", update())]
+        {
+            recording.check_bytes(&format!("{name} in {parser}"), flushed(control, kind));
         }
     }
 }
@@ -384,20 +348,19 @@ fn the_resume_request_of_a_released_client_is_read() {
     let request = ResumeRequest::read(&json!({
         "v": 2, "was": ["earlier"], "more": true, "tickets": [[null, "x"], ["lobby", "y"]], "seen": {}, "away": 9,
         "groups": [{ "rooms": 1, "position": "-vv8_f7_.1797000000000000", "seen": { "AQIDBAUG": 7 } }, { "rooms": 1, "away": 300 }],
-    }));
-    assert!(request.version == Version::Current && request.is_partial && !request.is_malformed);
+    })).unwrap();
+    assert!(request.is_partial && !request.is_malformed);
     assert_eq!(request.was, ["earlier"]);
     let [namespace, lobby] = &request.groups[..] else { panic!("two groups") };
     assert_eq!(namespace.position, Some(OFFSET));
     assert_eq!(*namespace.cursor, Cursor::from_iter([(A, 7)]));
     assert_eq!(namespace.tickets, [(None, "x".into())]);
-    assert_eq!(lobby.away_ms, Some(300));
     assert_eq!(lobby.tickets, [(Some("lobby".into()), "y".into())]);
 }
 
-fn flushed(mut control: Control, version: Version, kind: PayloadKind) -> Vec<u8> {
+fn flushed(mut control: Control, kind: PayloadKind) -> Vec<u8> {
     let sent = Cell::new(Vec::new());
-    control.flush(version, kind, |event| {
+    control.flush(kind, |event| {
         let bytes = match &event {
             Value::Str(text, _) => text.as_bytes(),
             Value::Bytes(bytes) => &bytes[..],

@@ -35,7 +35,6 @@ use crate::base::ids::{IdError, Incarnation, NamespaceId, NodeId, PeerSlot, Room
 use crate::base::trace::Tracer;
 use crate::engine::stats::counters::Counters;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::{
     BroadcastHeader, Budget, Frame, FrameError, FrameLimits, Header, MIN_FRAME_LIMIT_BYTES, header_size,
@@ -417,10 +416,6 @@ impl Queues for Pushes<'_> {
         if let Some(last) = last {
             push(last, frame);
         }
-    }
-
-    fn notices_late(&self, peer: PeerSlot) -> bool {
-        self.router.peer(peer).is_none_or(|peer| !peer.lacks(Extension::QueuedBefore))
     }
 
     fn add_replicas(&self, room: RoomKey, targets: &mut PeerSet) {

@@ -20,7 +20,6 @@ use super::open::Class;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::peers::peer::{LinkState, Peer, count};
 use crate::quic::wire::Header;
-use crate::quic::wire::extensions::Extension;
 use crate::rooms::routes::{Members, Selector};
 
 /// An acknowledged emit waits this long for a silent server without selected clients, or half its timeout if that is shorter.
@@ -281,8 +280,7 @@ impl Call {
             return Debt::Owed(reason);
         };
         let has_finished = peer.liveness().has_finished();
-        let lacks_receipt =
-            peer.has_ended() && peer.knows(Extension::EventReceipts) && peer.arrivals() == server.arrivals;
+        let lacks_receipt = peer.has_ended() && peer.has_linked() && peer.arrivals() == server.arrivals;
         let is_listed =
             if rpc.router.config.is_emitter { peer.is_listed() } else { peer.liveness().is_vouched_for() };
         let facts = Facts {
@@ -290,7 +288,7 @@ impl Call {
             is_before_call: is_at_call || (server.was_port_closed && absence == Absence::Ended),
             may_have_begun: server.sent <= if has_finished { peer.acked() } else { peer.reached() }
                 && !lacks_receipt,
-            may_have_run: peer.extensions().is_some() || is_listed,
+            may_have_run: peer.has_linked() || is_listed,
             has_finished,
         };
         match judge(self.class, absence, facts) {

@@ -40,7 +40,7 @@ impl Handlers {
         self.ops.write().push((op, handler));
     }
 
-    /// Registers the handler of an internal request. On the wire it is a server event with a reserved name, which older servers ignore.
+    /// Registers the handler of an internal request. On the wire it is a server event with a reserved name, which a server without the handler ignores.
     pub(in crate::engine) fn on_internal<T: Send + Sync + 'static>(
         &self,
         name: &'static str,

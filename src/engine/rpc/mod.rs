@@ -39,7 +39,6 @@ use crate::base::ids::{NamespaceId, NodeId, PeerSlot, RoomKey};
 use crate::engine::router::{Pushes, Receipt, Router};
 use crate::engine::stats::counters::Warning;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::{BROADCAST, VOLATILE};
 use crate::quic::wire::{
     BroadcastHeader, EndStatus, Frame, FrameError, Header, Names, Op, PayloadKind, RequestHeader,
@@ -251,8 +250,7 @@ impl Rpc {
                     }
                     if let Some(joined) = &joined {
                         // Broadcasts to these rooms must not overtake earlier ones, which `catch_up` has queued only for some peers.
-                        let rooms = if peer.lacks(Extension::QueuedBefore) { &[][..] } else { &joined[..] };
-                        self.router.rooms.routes.on_join_command(peer.slot, rooms, seq, at_us);
+                        self.router.rooms.routes.on_join_command(peer.slot, joined, seq, at_us);
                         if selected.as_ref().is_some_and(|it| it.members(peer.slot) == Members::Some) {
                             self.router.rooms.routes.promise(peer.slot, joined, seq);
                         }
@@ -339,12 +337,7 @@ impl Rpc {
         match to {
             None => self.on_message(None, header, body),
             Some(peer) => {
-                let mut limits = self.router.config.limits;
-                if peer.lacks(Extension::LongHeaders) {
-                    // Servers of 0.1.0 accept no larger frames.
-                    limits.max_frame_bytes = self.router.max_message_bytes;
-                }
-                let frame = Frame::new(header, body, &limits, &self.router.budget)?;
+                let frame = Frame::new(header, body, &self.router.config.limits, &self.router.budget)?;
                 // With a position in the emit order, so that a late broadcast is sorted before a later response.
                 let number = self.router.rooms.routes.next_number();
                 let _ = peer.push(frame, number, None, || self.router.clock.now_ms());

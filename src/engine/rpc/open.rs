@@ -65,7 +65,6 @@ impl Class {
                 (to.ns, &to.rooms[..], to.socket.filter(|_| to.rooms.is_empty())).hash(&mut hasher);
                 Self::Acks { target: hasher.finish() }
             }
-            // The replay requests of 0.2.0 are in the application's namespace.
             Op::ServerEvent if to.ns == SERVERS || names.iter().any(|name| name.starts_with('\x01')) => {
                 Self::Internal
             }

@@ -15,7 +15,6 @@ use crate::engine::rpc::fan_in::ServerKey;
 use crate::engine::rpc::fan_in::{ClusterSubscription, Source, Sources, subscribe_to_all};
 use crate::engine::rpc::missing::MissingReason;
 use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone};
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{BroadcastHeader, Op, PayloadKind, decode_body};
 
 /// An update from the tap on one server.
@@ -28,8 +27,6 @@ pub(crate) enum Tapped {
     LeftOut(u64),
     /// The tap has ended, or cannot be opened. The subscriber retries while the server is alive.
     Closed(MissingReason),
-    /// The server is too old for taps.
-    TooOld,
 }
 
 /// Taps a room on all servers, until the future is dropped.
@@ -87,14 +84,11 @@ impl ClusterSubscription for Subscriber {
 
     async fn subscribe(self: &Arc<Self>, source: &Source<AtomicBool>) {
         let Some(peer) = &source.peer else { return };
-        // An older server would hand the request to the application, and the extensions are known only after the first link.
         tokio::select! {
             () = peer.linked() => {}
             () = tokio::time::sleep(self.rpc.config.timeout) => {}
         }
-        if peer.lacks(Extension::Tap) {
-            return self.report_missing(source, Tapped::TooOld).await;
-        } else if !peer.knows(Extension::Tap) {
+        if !peer.has_linked() {
             return self.report_missing(source, Tapped::Closed(MissingReason::Unreachable)).await;
         }
         let to =

@@ -14,7 +14,6 @@ use crate::gossip::table::{GossipEntry, Input};
 use crate::peers::close::CloseCode;
 use crate::peers::peer::{LinkState, Peer};
 use crate::quic::wire::MemberRecord;
-use crate::quic::wire::extensions::Extension;
 
 /// An emitter asks its seeds if no server has responded for this long: see [`Peer::is_quiet`].
 const UNANSWERED_MS: u64 = 700;
@@ -74,7 +73,7 @@ impl Membership {
     /// Notes the servers that another one has stopped listing.
     fn note_removals(&mut self, old: &MemberLists, new: &MemberLists) {
         let now_ms = self.now_ms();
-        for (by, members) in new.iter().filter(|(by, _)| by.knows(Extension::Retention)) {
+        for (by, members) in new {
             let Some((_, before)) = old.iter().find(|(peer, _)| Arc::ptr_eq(peer, by)) else { continue };
             let kept: HashSet<_> = members.iter().map(|(it, _)| (&it.id, it.incarnation)).collect();
             for (record, _) in before.iter().filter(|(it, _)| !kept.contains(&(&it.id, it.incarnation))) {
@@ -126,8 +125,6 @@ impl Membership {
             listing.expires_ms = earliest(listing.expires_ms, expires_ms.filter(|at_ms| *at_ms > 0));
             listing.lists += 1;
         }
-        // Older servers omit a server that is merely stalled or cut off, so their lists do not show that one has gone.
-        let exhaustive = lists.iter().filter(|(by, _)| by.knows(Extension::Retention)).count();
         let now_ms = self.now_ms();
         #[cfg(feature = "events")]
         let has_replay = self.deps.engine.replay.is_enabled();
@@ -135,7 +132,7 @@ impl Membership {
         let has_replay = false;
         let hosts: Vec<_> = listings.values().filter(|it| it.is_live).map(|it| it.record.addr.ip()).collect();
         let is_second_copy = |it: &Listing<'_>| {
-            !it.is_live && it.lists >= exhaustive && !has_second_copy(&hosts, it.record.addr.ip())
+            !it.is_live && it.lists >= lists.len() && !has_second_copy(&hosts, it.record.addr.ip())
         };
         for entry in self.peers.servers.values_mut() {
             let peer = &entry.peer;
@@ -153,7 +150,7 @@ impl Membership {
                 _ if peer.liveness().is_port_closed() && !is_needed => peer.retention.set_listed(false),
                 // The others have only given up on it, so it may still have clients. Its eviction reports the loss.
                 _ if entry.listing_expires_ms.is_some_and(|at_ms| at_ms <= now_ms + LIST_DELAY_MS) => {}
-                away if away.map_or(0, |listing| listing.lists) < exhaustive => {
+                away if away.map_or(0, |listing| listing.lists) < lists.len() => {
                     peer.retention.set_listed(false)
                 }
                 _ if is_needed => peer.retention.set_listed(true),

@@ -38,7 +38,7 @@ use crate::gossip::chitchat::Gossip;
 use crate::gossip::departures::Departures;
 use crate::gossip::discovery::Discovery;
 use crate::gossip::member::Facts;
-use crate::gossip::member::{Member, MembersConfig};
+use crate::gossip::member::{Member, MemberTimeouts};
 use crate::gossip::neighbours::Neighbours;
 use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{Input, LocalNode, MemberTable, Now, Output};
@@ -75,7 +75,7 @@ pub(crate) struct Deps {
     pub(crate) discovery: Arc<Discovery>,
     pub(crate) neighbours: Neighbours,
     pub(crate) runtime: Handle,
-    pub(crate) config: MembersConfig,
+    pub(crate) config: MemberTimeouts,
     pub(crate) gossip_interval: Duration,
     pub(crate) link: LinkConfig,
     pub(crate) stage: watch::Receiver<Stage>,

@@ -15,7 +15,6 @@ use crate::gossip::readiness::Readiness;
 use crate::gossip::table::{GossipEntry, Input};
 use crate::peers::close::CloseCode;
 use crate::peers::liveness::{EndSignal, Evidence};
-use crate::quic::wire::extensions::Extension;
 use crate::rooms::peer_set::PeerSet;
 
 /// Ticks between seed name lookups. Lookups are more frequent while this server is alone.
@@ -53,9 +52,8 @@ impl Membership {
             let is_silent = entry.peer.is_quiet(now_ms, SILENT_MS);
             entry.peer.note(Evidence::Silence(is_silent));
             silent.push(Input::Silent(entry.instance(), is_silent));
-            let knows = entry.peer.knows(Extension::LostCount);
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
-            entry.peer.set_clients(!knows || has(&with_clients), knows && !has(&without_recovery));
+            entry.peer.set_clients(has(&with_clients), !has(&without_recovery));
             entry.check(now_ms, &self.deps.runtime, &self.deps.platform, &self.deps.endpoint.send_hooks);
         }
         silent.into_iter().for_each(|input| self.apply(input, ctx));

@@ -6,7 +6,7 @@ use super::{Instance, Output};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Facts;
-use crate::gossip::member::{Member, MembersConfig};
+use crate::gossip::member::{Member, MemberTimeouts};
 use crate::peers::close::CloseCode;
 use crate::peers::liveness::EndSignal;
 use crate::peers::peer::LinkState;
@@ -135,7 +135,7 @@ impl MemberEntry {
     /// `unheard_ms` has passed or its heartbeat has not advanced for `stall_ms`. A server that never had a link is also suspect until its
     /// heartbeat stalls: other servers relay it at random, and the detector can give up after one second. [`settle`](Self::settle) applies
     /// the result, and also marks a superseded incarnation as dead.
-    fn state(&self, now_ms: u64, stall_ms: u64, config: &MembersConfig) -> MemberState {
+    fn state(&self, now_ms: u64, stall_ms: u64, config: &MemberTimeouts) -> MemberState {
         let (heartbeat, advanced_ms) = self.heartbeat;
         let is_beating = heartbeat > 0 && now_ms.saturating_sub(advanced_ms) < stall_ms;
         let state = match (self.link, self.detector) {
@@ -164,7 +164,7 @@ impl MemberEntry {
         id: &NodeId,
         now_ms: u64,
         stall_ms: u64,
-        config: &MembersConfig,
+        config: &MemberTimeouts,
         out: &mut Vec<Output>,
     ) {
         let (id, incarnation, addr) = (id.clone(), self.incarnation, self.addr);

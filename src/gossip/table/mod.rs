@@ -23,7 +23,7 @@ pub(crate) use self::unlinked::{Absence, Unlinked};
 use crate::base::event::{Event, MemberState};
 use crate::base::ids::{Incarnation, NodeId};
 use crate::gossip::member::Facts;
-use crate::gossip::member::{Conflict, Member, MembersConfig};
+use crate::gossip::member::{Conflict, Member, MemberTimeouts};
 use crate::gossip::table::dialer::Dialer;
 use crate::peers::LinkError;
 use crate::peers::close::CloseCode;
@@ -185,7 +185,7 @@ const STALL_MS: u64 = 4_000;
 /// Memory: one entry for each id that is in gossip, has a link, is a member, has just left, or takes part in bootstrap.
 pub(crate) struct MemberTable {
     own: LocalNode,
-    config: MembersConfig,
+    config: MemberTimeouts,
     /// A server whose link has closed counts as failed once its gossip heartbeat has not advanced for this long. The failure detector would
     /// take longer after a stable period, because it has adapted to infrequent gossip.
     stall_ms: u64,
@@ -205,7 +205,7 @@ impl MemberTable {
     /// Creates an empty table. It never contains this server itself.
     pub(crate) fn new(
         own: LocalNode,
-        config: MembersConfig,
+        config: MemberTimeouts,
         gossip_interval_ms: u64,
         random_seed: u64,
     ) -> Self {

@@ -21,7 +21,7 @@ pub(super) fn at(port: u16) -> SocketAddr {
 pub(super) fn servers() -> MemberTable {
     MemberTable::new(
         LocalNode::new(id("me"), Incarnation(5), false, std::time::Duration::ZERO),
-        MembersConfig::default(),
+        crate::gossip::member::MembershipConfig::default().timeouts(),
         0,
         0,
     )
@@ -547,7 +547,10 @@ fn random_step(random: &mut Unstructured<'_>) -> Result<Input> {
 fn every_history_follows_the_rules() {
     cases(400, |random| {
         // The model does not know servers that are only in gossip.
-        let config = MembersConfig { unreachable_ms: u64::MAX, ..MembersConfig::default() };
+        let config = MemberTimeouts {
+            unreachable_ms: u64::MAX,
+            ..crate::gossip::member::MembershipConfig::default().timeouts()
+        };
         let mut servers = MemberTable { config, ..servers() };
         let mut list = HashMap::new();
         let mut models: HashMap<NodeId, Model> =

@@ -48,7 +48,6 @@ pub(crate) struct Unlinked {
     pub(crate) age_ms: u64,
     /// Why the last dial failed.
     pub(crate) error: Option<String>,
-    /// Servers of 0.5.0 do not send this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure_domain: Option<String>,
 }

@@ -113,7 +113,7 @@ impl NodeBuilder {
             discovery: Arc::clone(&discovery),
             neighbours,
             runtime: tokio::runtime::Handle::current(),
-            config: config.members(),
+            config: config.membership.timeouts(),
             gossip_interval: config.gossip.interval,
             link: link.clone(),
             stage: stage.subscribe(),

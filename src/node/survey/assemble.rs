@@ -218,15 +218,14 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
     report
 }
 
-fn outcomes(Summary { metrics, delivery, losses, drops, .. }: &Summary, now_ms: u64) -> Outcomes {
+fn outcomes(Summary { metrics, delivery, .. }: &Summary, now_ms: u64) -> Outcomes {
     let [lost, dropped, incomplete] = delivery.ages_ms.map(|age_ms| Some(now_ms.saturating_sub(age_ms?)));
     Outcomes {
         lost: metrics.lost,
         dropped: metrics.dropped,
         replays: delivery.replays.clone(),
-        // A server of 0.3.0 only says whether its losses go on.
-        last_lost_unix_ms: lost.or(losses.map(|_| now_ms)),
-        last_dropped_unix_ms: dropped.or(drops.map(|_| now_ms)),
+        last_lost_unix_ms: lost,
+        last_dropped_unix_ms: dropped,
         last_incomplete_unix_ms: incomplete,
     }
 }

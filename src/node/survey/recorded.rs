@@ -116,12 +116,12 @@ fn causes_slow_paths_and_impact_match_the_released_bytes() {
             until_age_ms: 36,
         }],
         slow_paths: vec!["a listener".into()],
-        impact: Some(Impact {
+        impact: Impact {
             replay_clients: Some(37),
             waiting_clients: 38,
             lost_to_unlinked: 39,
             live_loss_age_ms: Some(40),
-        }),
+        },
         linked: None,
         ..summary()
     };
@@ -188,7 +188,7 @@ fn summary() -> Summary {
         seed_error: None,
         incomplete_causes: Vec::new(),
         slow_paths: Vec::new(),
-        impact: None,
+        impact: Impact::default(),
         rebalancing: None,
     }
 }

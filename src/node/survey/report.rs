@@ -38,7 +38,7 @@ pub struct ClusterReport {
     /// Sentences about risks that are not problems, such as all servers sharing one failure domain, and about rebalancing.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// The report in a few sentences. `None` from a server that is older than 0.7.0.
+    /// The report in a few sentences.
     #[serde(default)]
     pub assessment: Option<Assessment>,
 }
@@ -151,7 +151,7 @@ pub struct ServerReport {
     /// |---|---|
     /// | `ready`, `not_ready` | as reported by the server itself |
     /// | `starting`, `leaving` | it is joining or gracefully leaving the cluster |
-    /// | `too_old` | it is linked, but cannot respond: it is too old, or was built without the feature `status` |
+    /// | `too_old` | it is linked, but cannot respond: it was built without the feature `status` |
     /// | `no_answer` | it is linked, but did not respond in time |
     /// | `unreachable` | no responding server receives anything from it, but it may still be running |
     /// | `ended` | its process has terminated, or DNS no longer lists it |
@@ -202,7 +202,7 @@ pub struct ServerMetrics {
     pub memory_limit_bytes: u64,
     /// The resident memory of its process. `None` on systems other than Linux.
     pub resident_bytes: Option<u64>,
-    /// The clients whose WebSocket it forwards to the owner of their session. `None` if it is older than 0.7.0.
+    /// The clients whose WebSocket it forwards to the owner of their session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forwarded_clients: Option<u64>,
     /// The keys that it holds. `None` if it does not use keys.

@@ -47,7 +47,7 @@ pub(super) struct Summary {
     /// The server itself, and the servers with a working link to it. Omitted if equal to the requester's list, so that a healthy cluster's
     /// survey has linear size.
     pub(super) linked: Option<Vec<Linked>>,
-    // Servers of 0.3.0 send none of the following fields.
+    // The following fields are omitted if they have their defaults.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) incarnation: Option<u64>,
     /// In the phase `Starting`: whether bootstrap is complete, and only the application is not ready yet.
@@ -62,7 +62,6 @@ pub(super) struct Summary {
     pub(super) refusals: Vec<Rejection>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) delivery: Delivery,
-    // Servers of 0.5.0 send none of the following fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) failure_domain: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -70,15 +69,13 @@ pub(super) struct Summary {
     /// Why its seeds cannot lead to the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) seed_error: Option<String>,
-    // Servers of 0.6.0 send none of the following fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) incomplete_causes: Vec<RecentCause>,
     /// Why its busy rooms are not batched.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) slow_paths: Vec<String>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) impact: Option<Impact>,
-    // Servers of 0.7.0 send none of the following fields.
+    #[serde(default)]
+    pub(super) impact: Impact,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) rebalancing: Option<rebalance::Status>,
 }
@@ -86,7 +83,7 @@ pub(super) struct Summary {
 impl Summary {
     /// Whether it is known to have a replay log.
     pub(super) fn has_replay(&self) -> bool {
-        self.impact.is_some_and(|impact| impact.replay_clients.is_some())
+        self.impact.replay_clients.is_some()
     }
 }
 
@@ -169,8 +166,7 @@ impl Node {
             if member.id != router.id {
                 let peer =
                     peers.iter().find(|it| it.id == member.id && it.incarnation == member.incarnation)?;
-                // 0.1.0 does not send its version.
-                linked.version = peer.extensions()?.version.clone().unwrap_or_else(|| "0.1.0".to_owned());
+                linked.version.clone_from(&peer.extensions()?.version);
                 linked.can_answer = peer.knows(Extension::Survey);
                 linked.age_ms = peer.link().map_or(0, |link| now_ms.saturating_sub(link.since_ms));
                 linked.silence_ms = now_ms.saturating_sub(peer.heard_ms());
@@ -269,7 +265,7 @@ impl Node {
             seed_error,
             incomplete_causes,
             slow_paths: router.counters.slow_paths.lock().current(now_ms),
-            impact: Some(self.impact()),
+            impact: self.impact(),
             rebalancing: self.engine().rebalancing.get().and_then(|it| it.status()),
         }
     }

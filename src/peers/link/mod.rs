@@ -6,9 +6,9 @@ mod batching;
 mod chunks;
 mod heartbeat;
 mod reader;
+mod side_streams;
 #[cfg(test)]
 mod tests;
-mod unreliable;
 mod writer;
 
 use std::sync::Arc;
@@ -22,7 +22,6 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::batching::CpuLoad;
 use self::reader::Reader;
-use self::unreliable::Datagrams;
 use self::writer::Writer;
 use crate::base::clock::Clock;
 use crate::base::domain::ReplicationMode;
@@ -35,11 +34,11 @@ use crate::peers::liveness::Evidence;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::load::LoadReport;
-use crate::quic::wire::{BroadcastHeader, FrameLimits, Header, RoomsPart};
+use crate::quic::wire::{BroadcastHeader, Header, RoomsPart};
 use crate::rooms::local::Update;
 use crate::rooms::state::Rooms;
 
-/// How long to wait for the peer to close the connection with a reason, after a stream has ended. Servers of older versions need a second.
+/// How long to wait for the peer to close the connection with a reason, after a stream has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A received broadcast, and its payload.
@@ -50,7 +49,6 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     fn clock(&self) -> &Clock;
     fn rooms(&self) -> &Rooms;
     fn config(&self) -> &LinkConfig;
-    fn limits(&self) -> FrameLimits;
     /// Whether this server is leaving. Then links end when everything is sent.
     fn is_leaving(&self) -> bool;
     /// Whether this server's goodbye says that it was [idle](is_idle_goodbye).
@@ -149,8 +147,7 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
     let signals = Arc::new(Signals::default());
     let shared = Shared { peer: Arc::clone(&peer), host: Arc::clone(&host), signals: Arc::clone(&signals) };
     let (resume_tx, resume_rx) = oneshot::channel();
-    let datagrams = Datagrams::new(conn.clone(), shared.clone());
-    let read = Reader::new(reader, datagrams, inbox, shared.clone(), resume_tx);
+    let read = Reader::new(reader, inbox, shared.clone(), resume_tx);
     let write = Writer::new(send, shared.clone());
     let mut tasks = JoinSet::new();
     let (read_conn, write_conn) = (conn.clone(), conn.clone());
@@ -163,7 +160,7 @@ pub(crate) async fn run(established: Established, peer: Arc<Peer>, host: Arc<dyn
     });
     let side_conn = conn.clone();
     tasks.spawn(async move {
-        unless_closed(unreliable::read_streams(side_conn.clone(), shared).await, &side_conn).await
+        unless_closed(side_streams::read_streams(side_conn.clone(), shared).await, &side_conn).await
     });
 
     let mut error = match tasks.join_next().await {

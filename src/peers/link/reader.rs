@@ -14,7 +14,6 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backpressure::Backpressure;
-use super::unreliable::Datagrams;
 use super::{Broadcast, LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::domain::ReplicationMode;
@@ -27,7 +26,6 @@ use crate::peers::liveness::Evidence;
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Tally, count};
 use crate::peers::reorder::{Numbered, ReorderBuffer};
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::VOLATILE;
 use crate::quic::wire::load::LoadReport;
 use crate::quic::wire::{
@@ -45,8 +43,6 @@ const SMALL_STEP_FRAMES: u32 = 32;
 const STEP_FRAMES: u32 = 256;
 /// The most broadcasts in a [run](LinkHost::deliver_run). Two runs fit into a small buffer, even if they are queued one by one.
 const RUN_FRAMES: usize = SMALL_STEP_FRAMES as usize;
-/// After this many datagrams, the reader returns to the ordered stream.
-const MAX_VOLATILE: usize = 256;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
@@ -62,7 +58,6 @@ const SILENCE_TICKS: u32 = 4;
 
 pub(super) struct Reader {
     reader: FrameReader,
-    datagrams: Datagrams,
     /// Returned to the peer when the link has ended.
     inbox: Inbox,
     peer: Arc<Peer>,
@@ -101,7 +96,6 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(
         reader: FrameReader,
-        datagrams: Datagrams,
         inbox: Inbox,
         shared: Shared,
         resume: oneshot::Sender<Resume>,
@@ -114,7 +108,6 @@ impl Reader {
         Self {
             began_ms: host.clock().now_ms(),
             reader,
-            datagrams,
             inbox,
             peer,
             host,
@@ -157,7 +150,7 @@ impl Reader {
                     () = sleep_until(self.held_until), if self.held.is_waiting() => {
                         self.abandon_barrier();
                         self.release().await?;
-                        self.applied()?;
+                        self.applied();
                     }
                     () = sleep_until(tick) => {
                         tick = Instant::now() + self.host.clock().until_tick(pause);
@@ -167,14 +160,9 @@ impl Reader {
                             return Err(LinkError::Silent(limit));
                         }
                     }
-                    // Errors are ignored: if the connection is closed, the stream ends the link once it is drained.
-                    message = self.datagrams.next() => if let Ok(message) = message {
-                        self.volatile(Some(message)).await?;
-                    },
                 }
                 continue;
             };
-            self.volatile(None).await?;
             self.block(&block).await?;
             if self.unacked >= ACK_BYTES {
                 self.unacked = 0;
@@ -204,17 +192,19 @@ impl Reader {
                 self.release().await?;
             }
             if self.ends_step(frames, begun) {
-                self.yield_step(&mut begun).await?;
+                self.yield_step(&mut begun).await;
             }
             // Not only between blocks, because after a pause one block can hold the whole flow control window.
             if self.unacked >= ACK_BYTES && self.peer.slot == PeerSlot::EMITTER {
-                self.pace().await?;
+                self.pace().await;
             }
         }
-        self.applied()
+        self.applied();
+        Ok(())
     }
 
-    /// Sends a heartbeat before a handler can end this process: see [`Extension::EventReceipts`].
+    /// Sends a heartbeat before a handler can end this process. A caller that has heard nothing since its call concludes that the handler
+    /// never began.
     async fn send_receipt(&self) {
         self.signal(&self.signals.ack);
         // The writer runs in the same task, and the connection's driver in another.
@@ -224,9 +214,9 @@ impl Reader {
     }
 
     /// Acknowledges an emitter's frames so far, and waits if the application is behind.
-    async fn pace(&mut self) -> Result<(), LinkError> {
+    async fn pace(&mut self) {
         self.unacked = 0;
-        self.applied()?;
+        self.applied();
         yield_now().await;
         let host = &self.host;
         let longest = host.config().silence_limit / SILENCE_TICKS;
@@ -236,32 +226,13 @@ impl Reader {
         self.backpressure.pause(longest, || host.congestion()).await;
         // This time was no silence of the emitter.
         self.peer.mark_heard(host.clock().now_ms());
-        Ok(())
-    }
-
-    /// Handles `first` and the other datagrams that have arrived. Called before the frames that arrived with them are read.
-    async fn volatile(&mut self, first: Option<Bytes>) -> Result<(), LinkError> {
-        let Some(mut message) = first.or_else(|| self.datagrams.arrived()) else { return Ok(()) };
-        let mut begun = Instant::now();
-        for _ in 0..MAX_VOLATILE {
-            self.is_limited |= self.datagrams.take(message, self.delivered())?;
-            if self.ends_step(1, begun) {
-                self.yield_step(&mut begun).await?;
-            }
-            let Some(next) = self.datagrams.arrived() else { return Ok(()) };
-            message = next;
-        }
-        self.is_limited |= self.datagrams.take(message, self.delivered())?;
-        yield_now().await;
-        Ok(())
     }
 
     /// Yields to other tasks.
-    async fn yield_step(&mut self, begun: &mut Instant) -> Result<(), LinkError> {
-        self.applied()?;
+    async fn yield_step(&mut self, begun: &mut Instant) {
+        self.applied();
         yield_now().await;
         (self.step, self.is_limited, *begun) = (0, false, Instant::now());
-        Ok(())
     }
 
     /// Counts frames. Returns whether to yield after them. To save time, the clock is read only for every fourth frame.
@@ -280,7 +251,7 @@ impl Reader {
     }
 
     /// Allows the writer to acknowledge the frames so far, except for held messages.
-    fn applied(&mut self) -> Result<(), LinkError> {
+    fn applied(&mut self) {
         self.tally.flush(&self.peer.counters.received);
         if self.has_started {
             let applied = self.delivered().0;
@@ -292,8 +263,6 @@ impl Reader {
                 self.peer.wake.notify_one();
             }
         }
-        self.is_limited |= self.datagrams.release(self.delivered())?;
-        Ok(())
     }
 
     /// Handles a frame. A broadcast that is due now and may begin a run is returned, for [`deliver_run`](Self::deliver_run).
@@ -306,9 +275,7 @@ impl Reader {
         let mut header = Header::Broadcast(BroadcastHeader::default());
         let used = read_header(frame, &mut header)?;
         let payload = || block.slice(range.start + used..range.end);
-        if matches!(&header, Header::Broadcast(to) if to.flags & VOLATILE != 0)
-            && self.peer.knows(Extension::OrderedVolatile)
-        {
+        if matches!(&header, Header::Broadcast(to) if to.flags & VOLATILE != 0) {
             self.count_volatile(frame.len());
             if self.held.is_waiting() {
                 // It keeps its place, but waits for no room itself.
@@ -325,7 +292,6 @@ impl Reader {
             }
             self.unacked += frame.len();
             let backdated = self.backdated.take();
-            self.is_limited |= self.datagrams.release(self.delivered())?;
             if !self.inbox.accept() {
                 count(&self.peer.counters.duplicates, 1);
             } else if let Header::BarrierAck { until_us } = header {
@@ -338,7 +304,6 @@ impl Reader {
                 if self.must_wait(&header) {
                     self.hold(backdated, block.slice(range), late_us, self.host.rooms().opened_us());
                 } else if range.end < block.len()
-                    && !self.datagrams.is_waiting()
                     && let Header::Broadcast(to) = &header
                     && self.host.takes_run_with(to)
                 {
@@ -457,8 +422,7 @@ impl Reader {
     fn send_barrier(&mut self) -> bool {
         let (rooms, clock) = (self.host.rooms(), self.host.clock());
         let is_due = self.held.needs_barrier(rooms.opened_us(), || clock.now_us())
-            && self.peer.slot != PeerSlot::EMITTER
-            && self.peer.knows(Extension::JoinBarrier);
+            && self.peer.slot != PeerSlot::EMITTER;
         if is_due {
             let now_us = self.host.clock().now_us();
             self.held.barrier_sent(now_us);
@@ -490,11 +454,9 @@ impl Reader {
     async fn release(&mut self) -> Result<(), LinkError> {
         let mut begun = Instant::now();
         while let Some(message) = self.held.next() {
-            let seq = message.backdated.map_or(message.seq, |(than, _)| than);
-            self.is_limited |= self.datagrams.release(Seq(seq.0.saturating_sub(1)))?;
             self.is_limited |= deliver_held(&self.peer, &*self.host, &message)?;
             if self.ends_step(1, begun) {
-                self.yield_step(&mut begun).await?;
+                self.yield_step(&mut begun).await;
             }
         }
         if self.held.is_waiting() {

@@ -24,7 +24,7 @@ use crate::quic::endpoint::{Endpoint, QuicConfig};
 use crate::quic::stream::OutStream;
 use crate::quic::tls::ClusterName;
 use crate::quic::tls::tests::linked;
-use crate::quic::wire::extensions::{self, Extensions};
+use crate::quic::wire::extensions;
 use crate::quic::wire::{Budget, Frame, Heartbeat, Kind, LENGTH_BYTES, PayloadKind, Resume, encode_header};
 use crate::tests::simulation::simulate;
 
@@ -36,7 +36,7 @@ const SHORT: Duration = Duration::from_secs(1);
 struct Pair {
     hosts: [Arc<Engine>; 2],
     peers: [Arc<Peer>; 2],
-    conns: [Connection; 2],
+    _conns: [Connection; 2],
     ends: [JoinHandle<Ended>; 2],
     _endpoints: [Endpoint; 2],
 }
@@ -48,21 +48,7 @@ impl Pair {
         let peers = Wire::new(&hosts[0], &hosts[1]).peers;
         let dialled = start(&conns[0], conns[0].open_bi().await.unwrap(), &hosts[0], &peers[0]);
         let accepted = start(&conns[1], conns[1].accept_bi().await.unwrap(), &hosts[1], &peers[1]);
-        Self { ends: [dialled, accepted], hosts, peers, conns, _endpoints: endpoints }
-    }
-
-    /// Waits until `b` has received this many volatile messages.
-    async fn got(&self, volatile: u64) {
-        let all_arrived = async {
-            while self.peers[1].counters.volatile_received.load(Ordering::Relaxed) < volatile {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(LONG, all_arrived).await.expect("they arrive");
-    }
-
-    fn is_up(&self) -> bool {
-        self.ends.iter().all(|end| !end.is_finished())
+        Self { ends: [dialled, accepted], hosts, peers, _conns: conns, _endpoints: endpoints }
     }
 }
 
@@ -84,33 +70,18 @@ async fn delivers(host: &Engine) {
 /// Runs one side of a link.
 fn start(
     conn: &Connection,
-    (send, recv): (SendStream, RecvStream),
-    host: &Arc<Engine>,
-    peer: &Arc<Peer>,
-) -> JoinHandle<Ended> {
-    start_with(Extensions::default(), conn, (send, recv), host, peer)
-}
-
-fn start_with(
-    extensions: Extensions,
-    conn: &Connection,
     streams: (SendStream, RecvStream),
     host: &Arc<Engine>,
     peer: &Arc<Peer>,
 ) -> JoinHandle<Ended> {
-    let link =
-        Link::new(conn.clone(), host.clock().now_ms(), Arc::<Peer>::downgrade(peer), Handle::current());
-    peer.link_up(Arc::new(link), &extensions);
-    tokio::spawn(run(
-        established(extensions, conn, streams, host, peer),
-        Arc::clone(peer),
-        Arc::clone(host) as _,
-    ))
+    let established = established(conn, streams, host, peer);
+    let link = Link::new(conn.clone(), host.clock().now_ms(), Handle::current());
+    peer.link_up(Arc::new(link), &established.extensions);
+    tokio::spawn(run(established, Arc::clone(peer), Arc::clone(host) as _))
 }
 
 /// A connection to a peer after its handshake.
 fn established(
-    extensions: Extensions,
     conn: &Connection,
     (send, recv): (SendStream, RecvStream),
     host: &Arc<Engine>,
@@ -125,18 +96,18 @@ fn established(
         is_emitter: false,
         domain: None,
     };
-    let (send, reader) = (OutStream::from(send), FrameReader::new(recv, host.limits()));
+    let (send, reader) = (OutStream::from(send), FrameReader::new(recv, host.router.config.limits));
     Established {
         conn: conn.clone(),
         send,
         reader,
         theirs,
-        extensions,
+        extensions: extensions::decode(&extensions::encode(false, None)).unwrap(),
         dialled: Dialled { by_us: true, nonce: 1 },
     }
 }
 
-/// A volatile message in its wire format.
+/// A broadcast in its wire format.
 fn message(bytes: usize) -> Bytes {
     let mut frame = Vec::new();
     encode_header(&Header::Broadcast(everyone("/chat", PayloadKind::Native)), bytes, &mut frame).unwrap();
@@ -153,9 +124,9 @@ fn beginning() -> Vec<u8> {
     frames
 }
 
-/// Gossip and volatile messages go over the wire as in the released version, in both directions.
+/// Gossip and surveys go over the wire as in the released version, in both directions.
 #[tokio::test(start_paused = true)]
-async fn streams_and_datagrams_match_the_released_version() {
+async fn side_streams_match_the_released_version() {
     let recorded = |kind: &str| {
         let mut lines = include_str!("../../tests/recorded.txt").lines();
         let byte = lines.find_map(|line| line.strip_prefix(&format!("stream of {kind}: "))).unwrap();
@@ -165,96 +136,25 @@ async fn streams_and_datagrams_match_the_released_version() {
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let peers = Wire::new(&hosts[0], &hosts[1]).peers;
     let _end = start(&conns[0], conns[0].open_bi().await.unwrap(), &hosts[0], &peers[0]);
-    let (link, older) = (peers[0].link().unwrap(), &conns[1]);
-    let (small, large, gossip) = (message(10), message(100_000), Bytes::from_static(b"gossip"));
-    link.send_volatile(small.clone(), None).unwrap();
-    assert_eq!(timeout(LONG, older.read_datagram()).await.unwrap().unwrap(), small);
-    older.send_datagram(small).unwrap();
-    for (kind, message) in [("a volatile message", large), ("gossip", gossip)] {
-        let bytes = [&recorded(kind)[..], &message].concat();
-        let sent =
-            if kind == "gossip" { link.send_gossip(message) } else { link.send_volatile(message, None) };
-        sent.unwrap();
-        let mut stream = timeout(LONG, older.accept_uni()).await.unwrap().unwrap();
-        assert_eq!(timeout(LONG, stream.read_to_end(1 << 20)).await.unwrap().unwrap(), bytes);
-        let mut stream = older.open_uni().await.unwrap();
-        stream.write_all(&bytes).await.unwrap();
-        stream.finish().unwrap();
-    }
+    let (link, other) = (peers[0].link().unwrap(), &conns[1]);
+    let bytes = [&recorded("gossip")[..], b"gossip"].concat();
+    link.send_gossip(Bytes::from_static(b"gossip")).unwrap();
+    let mut stream = timeout(LONG, other.accept_uni()).await.unwrap().unwrap();
+    assert_eq!(timeout(LONG, stream.read_to_end(1 << 20)).await.unwrap().unwrap(), bytes);
+    let mut stream = other.open_uni().await.unwrap();
+    stream.write_all(&bytes).await.unwrap();
+    stream.finish().unwrap();
     link.send_survey(Bytes::from_static(b"{}")).await.unwrap();
-    let mut stream = timeout(LONG, older.accept_uni()).await.unwrap().unwrap();
+    let mut stream = timeout(LONG, other.accept_uni()).await.unwrap().unwrap();
     let survey = timeout(LONG, stream.read_to_end(1 << 20)).await.unwrap().unwrap();
     assert_eq!(survey, [&recorded("a survey")[..], b"{}"].concat());
     // There is no gossip receiver here, so the message counts as dropped.
-    let counts = [&peers[0].counters.volatile_received, &hosts[0].router.counters.gossip_drops];
     let all_arrived = async {
-        while counts.map(|count| count.load(Ordering::Relaxed)) != [2, 1] {
+        while hosts[0].router.counters.gossip_drops.load(Ordering::Relaxed) != 1 {
             sleep(Duration::from_millis(5)).await;
         }
     };
     timeout(LONG, all_arrived).await.expect("they arrive");
-}
-
-/// Servers of older versions finish the stream of a volatile message that they abandon. This does not end the link.
-#[tokio::test(start_paused = true)]
-async fn a_truncated_volatile_message_is_ignored() {
-    let pair = Pair::new().await;
-    let message = message(100_000);
-    for part in [1, 3, 5, 50_000, message.len()] {
-        let mut stream = pair.conns[0].open_uni().await.unwrap();
-        stream.write_all(&[&[2], &message[..part]].concat()).await.unwrap();
-        stream.finish().unwrap();
-        timeout(LONG, stream.stopped()).await.unwrap().unwrap();
-    }
-    pair.got(1).await;
-    // More than one frame is still a violation.
-    assert!(pair.is_up());
-    let mut stream = pair.conns[0].open_uni().await.unwrap();
-    stream.write_all(&[&[2], &message[..], &[0]].concat()).await.unwrap();
-    stream.finish().unwrap();
-    let [dialled, accepted] = pair.ends;
-    let ended =
-        [timeout(LONG, dialled).await, timeout(LONG, accepted).await].map(|end| end.unwrap().unwrap().error);
-    assert!(matches!(ended, [LinkError::Rejected(_), LinkError::Violation(_)]), "{ended:?}");
-}
-
-/// A datagram can overtake the stream.
-#[tokio::test(start_paused = true)]
-async fn a_volatile_message_waits_for_earlier_frames() {
-    let (_endpoints, conns) = linked(&QuicConfig::default()).await;
-    let hosts = [server("a", 8, 8), server("b", 8, 8)];
-    let peers = Wire::new(&hosts[0], &hosts[1]).peers;
-    let (mut send, _recv) = conns[0].open_bi().await.unwrap();
-    send.write_all(&beginning()).await.unwrap();
-    let extensions = extensions::decode(&extensions::encode(false, None)).unwrap();
-    let stream = conns[1].accept_bi().await.unwrap();
-    let _end = start_with(extensions, &conns[1], stream, &hosts[1], &peers[1]);
-    let volatile = |after: u64| [&message(10)[..], &after.to_le_bytes()].concat().into();
-    let got = || peers[1].counters.volatile_received.load(Ordering::Relaxed);
-    let until = async |expected: u64| {
-        while got() < expected {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    conns[0].send_datagram(volatile(0)).unwrap();
-    timeout(LONG, until(1)).await.expect("nothing was before it");
-    conns[0].send_datagram(volatile(2)).unwrap();
-    sleep(Duration::from_millis(100)).await;
-    assert_eq!(got(), 1);
-    send.write_all(&[message(10), message(10)].concat()).await.unwrap();
-    timeout(LONG, until(2)).await.expect("both messages before it are here");
-}
-
-/// Volatile messages and gossip have their own limits. Messages over a limit are dropped immediately.
-#[tokio::test(start_paused = true)]
-async fn volatile_messages_have_a_limit_in_bytes() {
-    let pair = Pair::new().await;
-    let (link, large) = (pair.peers[0].link().unwrap(), message(1_000_000));
-    let sent = (0..100).filter(|_| link.send_volatile(large.clone(), None).is_ok()).count();
-    assert!((1..100).contains(&sent), "{sent}");
-    pair.got(sent as u64).await;
-    assert!(link.send_volatile(large, None).is_ok() && pair.is_up());
-    pair.got(sent as u64 + 1).await;
 }
 
 /// A peer that abandons the link may end the stream before it sends the reason. The log must show this reason.
@@ -280,11 +180,12 @@ async fn a_paused_link_sends_only_heartbeats() {
     link.pause(true);
     // The writer may be in the middle of a write.
     sleep(Duration::from_millis(100)).await;
-    let refused = [link.send_volatile(message(10), None), link.send_gossip(Bytes::from_static(b"gossip"))];
-    assert_eq!(refused, [Err(DropReason::NotWritable); 2]);
     let header = Header::Broadcast(everyone("/chat", PayloadKind::Native));
-    let frame = Frame::new(&header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
-    peers[0].push(frame.unwrap(), 0, None, || 0).unwrap();
+    let frame =
+        Frame::new(&header, &Bytes::new(), &hosts[0].router.config.limits, &Budget::new(usize::MAX)).unwrap();
+    let refused = [peers[0].push_volatile(&frame, 0), link.send_gossip(Bytes::from_static(b"gossip"))];
+    assert_eq!(refused, [Err(DropReason::NotWritable); 2]);
+    peers[0].push(frame, 0, None, || 0).unwrap();
     hosts[0].leave();
     let heartbeats = || peers[1].counters.received[Kind::Heartbeat as usize].frames.load(Ordering::Relaxed);
     let before = heartbeats();
@@ -308,7 +209,8 @@ async fn only_broadcasts_wait_for_a_tick() {
     let hosts = [server("a", 8, 8), server("b", 8, 8)];
     let [peer, _] = Wire::new(&hosts[0], &hosts[1]).peers;
     let push = |header: &Header<'_>| {
-        let frame = Frame::new(header, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
+        let frame =
+            Frame::new(header, &Bytes::new(), &hosts[0].router.config.limits, &Budget::new(usize::MAX));
         peer.push(frame.unwrap(), 0, None, || 0).unwrap()
     };
     let mut timer = BatchTimer::new();
@@ -323,7 +225,6 @@ async fn only_broadcasts_wait_for_a_tick() {
     assert!(!waits().await, "nothing is new");
 }
 
-/// An emitter of 0.1.0 sends a heartbeat every 500 ms. It ends its requests to a server that is silent for 1.8 s.
 #[tokio::test(start_paused = true)]
 async fn the_server_responds_to_the_heartbeats_of_an_emitter() {
     let (_endpoints, conns) = linked(&QuicConfig::default()).await;
@@ -353,8 +254,12 @@ async fn a_server_that_has_left_queues_no_more_frames() {
     let Pair { hosts, peers, ends: [leaves, _stays], .. } = &mut Pair::new().await;
     hosts[0].leave();
     assert_eq!(timeout(LONG, leaves).await.unwrap().unwrap().error, LinkError::Stopping);
-    let frame =
-        Frame::new(&Header::Response { id: 1 }, &Bytes::new(), &hosts[0].limits(), &Budget::new(usize::MAX));
+    let frame = Frame::new(
+        &Header::Response { id: 1 },
+        &Bytes::new(),
+        &hosts[0].router.config.limits,
+        &Budget::new(usize::MAX),
+    );
     assert_eq!(peers[0].push(frame.unwrap(), 0, None, || 0), Err(DropReason::PeerGone));
 }
 
@@ -388,9 +293,8 @@ async fn held_messages_are_delivered_without_a_barrier_ack() {
         hosts[1].rooms().adjust(RoomKey(1), 1, None);
         let (mut send, _recv) = conns[0].open_bi().await.unwrap();
         send.write_all(&[&beginning(), &message(10)[..]].concat()).await.unwrap();
-        let extensions = extensions::decode(&extensions::encode(false, None)).unwrap();
         let stream = conns[1].accept_bi().await.unwrap();
-        let end = start_with(extensions, &conns[1], stream, &hosts[1], &peers[1]);
+        let end = start(&conns[1], stream, &hosts[1], &peers[1]);
         if link_ends {
             sleep(Duration::from_millis(100)).await;
             CloseCode::Left.close(&conns[0], "");
@@ -430,7 +334,7 @@ fn a_link_that_is_replaced_at_the_last_moment_is_not_reported_as_down() {
         let actor = actor.start();
 
         let streams = conns[0].open_bi().await.unwrap();
-        let new = established(Extensions::default(), &conns[0], streams, &host, &peer);
+        let new = established(&conns[0], streams, &host, &peer);
         actor
             .send(Ended { error: LinkError::Duplicate, was_useful: false, end: ExitKind::Unknown })
             .await

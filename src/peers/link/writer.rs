@@ -29,7 +29,6 @@ use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, Taken, WriteLimits};
 use crate::quic::stream::OutStream;
 use crate::quic::window::SendWindow;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{Frame, Header, Heartbeat, Kind, Resume, encode_header};
 
 /// About how many bytes of frames go into one write.
@@ -99,7 +98,6 @@ impl Writer {
         // The unsent frames of a snapshot.
         let mut snapshot = Vec::new().into_iter();
         let (is_emitter, mut members_seen) = (self.peer.slot == PeerSlot::EMITTER, 0);
-        let knows_queued_before = self.peer.knows(Extension::QueuedBefore);
         // A new server needs the member list, because it links to all members before it accepts clients.
         self.out.extend(self.host.members(&self.peer, &mut members_seen));
         loop {
@@ -157,7 +155,7 @@ impl Writer {
                 self.signals.has_unacked.store(false, Ordering::Release);
                 self.heartbeat(if snapshot.len() == 0 { complete_until_us } else { 0 })?;
             }
-            if let Some(last_ms) = last_ms.filter(|_| knows_queued_before) {
+            if let Some(last_ms) = last_ms {
                 self.add(&Header::QueuedBefore { before_us: self.host.clock().to_us(last_ms) })?;
             }
             let mut left: usize = frames.iter().map(Frame::copied).sum();
@@ -222,9 +220,7 @@ impl Writer {
         if !gap.numbers.is_empty() {
             self.host.lost(&self.peer, gap, true);
         }
-        if self.peer.knows(Extension::LostCount) {
-            self.add(&Header::LostCount { messages: gap.messages })?;
-        }
+        self.add(&Header::LostCount { messages: gap.messages })?;
         self.add(&Header::Start { first: first.0 })
     }
 
@@ -237,9 +233,8 @@ impl Writer {
             difference_us: (difference_us != i64::MAX).then_some(difference_us),
         });
         self.replication_mode = self.host.replication_mode();
-        let has_mode = self.replication_mode != ReplicationMode::Independent
-            && self.peer.knows(Extension::FailureDomain);
-        let load = self.host.load_report().filter(|_| self.peer.knows(Extension::Load));
+        let has_mode = self.replication_mode != ReplicationMode::Independent;
+        let load = self.host.load_report();
         let mut payload = SmallVec::<u8, 16>::new();
         if has_mode || load.is_some() {
             payload.push(self.replication_mode as u8);

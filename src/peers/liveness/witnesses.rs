@@ -19,8 +19,6 @@ pub(crate) struct Server {
 pub(crate) enum WitnessState {
     /// It responds, and can be asked.
     Witness,
-    /// It responds, but is too old to be asked.
-    TooOld,
     Silent,
     Ended,
 }
@@ -51,17 +49,15 @@ pub(crate) fn judge(own: Place, suspect: &Server, others: &[Server], is_witnesse
     if others.iter().filter(is_third).any(|server| server.closed_ms > Some(suspect.heard_ms)) {
         return Finding::Open { ask: Vec::new() };
     }
-    let elsewhere =
-        |state| (0..others.len()).filter(move |it| is_apart(&others[*it], own) && others[*it].state == state);
-    let ask: Vec<_> = elsewhere(WitnessState::Witness).collect();
+    let can_be_asked = |it: &usize| is_apart(&others[*it], own) && others[*it].state == WitnessState::Witness;
+    let ask = (0..others.len()).filter(can_be_asked).collect();
     let has_two_hosts = others.iter().filter(is_third).all(|server| server.state == WitnessState::Ended);
-    let are_too_old = ask.is_empty() && elsewhere(WitnessState::TooOld).next().is_some();
-    if is_witnessed || has_two_hosts || are_too_old { Finding::Crashed } else { Finding::Open { ask } }
+    if is_witnessed || has_two_hosts { Finding::Crashed } else { Finding::Open { ask } }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::WitnessState::{Ended, Silent, TooOld, Witness};
+    use super::WitnessState::{Ended, Silent, Witness};
     use super::*;
     use crate::base::domain::DomainId;
 
@@ -128,9 +124,6 @@ mod tests {
                 false,
                 open(&[]),
             ),
-            ("only old servers", suspect, vec![on(3, TooOld), on(4, Silent)], false, Finding::Crashed),
-            ("an old one on this host", suspect, vec![on(OWN, TooOld), on(3, Silent)], false, open(&[])),
-            ("a mixed cluster", suspect, vec![on(3, TooOld), on(4, Witness)], false, open(&[1])),
             ("two hosts at once", suspect, vec![closed(3, 101), on(4, Witness)], true, open(&[])),
             ("one after the other", suspect, vec![closed(3, 100), on(4, Witness)], true, Finding::Crashed),
             (

@@ -7,7 +7,6 @@
 //! `Header::Start` with the next sequence number. The numbers in between are a gap: these frames are lost, and both servers count them.
 
 mod loss;
-mod ranges;
 #[cfg(test)]
 mod tests;
 pub(super) mod volatile;
@@ -15,8 +14,9 @@ pub(super) mod volatile;
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use rangemap::RangeSet;
+
 use self::loss::{is_for_all, is_message, is_recovered};
-use self::ranges::Ranges;
 use self::volatile::VolatileQueue;
 use crate::base::ids::Seq;
 use crate::quic::wire::{Frame, Kind, Resume};
@@ -30,7 +30,7 @@ const MAX_RANGES: usize = 1024;
 /// frames that [`push`](Self::push) has added with [`take`](Self::take), and removes them with [`ack`](Self::ack).
 ///
 /// These methods evict frames: [`drop_oldest`](Self::drop_oldest) to free memory, [`expire`](Self::expire) after a long time without a
-/// link, [`evict_unreadable`](Self::evict_unreadable) and [`reject`](Self::reject) if the peer cannot read them, and [`clear`](Self::clear)
+/// link, [`reject`](Self::reject) if the peer cannot read them, and [`clear`](Self::clear)
 /// when the peer has gone. [`miss`](Self::miss) is for messages that were lost before they were queued. A frame counts as lost only if the
 /// peer's clients miss it, as far as this server knows: see [`loss`], [`is_idle`](Self::is_idle) and [`ended`](Self::ended).
 #[derive(Debug, Default)]
@@ -61,9 +61,9 @@ pub(crate) struct Outbox {
     /// The part of `bytes` that belongs to responses.
     pub(crate) response_bytes: usize,
     /// The sequence numbers above `acked` that are already counted as lost, or that no client misses.
-    lost: Ranges,
+    lost: RangeSet<u64>,
     /// The sequence numbers above `acked` that were evicted and are not [messages](loss).
-    non_messages: Ranges,
+    non_messages: RangeSet<u64>,
     /// Whether the peer has reported that it has no clients.
     pub(super) is_idle: bool,
     /// Whether the peer's clients recover missed messages on another server.
@@ -184,20 +184,10 @@ impl Outbox {
             (0..frames).for_each(|_| _ = self.put(None, 0, now_ms));
         }
         let missed = first..self.last.next().0;
-        if self.is_idle {
-            self.lost.add(missed.clone());
+        if self.is_idle && frames > 0 {
+            self.lost.insert(missed.clone());
         }
         self.lose(missed)
-    }
-
-    /// Evicts frames that the peer cannot read. They keep their sequence numbers, so that the peer detects the gap.
-    pub(crate) fn evict_unreadable(&mut self, is_unreadable: impl Fn(&Frame) -> bool) {
-        for queued in &mut self.frames {
-            if let Some(frame) = queued.frame.take_if(|frame| is_unreadable(frame)) {
-                self.bytes -= frame.len();
-                self.response_bytes -= response_len(&frame);
-            }
-        }
     }
 
     /// Consumes a sequence number without a frame, so that the peer detects a gap. Call it after [`clear`](Self::clear).
@@ -386,9 +376,9 @@ impl Outbox {
     /// Excludes a sequence number from the loss count.
     fn exempt(&mut self, number: u64, is_message: bool) {
         if self.lost.len() < MAX_RANGES {
-            self.lost.add(number..number + 1);
+            self.lost.insert(number..number + 1);
             if !is_message {
-                self.non_messages.add(number..number + 1);
+                self.non_messages.insert(number..number + 1);
             }
         }
     }
@@ -432,8 +422,8 @@ impl Outbox {
             return;
         }
         self.acked = seq;
-        self.lost.forget(seq.0);
-        self.non_messages.forget(seq.0);
+        self.lost.remove(0..seq.0 + 1);
+        self.non_messages.remove(0..seq.0 + 1);
         self.remove(seq);
     }
 
@@ -449,9 +439,11 @@ impl Outbox {
         }
         let last = self.last_missed.map_or(u64::MAX, |last| last.0 + 1).max(numbers.start);
         let missed = numbers.start..numbers.end.min(last);
-        let (frames, messages) =
-            (self.lost.missing_in(missed.clone()), self.non_messages.missing_in(numbers.clone()));
-        self.lost.add(missed);
+        let count_gaps = |set: &RangeSet<u64>, within| set.gaps(within).map(|gap| gap.end - gap.start).sum();
+        let (frames, messages) = (count_gaps(&self.lost, &missed), count_gaps(&self.non_messages, &numbers));
+        if !missed.is_empty() {
+            self.lost.insert(missed);
+        }
         Gap { numbers, frames, messages }
     }
 }

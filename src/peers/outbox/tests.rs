@@ -363,28 +363,6 @@ fn late_frames_come_before_newer_ones_only() {
 }
 
 #[test]
-fn only_the_frame_that_the_peer_cannot_read_is_evicted() {
-    let budget = Budget::new(usize::MAX);
-    let mut outbox = Outbox::new(EPOCH);
-    for bytes in [1, 100, 2, 3] {
-        outbox.push(message(&[], &[], bytes, &budget), 0, None, || 0);
-    }
-    outbox.evict_unreadable(|frame| frame.len() > 100);
-    let mut inbox = Inbox::default();
-    inbox.start(EPOCH, outbox.resume(&inbox.resume(1)).0);
-    let (mut arrived, mut lost) = (0, 0);
-    while let Some(next) = outbox.take() {
-        match next {
-            Next::Start(first, _) => lost += inbox.jump(first).unwrap(),
-            Next::Frame(_) => arrived += u64::from(inbox.accept()),
-        }
-    }
-    assert_eq!((arrived, lost, inbox.received), (3, 1, Seq(4)));
-    outbox.ack(Seq(4));
-    assert_eq!((outbox.len(), outbox.bytes), (0, 0));
-}
-
-#[test]
 fn every_frame_arrives_once_in_order_or_is_counted() {
     cases(256, |random| {
         run(&random_ops(random, Trouble::None)?, Trouble::None);

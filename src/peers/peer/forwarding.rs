@@ -29,8 +29,7 @@ struct ConnectionPair {
 #[derive(Debug, Clone)]
 pub(crate) struct ForwardingConnection {
     pub(crate) conn: Connection,
-    /// `None` if the peer is older than 0.7.0.
-    pub(crate) trunk: Option<Arc<Trunk>>,
+    pub(crate) trunk: Arc<Trunk>,
 }
 
 impl Default for PeerForwarding {
@@ -75,7 +74,7 @@ impl PeerForwarding {
     }
 
     pub(crate) fn trunks(&self) -> Vec<Arc<Trunk>> {
-        self.state.lock().connections.iter().filter_map(|it| it.as_ref()?.trunk.clone()).collect()
+        self.state.lock().connections.iter().flatten().map(|it| Arc::clone(&it.trunk)).collect()
     }
 
     /// Closes both connections, and admits none until the next link. Data that has arrived is still passed on.

@@ -33,7 +33,7 @@ use crate::base::clock::offset::ClockOffset;
 use crate::base::domain::{Domain, Place};
 use crate::base::event::DropReason;
 use crate::base::ids::{Incarnation, NodeId, PeerSlot, Seq};
-use crate::peers::connection::{DropCounter, Link};
+use crate::peers::connection::Link;
 use crate::peers::inbox::Inbox;
 use crate::peers::liveness::{Evidence, Liveness};
 use crate::peers::outbox::{Gap, Outbox};
@@ -176,8 +176,7 @@ impl Peer {
         gap
     }
 
-    /// Queues a frame: see [`Outbox::push`]. Returns its sequence number. Fails with [`DropReason::PeerGone`], or with
-    /// [`DropReason::TooLarge`] if the peer cannot read the frame.
+    /// Queues a frame: see [`Outbox::push`]. Returns its sequence number. Fails with [`DropReason::PeerGone`].
     pub(crate) fn push(
         &self,
         frame: Frame,
@@ -191,9 +190,6 @@ impl Peer {
             // Checked under the lock, because `close` counts the frames in the queue.
             if self.state() == LinkState::Gone || outbox.is_over {
                 return Err(DropReason::PeerGone);
-            }
-            if frame.is_long && self.lacks(Extension::LongHeaders) {
-                return Err(DropReason::TooLarge);
             }
             let was_idle = !outbox.has_unsent();
             let seq = outbox.push(frame, number, at_ms, now_ms);
@@ -227,9 +223,9 @@ impl Peer {
         (outbox.last_message > outbox.acked).then_some(outbox.last_message)
     }
 
-    /// As [`Outbox::first_after`]. `None` if the peer does not support [`Extension::JoinBarrier`].
+    /// As [`Outbox::first_after`].
     pub(crate) fn first_after(&self, number: u64) -> Option<Seq> {
-        if self.knows(Extension::JoinBarrier) { self.outbox.lock().first_after(number) } else { None }
+        self.outbox.lock().first_after(number)
     }
 
     /// Stops accepting frames, because this server is leaving. Returns false, and keeps accepting them, if a frame is still unsent.
@@ -336,7 +332,7 @@ impl Peer {
 
     /// False for a peer that has ended or gone, and for a dead one that was never reached.
     pub(crate) fn may_have_clients(&self) -> bool {
-        let is_known = self.extensions().is_some() || !self.is_dead();
+        let is_known = self.has_linked() || !self.is_dead();
         is_known && !self.has_ended() && self.state() != LinkState::Gone
     }
 
@@ -459,14 +455,14 @@ impl Peer {
         Place::new(self.advertise().ip(), self.domain())
     }
 
-    /// Whether the peer supports an extension.
+    /// Whether the peer supports an optional extension. False before its first link.
     pub(crate) fn knows(&self, extension: Extension) -> bool {
         self.extensions().is_some_and(|extensions| extensions.has(extension))
     }
 
-    /// Whether the peer is known not to support an extension. False before its first link.
-    pub(crate) fn lacks(&self, extension: Extension) -> bool {
-        self.extensions().is_some_and(|extensions| !extensions.has(extension))
+    /// Whether the peer has had a link to this server, now or earlier.
+    pub(crate) fn has_linked(&self) -> bool {
+        self.extensions().is_some()
     }
 
     /// Whether the peer is dead or permanently gone. A dead peer may return.
@@ -478,11 +474,8 @@ impl Peer {
     pub(crate) fn link_up(&self, link: Arc<Link>, extensions: &Extensions) {
         // Fails after the first link. All links to one incarnation have the same extensions.
         let _ = self.extensions.set(extensions.clone());
-        let mut outbox = self.outbox.lock();
-        if self.lacks(Extension::LongHeaders) {
-            // Long frames may have been queued before the extensions were known.
-            outbox.evict_unreadable(|frame| frame.is_long);
-        }
+        // The state changes only under this lock.
+        let _outbox = self.outbox.lock();
         // The peer's hello has just arrived, so the link is not silent.
         self.mark_heard(link.since_ms);
         if self.state() != LinkState::Gone {
@@ -583,9 +576,3 @@ impl Peer {
 
 #[cfg(test)]
 mod tests;
-
-impl DropCounter for Peer {
-    fn count_drop(&self, reason: DropReason) {
-        Self::count_drop(self, reason);
-    }
-}

@@ -6,7 +6,6 @@ use crate::base::ids::Seq;
 use crate::peers::outbox::volatile::Volatile;
 use crate::peers::outbox::{Gap, Next};
 use crate::quic::wire::Frame;
-use crate::quic::wire::extensions::Extension;
 
 /// The limits of one write. Its last frame may exceed the sizes.
 #[derive(Clone, Copy)]
@@ -32,24 +31,12 @@ pub(crate) struct Taken {
 impl Peer {
     /// Queues a volatile message for the current link.
     pub(crate) fn push_volatile(&self, frame: &Frame, now_ms: u64) -> Result<(), DropReason> {
-        if frame.is_long && self.lacks(Extension::LongHeaders) {
-            return Err(DropReason::TooLarge);
-        }
         // Locked first, because the end of a link empties the queue.
         let mut outbox = self.outbox.lock();
-        let link =
-            self.link().filter(|link| !link.is_paused() && !outbox.is_over).ok_or(DropReason::NotWritable)?;
-        let after = outbox.last;
-        if !self.knows(Extension::OrderedVolatile) {
-            drop(outbox);
-            let sent =
-                link.send_volatile(frame.to_bytes(), self.knows(Extension::DatagramSeq).then_some(after));
-            count(
-                if sent.is_ok() { &self.counters.volatile_sent } else { &self.counters.unlogged_volatile },
-                1,
-            );
-            return sent;
+        if outbox.is_over || self.link().is_none_or(|link| link.is_paused()) {
+            return Err(DropReason::NotWritable);
         }
+        let after = outbox.last;
         let dropped = outbox.volatile.push(Volatile { frame: frame.clone(), after, at_ms: now_ms });
         let is_first = outbox.volatile.len() == 1;
         drop(outbox);

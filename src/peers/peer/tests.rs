@@ -17,11 +17,6 @@ impl Peer {
         let own = crate::quic::wire::extensions::encode(false, None);
         self.extensions.set(crate::quic::wire::extensions::decode(&own).unwrap()).unwrap();
     }
-
-    /// Behaves as if the peer ran an older version without extensions.
-    pub(crate) fn pretend_older(&self) {
-        self.extensions.set(Extensions::default()).unwrap();
-    }
 }
 
 #[test]

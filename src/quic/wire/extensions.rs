@@ -1,71 +1,33 @@
 //! Protocol extensions, for feature negotiation. A server lists the extensions that it supports after its Hello header.
 //!
-//! Each extension is encoded as type, length and value, so a server can skip unknown ones. A link uses a feature only if both servers have
-//! advertised its extension. The earliest protocol 3 servers support no extensions and ignore the bytes after the Hello header.
+//! Each extension is encoded as type, length and value, so a server can skip unknown ones. A link uses an optional feature only if both
+//! servers have advertised its extension.
 
 use super::{BINCODE, FrameError};
 use crate::base::domain::Domain;
 
-/// An extension that this server supports. The numbers are on the wire. A new extension gets the next number, and numbers are never reused.
+/// The extensions that have a value, or that a peer can lack. The numbers are on the wire. A new extension gets the next number, and numbers
+/// are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Extension {
     /// The value is the roomcast version, as text.
     Version = 1,
-    /// The server can read [long headers](super::header_size).
-    LongHeaders = 2,
-    /// The server can read [`Header::QueuedBefore`](super::Header::QueuedBefore).
-    QueuedBefore = 3,
-    /// The server accepts session forwarding: streams that carry requests of clients whose sessions it owns. On a link, the value is empty.
-    /// The value [`FOR_FORWARDING`] marks a forwarding connection, which is not a link.
+    /// On a link, the value is empty. The value [`FOR_FORWARDING`] marks a forwarding connection, which is not a link.
     Forwarding = 4,
-    /// Messages keep their order for a client that has just joined a room: [`Header::Barrier`](super::Header::Barrier).
-    JoinBarrier = 5,
-    /// The server responds to [`Op::WatchClients`](super::Op::WatchClients).
-    Presence = 6,
-    /// A datagram ends with the sequence number of the last frame emitted before it, as a little-endian `u64`.
-    DatagramSeq = 7,
-    /// The server can read [`Header::LostCount`](super::Header::LostCount).
-    LostCount = 8,
-    /// The server responds to replay backfill requests with a logical clock and a ledger, and flags broadcasts that end with an offset.
-    Replay = 9,
-    /// The server responds to and relays cluster status surveys, which use their own streams.
+    /// The server responds to and relays cluster status surveys, which use their own streams. It needs the feature `status`.
     Survey = 10,
-    /// The server responds to requests for copies of a room's events.
-    Tap = 11,
-    /// In [`Header::Members`](super::Header::Members), each server is followed by the time for which it may still be listed.
-    MemberTtl = 12,
-    /// An emitter retains its messages and numbers them consecutively. A server also lists the servers that seem dead for such an emitter,
-    /// and compares emitter messages with other servers in each backfill.
-    Retention = 13,
-    /// The server sends each logged message to a replica on another host if it can, and reports in each backfill when it last could not.
-    HostReplicas = 14,
-    /// The server copies a range of another server's replay log on request, and tells its clients of messages that another server has dropped.
-    Substitute = 15,
-    /// The server says whether it has a link to a third one: when that one's port seems closed, and in each backfill.
-    Witness = 16,
-    /// The value is the name of the server's failure domain, or empty. Heartbeats to the server may carry the sender's replication mode, and
-    /// backfills the domains of third servers.
+    /// The value is the name of the server's failure domain, or empty.
     FailureDomain = 17,
-    /// The server [flushes](crate::engine::forwarding::flush) a session whose WebSocket another server is about to end.
-    SessionFlush = 18,
-    /// A forwarding connection between two such servers has one stream after its handshake, which is a [trunk](crate::quic::trunk).
-    Trunk = 19,
-    /// The server reads the goodbye of an idle server and the servers that a handover covers, and lists the rooms to which it has emitted.
-    ScopedLosses = 20,
-    /// Volatile broadcasts travel on the ordered stream, without sequence numbers.
-    OrderedVolatile = 21,
-    /// The server reads the [load report](super::load) of a heartbeat.
-    Load = 22,
-    /// The server reads from a backfill that a third server was found long after its start, as at the end of a partition.
-    LateMeeting = 23,
-    /// The server sends a heartbeat before it starts the handler of a server event that wants an answer.
-    EventReceipts = 24,
-    /// The server answers the claims of [keys](super::keys), and reads the offer of a keyed stream.
-    Keys = 25,
-    /// The server reads the digests of a fetched message's rooms, removals, and tickets with a standing.
+    /// The server reads the digests of a fetched message's rooms, removals, and tickets with a standing. 0.10.0 lacks it.
     Rights = 26,
 }
+
+/// The oldest release that can be a peer.
+pub(crate) const OLDEST_PEER: &str = "0.10.0";
+/// The extensions of that release, as a bit set: 1 to 25, except for the optional one. This server requires them all, and has to advertise
+/// them, because that release falls back to older formats otherwise.
+const REQUIRED: u64 = ((1 << 26) - 2) & !(1 << Extension::Survey as u8);
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
 const FOR_FORWARDING: &[u8] = &[1];
@@ -75,8 +37,8 @@ const FOR_FORWARDING: &[u8] = &[1];
 pub(crate) struct Extensions {
     /// A bit set of extension numbers. Numbers above 63 are skipped.
     bits: u64,
-    /// The peer's roomcast version. `None` if it has not advertised one.
-    pub(crate) version: Option<String>,
+    /// The peer's roomcast version. Empty if it has not advertised one.
+    pub(crate) version: String,
     /// Whether this is a forwarding connection rather than a link.
     pub(crate) is_for_forwarding: bool,
     pub(crate) domain: Option<Domain>,
@@ -93,41 +55,26 @@ impl Extensions {
     pub(crate) fn has(&self, extension: Extension) -> bool {
         self.bits & (1 << extension as u8) != 0
     }
+
+    /// False for a release before [`OLDEST_PEER`].
+    pub(crate) fn has_required(&self) -> bool {
+        self.bits & REQUIRED == REQUIRED
+    }
 }
 
 /// Encodes the extensions of this server.
 pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8> {
     let mut out = Vec::new();
-    for (extension, bytes) in [
-        (Extension::Version, env!("CARGO_PKG_VERSION").as_bytes()),
-        (Extension::Forwarding, if is_for_forwarding { FOR_FORWARDING } else { b"" }),
-        (Extension::LongHeaders, b""),
-        (Extension::QueuedBefore, b""),
-        (Extension::JoinBarrier, b""),
-        (Extension::Presence, b""),
-        (Extension::DatagramSeq, b""),
-        (Extension::LostCount, b""),
-        (Extension::Replay, b""),
-        #[cfg(feature = "status")]
-        (Extension::Survey, b""),
-        (Extension::Tap, b""),
-        (Extension::MemberTtl, b""),
-        (Extension::Retention, b""),
-        (Extension::HostReplicas, b""),
-        (Extension::Substitute, b""),
-        (Extension::Witness, b""),
-        (Extension::FailureDomain, domain.map_or("", Domain::as_str).as_bytes()),
-        (Extension::SessionFlush, b""),
-        (Extension::Trunk, b""),
-        (Extension::ScopedLosses, b""),
-        (Extension::OrderedVolatile, b""),
-        (Extension::Load, b""),
-        (Extension::LateMeeting, b""),
-        (Extension::EventReceipts, b""),
-        (Extension::Keys, b""),
-        (Extension::Rights, b""),
-    ] {
-        if let Ok(encoded) = bincode::encode_to_vec((extension as u64, bytes), BINCODE) {
+    let last = Extension::Rights as u64;
+    for number in (1..=last).filter(|number| cfg!(feature = "status") || *number != Extension::Survey as u64)
+    {
+        let value = match number {
+            _ if number == Extension::Version as u64 => env!("CARGO_PKG_VERSION").as_bytes(),
+            _ if number == Extension::Forwarding as u64 && is_for_forwarding => FOR_FORWARDING,
+            _ if number == Extension::FailureDomain as u64 => domain.map_or("", Domain::as_str).as_bytes(),
+            _ => b"",
+        };
+        if let Ok(encoded) = bincode::encode_to_vec((number, value), BINCODE) {
             out.extend_from_slice(&encoded);
         }
     }
@@ -157,15 +104,40 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<Extensions, FrameError> {
         }
         if number == Extension::Version as u64 {
             super::limit("version", value.len(), MAX_VERSION_BYTES)?;
-            extensions.version = std::str::from_utf8(value).ok().map(str::to_owned);
+            extensions.version = String::from_utf8_lossy(value).into_owned();
         }
     }
     Ok(extensions)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// The list of a release that has the extensions up to `last`.
+    pub(crate) fn of_release(version: &str, last: u8) -> Vec<u8> {
+        let entry = |number| {
+            if number == 1 {
+                [&[1, version.len() as u8], version.as_bytes()].concat()
+            } else {
+                vec![number, 0]
+            }
+        };
+        (1..=last).flat_map(entry).collect()
+    }
+
+    #[test]
+    fn each_extension_of_the_oldest_peer_is_required_except_for_surveys() {
+        for missing in 2..=25 {
+            let mut list = of_release("", 25);
+            list.drain(2 * (missing - 1)..2 * missing);
+            assert_eq!(
+                decode(&list).unwrap().has_required(),
+                missing == Extension::Survey as usize,
+                "{missing}"
+            );
+        }
+    }
 
     #[test]
     fn extensions_round_trip() {
@@ -175,8 +147,8 @@ mod tests {
             assert_eq!(extensions.is_for_forwarding, is_for_forwarding);
         }
         let extensions = decode(&encode(false, None)).unwrap();
-        assert!(extensions.has(Extension::Version));
-        assert_eq!(extensions.version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
+        assert!(extensions.has_required() && extensions.has(Extension::Rights));
+        assert_eq!(extensions.version, env!("CARGO_PKG_VERSION"));
         for domain in [None, Domain::new("node-1").ok()] {
             assert_eq!(decode(&encode(false, domain.as_ref())).unwrap().domain, domain);
         }
@@ -188,7 +160,7 @@ mod tests {
         let mut bytes = vec![60, 3, b'a', b'b', b'c', 251, 0, 1, 0];
         bytes.extend(encode(false, None));
         let extensions = decode(&bytes).unwrap();
-        assert!(extensions.has(Extension::Version) && extensions.version.is_some());
+        assert!(extensions.has(Extension::Version) && !extensions.version.is_empty());
         assert!(decode(&bytes[..4]).is_err(), "cut off");
         assert!(decode(&[5, 251, 1, 4]).is_err(), "longer than the bytes that are there");
         assert!(decode(&[17, 1, b'\n']).is_err(), "an invalid domain");

@@ -10,12 +10,8 @@ pub(crate) const NUMBERS: u8 = 0x10;
 /// Room names that look like numbers mean only rooms whose name is a string.
 #[cfg(feature = "bridge")]
 pub(crate) const TEXTS: u8 = 0x20;
-/// The bit that has one meaning in a broadcast, and another one in a command.
-const BY_FRAME_TYPE: u8 = 0x40;
-/// In a broadcast: this is an emitter's first replayable message. Only emitters and servers of 0.3.0 depend on it.
-pub(crate) const FIRST_MESSAGE: u8 = BY_FRAME_TYPE;
 /// In a command: its only room is meant as a socket id, and selects no other members of a room with that name.
 #[cfg(any(feature = "bridge", feature = "socketioxide"))]
-pub(crate) const SOCKET_ID: u8 = BY_FRAME_TYPE;
-/// The last argument of the event is an offset, or an empty one. Older servers ignore the flag.
+pub(crate) const SOCKET_ID: u8 = 0x40;
+/// The last argument of the event is an offset, or an empty one.
 pub(crate) const HAS_TRAILER: u8 = 0x80;

@@ -41,22 +41,19 @@ pub(crate) enum Header<'a> {
     /// The sender accepts no more responses to its request. Numbered.
     Cancel { id: u64 },
     /// The cluster's member list, for emitters and new servers. The payload is a list of [`super::MemberRecord`], each with its
-    /// time to live if both sides support that extension.
+    /// time to live.
     Members,
-    /// The next numbered frames were queued before this time on the sender's clock. Only for servers that support
-    /// [`Extension::QueuedBefore`](super::extensions::Extension::QueuedBefore).
+    /// The next numbered frames were queued before this time on the sender's clock.
     QueuedBefore { before_us: u64 },
     /// The sender is holding back the receiver's messages, because the receiver may not know all of the sender's rooms yet. The receiver
-    /// responds with [`BarrierAck`](Self::BarrierAck) and the same time. This variant and the following ones are only for servers that
-    /// support [`Extension::JoinBarrier`](super::extensions::Extension::JoinBarrier).
+    /// responds with [`BarrierAck`](Self::BarrierAck) and the same time.
     Barrier { until_us: u64 },
     /// The sender knows every room that the receiver opened before this time on the receiver's clock. All of the sender's earlier messages
     /// to those rooms precede this frame. Numbered.
     BarrierAck { until_us: u64 },
     /// The next frame was emitted before the frame with sequence number `than`. `place` gives the emit order among several such frames.
     Backdated { than: u64, place: u64 },
-    /// How many messages were lost before the next [`Start`](Self::Start). Only for servers that support
-    /// [`Extension::LostCount`](super::extensions::Extension::LostCount).
+    /// How many messages were lost before the next [`Start`](Self::Start).
     LostCount { messages: u64 },
 }
 
@@ -260,7 +257,7 @@ pub(crate) enum Op {
     WatchRooms,
     /// Responds with a snapshot of the clients in some rooms, then with deltas: see [`WatchChange`](super::WatchChange). The request has no
     /// payload. Commands with the same operation follow, whose payload is the request id (a little-endian `u64`) and a list of subscription
-    /// changes. Only for servers that support [`Extension::Presence`](super::extensions::Extension::Presence).
+    /// changes.
     WatchClients,
 }
 

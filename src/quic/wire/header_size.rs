@@ -1,7 +1,6 @@
 //! Computes header sizes without encoding (pure).
 //!
-//! Servers without [`Extension::LongHeaders`](super::extensions::Extension::LongHeaders) have lower limits on the room count, the name
-//! length and the header size. A header that exceeds these limits is *long*, and is never sent to such servers.
+//! A header with many rooms or long names is *long*. Its frame gets a block of its own, whose size is measured first.
 
 use super::{BroadcastHeader, FrameError, FrameLimits, Header, MAX_HEADER_BYTES, MAX_ROOMS, limit};
 

@@ -1,4 +1,4 @@
-//! The messages with which servers agree on the holders of keys: see [`Extension::Keys`](super::extensions::Extension::Keys).
+//! The messages with which servers agree on the holders of keys.
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The load report that a server of a rebalancing pool appends to its heartbeats.
 
-/// A server's pool, and its share of the pool's clients. Only for servers that support [`Extension::Load`](super::extensions::Extension::Load).
+/// A server's pool, and its share of the pool's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LoadReport {
     /// The hash of the pool's name.
@@ -46,13 +46,11 @@ impl LoadReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quic::wire::extensions::Extension;
     use crate::quic::wire::recorded::Recording;
 
     #[test]
     fn reports_match_the_recorded_bytes() {
         let mut recording = Recording::of("load");
-        recording.check_bytes("extension", [Extension::Load as u8]);
         for condition in
             [Condition::Ready, Condition::NotReady, Condition::Leaving, Condition::IncompleteReplay]
         {

@@ -67,7 +67,7 @@ pub(crate) const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The lower bound for a server's frame size limit, in bytes. Servers exchange their rooms and clients in frames of up to about half this
 /// size, however low the message size limit is.
 pub(crate) const MIN_FRAME_LIMIT_BYTES: usize = 512 * 1024;
-/// The maximum number of rooms, of excluded rooms and of attachments in one frame. For older versions, the limits in [`header_size`] apply.
+/// The maximum number of rooms, of excluded rooms and of attachments in one frame.
 pub(crate) const MAX_ROOMS: usize = 65_536;
 /// The maximum sequence number of the first frame on a link. This limit keeps sequence numbers from overflowing.
 pub(crate) const MAX_FIRST: u64 = 1 << 62;

@@ -53,12 +53,6 @@ pub(crate) trait Queues {
     /// and is its emit time on the local clock.
     fn push(&self, peers: &PeerSet, frame: Frame, number: u64, at_us: Option<u64>);
 
-    /// Whether a peer can recognize a broadcast as late. If not, it also delivers the broadcast to clients that have connected since, such
-    /// as clients that moved from another server and already received it there.
-    fn notices_late(&self, _peer: PeerSlot) -> bool {
-        true
-    }
-
     /// Adds the peers that receive a broadcast to `room` only to store a replica.
     fn add_replicas(&self, _room: RoomKey, _targets: &mut PeerSet) {}
 }
@@ -161,12 +155,6 @@ impl Routes {
     /// Whether any peer has reported members in a room.
     pub(crate) fn is_open(&self, room: RoomKey) -> bool {
         self.lock(&[room]).shard(room).is_open(room)
-    }
-
-    /// Whether a peer has reported clients in a namespace, and does not receive every broadcast in it anyway.
-    pub(crate) fn has_clients(&self, slot: PeerSlot, namespace: RoomKey) -> bool {
-        let shards = self.lock(&[namespace]);
-        shards.any().knows_rooms(namespace, slot) && shards.shard(namespace).has(namespace, slot)
     }
 
     /// Adds a peer. It receives every broadcast until its rooms are known.
@@ -289,7 +277,7 @@ impl Routes {
         }
         let peers = self.peers.lock();
         let shards = if scope.rooms.is_empty() { self.lock_all() } else { self.lock(scope.rooms) };
-        for slot in slots.filter(|slot| queues.notices_late(*slot)) {
+        for slot in slots {
             // A peer whose rooms are unknown has received every broadcast.
             let Some(peer) = peers.get(&slot).filter(|peer| peer.is_known) else { continue };
             let since_us = since_us.max(peer.complete_us);
@@ -322,10 +310,10 @@ impl Routes {
         }
     }
 
-    /// Prepares this server to leave, after which it cannot send anything late. Queues the buffered broadcasts for every peer that
-    /// [recognizes](Queues::notices_late) them as late. From now on, these peers receive every broadcast.
+    /// Prepares this server to leave, after which it cannot send anything late. Queues the buffered broadcasts for every peer, which
+    /// from now on receives every broadcast.
     pub(crate) fn leave(&self, queues: &impl Queues) {
-        for (slot, peer) in self.peers.lock().iter_mut().filter(|(slot, _)| queues.notices_late(**slot)) {
+        for (slot, peer) in self.peers.lock().iter_mut() {
             // Broadcasts that were evicted at the memory limit are not reported again.
             let _ = self.make_unknown(*slot, peer, queues);
             peer.has_snapshot = false;
@@ -335,11 +323,6 @@ impl Routes {
     /// Converts a peer's timestamp to the local clock. The result is never later than the true time. `None` if the clock offset is unknown.
     pub(crate) fn to_own_clock(&self, slot: PeerSlot, peer_us: u64) -> Option<u64> {
         Some(to_own_clock(peer_us, self.peers.lock().get(&slot)?.difference_us?))
-    }
-
-    /// The peer's measured difference, `peer's clock - local clock`, which includes a one-way latency. `None` if it is unknown.
-    pub(crate) fn difference_us(&self, slot: PeerSlot) -> Option<i64> {
-        self.peers.lock().get(&slot)?.difference_us
     }
 
     /// Finds peers that have gone silent, and queues the broadcasts that they may have missed. Returns these peers. [`Complete`] indicates

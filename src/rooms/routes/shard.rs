@@ -35,13 +35,6 @@ impl Shard {
         }
     }
 
-    /// Whether the peer's rooms in a namespace are known, so that it does not receive every broadcast there.
-    pub(super) fn knows_rooms(&self, namespace: RoomKey, slot: PeerSlot) -> bool {
-        let mut unknown = self.unknown.clone();
-        self.add_peers_of_namespace(namespace, &mut unknown);
-        !unknown.contains(slot)
-    }
-
     /// Whether any peer has members in a room.
     pub(super) fn is_open(&self, room: RoomKey) -> bool {
         self.rooms.iter().any(|rooms| rooms.contains_key(&room))

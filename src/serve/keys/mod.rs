@@ -115,12 +115,8 @@ impl KeysBuilder {
 
     /// The first value of a query parameter, decoded as a browser's `URLSearchParams` does.
     pub fn parameter(request: &Parts, name: &str) -> Option<String> {
-        let decode = |text: &str| {
-            percent_encoding::percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
-        };
-        let mut pairs =
-            request.uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs.find(|(other, _)| decode(other) == name).map(|(_, value)| decode(value))
+        let mut pairs = form_urlencoded::parse(request.uri.query()?.as_bytes());
+        pairs.find(|(other, _)| other == name).map(|(_, value)| value.into_owned())
     }
 
     /// How long a key stays without a client, a request or a claim. Default is 60 s.

@@ -213,11 +213,7 @@ impl AnyServer {
             None if self.evades_key(&request, id) => unknown_session(),
             None => {
                 let (id, is_poll) = (id.to_owned(), is_poll(&request));
-                let response = self.sessions.serve(id, is_poll, request, next).await;
-                if response.status() == StatusCode::BAD_REQUEST {
-                    self.forwarder.unknown();
-                }
-                response
+                self.sessions.serve(id, is_poll, request, next).await
             }
         }
     }

@@ -146,21 +146,6 @@ async fn nothing_is_stored_or_sent_where_nobody_watches() {
     costs_nothing("r").await;
 }
 
-/// 0.1.0 servers do not support presence.
-#[tokio::test(start_paused = true)]
-async fn clients_on_an_older_server_are_missing_and_nobody_waits_for_them() {
-    let (a, b) = (server("a", 16, 16), server("b", 16, 16));
-    let wire = Wire::new(&a, &b);
-    wire.peers[0].pretend_older();
-    tokio::spawn(Arc::clone(&a.presence).run_subscriber());
-    let (here, there) = (open(&a), open(&b));
-    let (_ann, _bob) = (join(&here, "ann"), join(&there, "bob"));
-    let begun = tokio::time::Instant::now();
-    let list = run(&wire, here.presence("r").watch()).await.unwrap();
-    assert_eq!((list.len(), list.missing()), (1, &[b.router.id.clone()][..]));
-    assert!(begun.elapsed() < Duration::from_secs(1));
-}
-
 #[tokio::test(start_paused = true)]
 async fn watches_are_refused_at_the_limit() {
     let engine = server("a", 16, 16);

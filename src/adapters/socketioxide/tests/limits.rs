@@ -99,22 +99,3 @@ fn an_operation_over_a_limit_has_no_effect() {
     now(pair.sender.broadcast(large, flagged(everyone(), BroadcastFlags::Local))).unwrap();
     assert_eq!(pair.from.reached().len(), pair.from.listed().len());
 }
-
-/// 0.1.0 servers decode at most 1,024 rooms.
-#[test]
-fn clients_on_an_older_server_miss_a_message_for_thousands_of_rooms() {
-    let pair = Pair::new();
-    pair.wire.peers[0].pretend_older();
-    let [here, there] = both(&pair, &names(4_999..5_000));
-    pair.wire.sync_rooms(1);
-    for (flag, rooms) in [(None, 5_000), (Some(BroadcastFlags::Volatile), 5_000), (None, 1)] {
-        let opts = to_all(names(5_000 - rooms..5_000), vec![]);
-        pair.emit(flag.map_or(opts.clone(), |flag| flagged(opts, flag))).unwrap();
-        let expected = if rooms == 1 { vec![there] } else { vec![] };
-        assert_eq!(
-            (pair.from.reached(), pair.wire.carry(0), pair.to.reached()),
-            (vec![here], expected.len(), expected)
-        );
-    }
-    assert_eq!(pair.a.router.counters.drops.load(Ordering::Relaxed), 2, "they are counted");
-}

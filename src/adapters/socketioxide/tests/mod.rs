@@ -248,7 +248,7 @@ fn a_reserved_event_reaches_nobody() {
     assert!(now(pair.sender.broadcast_with_ack(reserved(), everyone(), None)).is_err());
     assert_eq!((pair.from.reached(), pair.wire.carry(0)), (vec![], 0));
 
-    // An older server sends this event.
+    // A server that does not check names sends this event.
     let header = crate::engine::everyone("/chat", PayloadKind::SocketIoText);
     let payload = Bytes::from_static(br#"["disconnect",1]"#);
     pair.a.router.emit(&NamespaceId::new("/chat").unwrap(), &[], header, &payload);

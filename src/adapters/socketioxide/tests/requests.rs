@@ -172,7 +172,6 @@ async fn a_commanded_join_counts_from_the_command() {
     assert!(!wants(&pair.b, "late") && pair.receiver.local.socket_rooms(sid).is_empty());
 }
 
-/// This also holds for older servers, which have no reorder buffer.
 #[tokio::test(start_paused = true)]
 async fn messages_to_a_room_keep_their_order_around_a_commanded_join() {
     let pair = Pair::new();

@@ -17,7 +17,7 @@ const AGE_US: u64 = 1_000;
 /// How far two clocks may drift apart before both servers have measured the difference again: 0.1 % of two seconds.
 const DRIFT_US: i64 = 2_000;
 /// How far the reported difference may fall below the bound that the peer's measurement implies. If it falls below by more than
-/// [`DRIFT_US`], the peer restarts its measurement. Older versions close the link at twice [`DRIFT_US`].
+/// [`DRIFT_US`], the peer restarts its measurement.
 const REPORTED_DRIFT_US: i64 = 3_000;
 /// A difference that changes by this much between two heartbeats indicates a clock jump. NTP slewing is slower.
 const JUMP_US: i64 = 500_000;

@@ -15,17 +15,8 @@ const TRIP_US: u64 = 800;
 struct Pair {
     /// The rate error of each clock, in parts per million.
     ppm: [u64; 2],
-    sides: [Side; 2],
+    sides: [ClockOffset; 2],
     rng: StdRng,
-}
-
-#[derive(Default)]
-struct Side {
-    difference: ClockOffset,
-    /// Set for a server of the first release. It keeps the minimum difference of the last 15 to 30 s, and closes the link when the sum of
-    /// both differences is below -4 ms.
-    released: Option<[i64; 2]>,
-    period_began_us: u64,
 }
 
 impl Pair {
@@ -38,42 +29,23 @@ impl Pair {
         [10, 500][side] * SECOND_US + at_us + fast_us
     }
 
-    fn reported(&self, side: usize) -> Option<i64> {
-        let Side { difference, released, .. } = &self.sides[side];
-        released
-            .map_or_else(|| difference.reported_us(), |[a, b]| Some(a.min(b)).filter(|us| *us != i64::MAX))
-    }
-
-    /// Delivers a heartbeat to `side`. Returns its arrival time, and whether the link stays up.
-    fn heartbeat(&mut self, side: usize, sent_us: u64) -> (u64, bool) {
-        let theirs_us = self.reported(1 - side);
+    /// Delivers a heartbeat to `side`. Returns its arrival time.
+    fn heartbeat(&mut self, side: usize, sent_us: u64) -> u64 {
+        let theirs_us = self.sides[1 - side].reported_us();
         let arrived_us = sent_us + self.rng.random_range(200..TRIP_US);
         let (now_us, sent_us) = (self.clock(side, arrived_us), self.clock(1 - side, sent_us));
-        let Side { difference, released, period_began_us } = &mut self.sides[side];
-        let Some([current, previous]) = released else {
-            assert_eq!(difference.note(now_us, sent_us, theirs_us), None, "this is no jump");
-            return (arrived_us, true);
-        };
-        if now_us - *period_began_us >= 15 * SECOND_US {
-            (*previous, *current, *period_began_us) = (*current, i64::MAX, now_us);
-        }
-        *current = (*current).min(now_us.cast_signed() - sent_us.cast_signed());
-        let is_up = theirs_us.is_none_or(|theirs| (*current).min(*previous) + theirs >= -4_000);
-        (arrived_us, is_up)
+        assert_eq!(self.sides[side].note(now_us, sent_us, theirs_us), None, "this is no jump");
+        arrived_us
     }
 
     /// Side 1 replies to each heartbeat from side 0. `between` is called at a random moment between two exchanges.
-    fn simulate(mut self, mut between: impl FnMut(&mut Self, u64)) -> Result<(), u64> {
+    fn simulate(mut self, mut between: impl FnMut(&mut Self, u64)) {
         for at_us in (0..END_US).step_by(HEARTBEAT_US as usize) {
-            let (arrived_us, is_up) = self.heartbeat(1, at_us);
-            let (replied_us, is_still_up) = self.heartbeat(0, arrived_us);
-            if !(is_up && is_still_up) {
-                return Err(at_us);
-            }
+            let arrived_us = self.heartbeat(1, at_us);
+            let replied_us = self.heartbeat(0, arrived_us);
             let moment_us = self.rng.random_range(replied_us..at_us + HEARTBEAT_US);
             between(&mut self, moment_us);
         }
-        Ok(())
     }
 }
 
@@ -81,7 +53,7 @@ impl Pair {
 fn early_us(pair: &mut Pair, side: usize, joined_us: u64) -> i64 {
     let arrived_us = joined_us + pair.rng.random_range(0..5_000) + pair.rng.random_range(200..TRIP_US);
     let (since_us, now_us) = (pair.clock(1 - side, joined_us), pair.clock(side, arrived_us));
-    let difference_us = pair.sides[side].difference.theirs_us().unwrap();
+    let difference_us = pair.sides[side].theirs_us().unwrap();
     let since_us = at_most_now(since_us, difference_us, now_us, TRIP_US);
     pair.clock(side, joined_us).cast_signed() - to_own_clock(since_us, difference_us).cast_signed()
 }
@@ -91,13 +63,12 @@ fn a_join_takes_effect_slightly_early_and_never_late_at_any_slew_rate() {
     // No slewing, a typical NTP rate, the ntpd maximum on both servers, and the chrony maximum.
     for (ppm, most_us) in [(0, 8_000), (200, 8_000), (1_000, 10_000), (100_000, 170_000)] {
         for (slewed, seed) in [([ppm, 0], 1), ([0, ppm], 2)] {
-            let checked = Pair::new(slewed, seed).simulate(|pair, at_us| {
+            Pair::new(slewed, seed).simulate(|pair, at_us| {
                 for side in [0, 1].into_iter().filter(|_| at_us > SECOND_US) {
                     let early_us = early_us(pair, side, at_us);
                     assert!((0..most_us).contains(&early_us), "{slewed:?} ppm, {at_us}: {early_us} us early");
                 }
             });
-            assert_eq!(checked, Ok(()));
         }
     }
 }
@@ -106,7 +77,7 @@ fn a_join_takes_effect_slightly_early_and_never_late_at_any_slew_rate() {
 fn only_delayed_messages_count_as_late() {
     for (ppm, seed) in [(0, 1), (200, 2), (1_000, 3), (100_000, 4)] {
         for slewed in [[ppm, 0], [0, ppm]] {
-            let checked = Pair::new(slewed, seed).simulate(|pair, at_us| {
+            Pair::new(slewed, seed).simulate(|pair, at_us| {
                 // Until both servers have measured the new difference, a message can appear delayed.
                 if at_us < SECOND_US || (ONSET_US..ONSET_US + SECOND_US).contains(&at_us) {
                     return;
@@ -115,7 +86,7 @@ fn only_delayed_messages_count_as_late() {
                     let arrived_us = at_us + pair.rng.random_range(200..TRIP_US);
                     let (before_us, now_us) =
                         (pair.clock(1 - side, at_us) + 1_000, pair.clock(side, arrived_us));
-                    let difference = &pair.sides[side].difference;
+                    let difference = &pair.sides[side];
                     assert_eq!(difference.late_since(now_us, before_us), None, "{slewed:?} ppm, {at_us}");
                     if ppm <= 1_000 {
                         // The message is read 3 s later, because this server stalled.
@@ -128,25 +99,9 @@ fn only_delayed_messages_count_as_late() {
                     }
                 }
             });
-            assert_eq!(checked, Ok(()));
         }
     }
     assert_eq!(ClockOffset::default().late_since(SECOND_US, 0), None, "nothing is measured");
-}
-
-#[test]
-fn servers_of_the_first_release_keep_their_links() {
-    for ppm in [0, 66, 200, 500, 1_000] {
-        for (slewed, released) in [([ppm, 0], 0), ([0, ppm], 0), ([ppm, 0], 1), ([0, ppm], 1)] {
-            let mut pair = Pair::new(slewed, ppm);
-            pair.sides[released].released = Some([i64::MAX; 2]);
-            assert_eq!(pair.simulate(|_, _| {}), Ok(()), "{slewed:?} ppm");
-        }
-    }
-    // A link between two servers of the first release closes.
-    let mut pair = Pair::new([500, 0], 1);
-    pair.sides.iter_mut().for_each(|side| side.released = Some([i64::MAX; 2]));
-    assert!(pair.simulate(|_, _| {}).is_err());
 }
 
 #[test]

@@ -5,7 +5,6 @@
 //! the binding's description of the request.
 //!
 //! Invariant: a successful send is final, and any earlier failure leaves the connection untouched for the trunk.
-//! An owner before 0.8.0 has no such socket, so its WebSockets are forwarded.
 
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ use crate::tests::simulation::{server, server_since, simulate};
 #[cfg(feature = "status")]
 #[test]
 fn an_owner_that_answers_an_upgrade_with_anything_but_101_gets_no_further_byte() {
-    with_both_carriers(async |[a, b]| {
+    simulate(async |_, [a, b]| {
         let (owner, mut streams) = (a.forwarder().owner(), a.forwarder().listen());
         for status in ["101", "100", "103", "200", "400", "426"] {
             let response = format!("HTTP/1.1 {status} Text\r\n\r\nHTTP/1.1 101");
@@ -48,7 +48,7 @@ fn an_owner_that_answers_an_upgrade_with_anything_but_101_gets_no_further_byte()
 
 #[test]
 fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
-    with_both_carriers(async |[a, b]| {
+    simulate(async |_, [a, b]| {
         let owner = a.forwarder().owner();
         let client = ClientAddress::new("fe80::7%eth0", 65535);
         let mut streams = a.forwarder().listen();
@@ -121,12 +121,12 @@ fn a_stream_carries_a_connection_to_the_owner_of_a_session() {
 
 #[test]
 fn a_stream_that_is_cut_does_not_count_as_refused() {
-    with_both_carriers(async |[a, b]| {
+    simulate(async |_, [a, b]| {
         let open = async || b.forwarder().open(a.forwarder().owner(), Preamble::default()).await.unwrap();
         let is_refused = async |mut stream: Stream| {
             let read = stream.read_u8().await.unwrap_err();
             let write = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
-            [read, write].map(|error| carrier::is_refusal(&error))
+            [read, write].map(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
         };
         assert_eq!(is_refused(open().await).await, [true; 2], "there has never been a listener");
 
@@ -171,7 +171,7 @@ fn a_stream_dials_the_address_of_the_link() {
 /// 100 clients that do not read are sent more than all flow control windows of a link can hold.
 #[test]
 fn slow_clients_block_neither_the_link_nor_other_clients() {
-    with_both_carriers(async |[a, b]| {
+    simulate(async |_, [a, b]| {
         let (owner, mut streams) = (a.forwarder().owner(), a.forwarder().listen());
         let mut slow = Vec::new();
         for _ in 0..100 {
@@ -249,12 +249,11 @@ fn the_clients_of_a_broken_trunk_fail_and_the_next_request_dials_again() {
 }
 
 #[test]
-fn no_stream_is_opened_to_an_older_server() {
+fn no_stream_is_opened_before_the_first_link() {
     simulate(async |_, [b]| {
-        let (id, addr) = (NodeId::new("older").unwrap(), "127.0.0.1:9".parse().unwrap());
+        let (id, addr) = (NodeId::new("new").unwrap(), "127.0.0.1:9".parse().unwrap());
         let owner = InstanceId::new(&id, Incarnation(1));
         let peer = b.engine().router.add_peer(|slot| Peer::new(id, Incarnation(1), slot, addr, 1));
-        peer.pretend_older();
         peer.pretend_link();
         assert_eq!(b.forwarder().open(owner, Preamble::default()).await.unwrap_err(), ForwardError::Gone);
     });
@@ -402,7 +401,7 @@ impl Flushable for Mutex<Vec<String>> {
 
 #[test]
 fn a_flush_is_repeated_until_its_end_or_its_limit() {
-    with_both_carriers(async |[a, b]| {
+    simulate(async |_, [a, b]| {
         let requests = Arc::<Mutex<Vec<String>>>::default();
         a.forwarder().flushes.register(&requests);
         let [answered, ignored, dropped, _long] = ["answered", "ignored", "dropped", &"x".repeat(20_000)]
@@ -470,18 +469,6 @@ fn an_exit_flushes_its_websockets_and_ends_the_sessions_of_pending_upgrades() {
         assert_eq!(&request, b"POST /?transport=polling");
         assert_eq!(flushed.lock()[0], "open");
     });
-}
-
-/// Runs a test with a trunk, and as between servers before 0.7.0.
-fn with_both_carriers(test: impl AsyncFn([Node; 2])) {
-    for shuns_trunks in [false, true] {
-        simulate(async |_, nodes: [Node; 2]| {
-            nodes
-                .iter()
-                .for_each(|node| node.forwarder().shuns_trunks.store(shuns_trunks, Ordering::Relaxed));
-            test(nodes).await;
-        });
-    }
 }
 
 /// Opens a stream, and waits until the owner has accepted it.

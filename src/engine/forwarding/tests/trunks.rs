@@ -100,7 +100,8 @@ fn a_small_message_passes_bulk_transfers_on_a_slow_network() {
 fn a_client_that_does_not_read_stays_as_long_as_its_owner_keeps_it() {
     simulate(async |_, [a, b]| {
         let [mut kept, mut ended] = [connect(&b, &a).await, connect(&b, &a).await].map(|[near, far]| {
-            let ((client, socket), far_end) = (duplex(1), near.far_end());
+            let mut near = near;
+            let ((client, socket), far_end) = (duplex(1), Some(near.far_end()));
             (tokio::spawn(splice(socket, near, far_end)), far, client)
         });
         for (_, far, _) in [&mut kept, &mut ended] {

@@ -94,19 +94,15 @@ fn loss_action(loss: Loss, is_relayed: bool, repairs_after: Option<Stamp>) -> Lo
 }
 
 impl ReplayState {
-    /// Takes messages with their ages in milliseconds when they were `received`, which is a stamp and a time of the log.
+    /// Takes messages with their ages in milliseconds at `received_ms`, which is a time of the log.
     pub(super) fn absorb(
         &mut self,
         messages: impl Iterator<Item = (Message, u32)>,
-        (received, received_ms): (Stamp, i64),
+        received_ms: i64,
         selection: Selection,
     ) {
         for (message, age_ms) in messages {
-            let arrival = message.offset.stamp().unwrap_or(match message.arrival {
-                // Older servers do not send it.
-                Stamp::ZERO => received.minus_us(u64::from(age_ms) * 1000),
-                arrival => arrival,
-            });
+            let arrival = message.offset.stamp().unwrap_or(message.arrival);
             let message = Message { arrival, ..message }.sorted();
             self.absorb_one(message, received_ms - i64::from(age_ms), selection);
         }
@@ -170,8 +166,7 @@ impl ReplayState {
         for id in self.sessions.members_where(&message.rooms, |session| session.lacks(message)) {
             self.with_session(id, |session, cx| {
                 if session.check_sendable(message, cx)
-                    && encode_for_client(message, session.version)
-                        .is_some_and(|event| !session.send_live(event))
+                    && encode_for_client(message).is_some_and(|event| !session.send_live(event))
                 {
                     session.hold(message.offset, cx);
                 }

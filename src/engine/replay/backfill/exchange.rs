@@ -1,7 +1,7 @@
 //! The backfill wire protocol.
 //!
-//! A request is a server event with a [`Request`] as its payload. The response is a stream of [`Part`]s. Servers that do not know the event
-//! end it without a part.
+//! A request is a server event with a [`Request`] as its payload. The response is a stream of [`Part`]s. A build without the feature `events`
+//! ends it without a part.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::engine::{OutgoingRequest, Reply, ResponseStream, Targets, everyone, s
 use crate::peers::peer::Peer;
 use crate::quic::wire::{EndStatus, Op, PayloadKind, encode_body, list};
 
-/// The name of the server event. Older servers in Node.js would take a name that begins with a zero byte for one of their own.
+/// The name of the server event. Names that begin with a zero byte belong to the Node.js adapter.
 pub(crate) const REQUEST: &str = "\x01replay";
 
 #[derive(Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Request {
     pub(crate) has_replay: bool,
     /// See [`ReplayState::was_apart_from`](crate::engine::replay::ReplayState::was_apart_from).
     pub(crate) was_apart: bool,
-    /// Makes a server of 0.3.0 fetch the sender's emitter messages once.
+    /// Unused, but the encoding is positional.
     pub(crate) knows_emitters: bool,
     pub(crate) kind: Kind,
 }
@@ -42,37 +42,34 @@ pub(crate) struct Request {
 pub(crate) enum Kind {
     /// Requests the ledger changes since `version`, and messages and losses. Those of the `alive` servers are fetched from these servers
     /// directly. `queries` is `None` in a handover, which takes all rooms.
-    Fetch { version: u64, alive: Vec<InstanceId>, queries: Option<Vec<Query>> },
-    /// Requests that the receiver fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over.
-    /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
-    TakeOver { predecessors: Vec<InstanceId> },
-    /// Announces that the sender has handed its log over. It has no response.
-    HandedOver(LogFate),
-    /// Reports that the sender, an emitter of 0.3.0, has lost messages that no server has. It has no response.
-    EmitterLoss,
-    /// Reports that the sender, an emitter of 0.3.0, has sent messages of this origin before it knew of the receiver. It has no response.
-    EmittedBeforeLink(InstanceId),
-    /// As [`Fetch`](Self::Fetch), and also requests the emitters that have changed since `emitters_version`. This variant and the later ones
-    /// are only for servers that support [`Extension::Retention`](crate::quic::wire::extensions::Extension::Retention).
-    FetchWithEmitters {
+    Fetch {
         version: u64,
-        emitters_version: u64,
         alive: Vec<InstanceId>,
         queries: Option<Vec<Query>>,
     },
+    /// Requests that the receiver fetch the whole log, once the `predecessors` have ended: the servers whose log the sender has taken over.
+    /// It responds with [`Part::Accepted`], and later with [`Part::TakenOver`].
+    TakeOver {
+        predecessors: Vec<InstanceId>,
+    },
+    /// Announces that the sender has handed its log over. It has no response.
+    HandedOver(LogFate),
+    /// No server sends these three. They keep the numbers of the later variants.
+    Unused3,
+    Unused4,
+    Unused5,
     /// Requests the messages of emitters after these offsets. For each origin, the response has all of them or none.
     Journals(Vec<Offset>),
     /// Reports that the sender has lost messages of this emitter. It has no response.
     EmitterGap(InstanceId),
     /// Requests that the receiver fetch some of the sender's messages as their replica. It responds with [`Part::Accepted`] when it has them.
-    /// This variant and the later ones need [`Extension::Substitute`](crate::quic::wire::extensions::Extension::Substitute).
     Substitute(MessageRange),
     /// Requests these messages in all rooms, and the losses that may cover one of them.
     FetchRange(MessageRange),
     /// Reports that the sender could not send a broadcast to these rooms. It has no response.
     Unsent(Vec<u64>),
-    /// As [`FetchWithEmitters`](Self::FetchWithEmitters), and also requests a [`Part::LivenessReport`] for each of the `absent` servers. It needs
-    /// [`Extension::Witness`](crate::quic::wire::extensions::Extension::Witness).
+    /// As [`Fetch`](Self::Fetch), and also requests the emitters that have changed since `emitters_version`, and a [`Part::LivenessReport`]
+    /// for each of the `absent` servers.
     FetchWithLiveness {
         version: u64,
         emitters_version: u64,
@@ -80,17 +77,17 @@ pub(crate) enum Kind {
         queries: Option<Vec<Query>>,
         absent: Vec<InstanceId>,
     },
-    /// Requests that the receiver fetch the whole log, while the sender goes on. It responds with [`Part::BackedUp`]. This variant and the next
-    /// one need [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    /// Requests that the receiver fetch the whole log, while the sender goes on. It responds with [`Part::BackedUp`].
     BackUp,
     /// Announces that the sender is shutting down, and has a backup. It has no response.
     BackedUp(Backup),
-    /// Announces that the sender's handover includes the messages of these silent servers. It has no response. This variant and the next
-    /// one need [`Extension::ScopedLosses`](crate::quic::wire::extensions::Extension::ScopedLosses).
+    /// Announces that the sender's handover includes the messages of these silent servers. It has no response.
     Covered(Vec<InstanceId>),
     /// Requests a [`Part::Loss`] for each room to which the receiver has emitted after a stamp, or while it was alone. [`Part::Accepted`]
     /// follows if no other room can be affected.
-    Rooms { after: Option<Stamp> },
+    Rooms {
+        after: Option<Stamp>,
+    },
     /// Announces removals of the sender's clients. It has no response. This variant and the next one need
     /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
     Removals(Vec<Removal>),
@@ -113,25 +110,21 @@ pub(crate) enum Part {
     Emitter(Summary),
     /// When the preceding message of an emitter had reached a server. Its age cannot tell, because stamps jump when a clock is ahead.
     Arrival(Stamp),
-    /// The sender's messages after this stamp have a copy on another host. Only for servers that support
-    /// [`Extension::HostReplicas`](crate::quic::wire::extensions::Extension::HostReplicas).
+    /// The sender's messages after this stamp have a copy on another host.
     SingleHostUntil(Stamp),
-    /// The host of the preceding [`Server`](Self::Server). Needs the same extension.
+    /// The host of the preceding [`Server`](Self::Server).
     Host(Host),
     LivenessReport(LivenessReport),
-    /// The sender's messages after this stamp have a copy in another domain. This variant and the later ones need
-    /// [`Extension::FailureDomain`](crate::quic::wire::extensions::Extension::FailureDomain).
+    /// The sender's messages after this stamp have a copy in another domain.
     SingleDomainUntil(Stamp),
     /// The site of the preceding [`Server`](Self::Server).
     ServerSite(Site),
     /// The site of the preceding [`LivenessReport`](Self::LivenessReport).
     LivenessSite(Site),
     BackedUp(Backup),
-    /// The servers that the handover of the preceding [`Server`](Self::Server) has covered. It needs
-    /// [`Extension::ScopedLosses`](crate::quic::wire::extensions::Extension::ScopedLosses).
+    /// The servers that the handover of the preceding [`Server`](Self::Server) has covered.
     Covered(Vec<InstanceId>),
-    /// When the preceding [`Server`](Self::Server) was met late. It needs
-    /// [`Extension::LateMeeting`](crate::quic::wire::extensions::Extension::LateMeeting).
+    /// When the preceding [`Server`](Self::Server) was met late.
     LateMeeting(Stamp),
     /// The digests of the preceding [`Message`](Self::Message). This variant and the later ones need
     /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
@@ -167,11 +160,12 @@ pub(crate) struct MessageRange {
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode(bytes: &[u8]) -> usize {
     use crate::engine::replay::session::catch_up::encode_for_client;
+    use crate::engine::replay::session::protocol::ResumeRequest;
     use crate::quic::wire::decode_body;
 
     let _ = decode_body::<Request>(bytes);
-    let _ = serde_json::from_slice(bytes).map(|field| crate::engine::replay::ResumeRequest::read(&field));
-    let mut messages = crate::engine::replay::legacy::server::decode(bytes);
+    let _ = serde_json::from_slice(bytes).map(|field| ResumeRequest::read(&field));
+    let mut messages = Vec::new();
     for part in decode_body::<Vec<Part>>(bytes).unwrap_or_default() {
         if let Part::Message(message, _) = part {
             messages.push(message);
@@ -179,10 +173,7 @@ pub(crate) fn decode(bytes: &[u8]) -> usize {
     }
     let mut log = crate::engine::replay::log::ReplayLog::new(1_000);
     for message in &messages {
-        let _ = (
-            message.encoded().escaped(),
-            encode_for_client(message, crate::engine::replay::Version::Current),
-        );
+        let _ = encode_for_client(message);
         log.add(message.clone(), 0);
         log.evict();
     }

@@ -18,7 +18,6 @@ use crate::engine::replay::verdict::Loss;
 use crate::engine::replay::{Replay, instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
-use crate::quic::wire::extensions::Extension;
 
 /// The retry delay for a server that has no link, or whose response was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -88,11 +87,11 @@ impl Replay {
     ) {
         // The two origins of a server share its stamps, and the emitter after its shutdown comes last.
         messages.sort_by_key(|(Message { offset, .. }, _)| (offset.stamp().is_none(), offset.number));
-        let received = self.with_state(|state, now| (now, state.log_time_ms()));
+        let received_ms = self.lock().log_time_ms();
         let mut messages = messages.into_iter().peekable();
         while messages.peek().is_some() {
             self.with_state(|state, _| {
-                state.absorb(messages.by_ref().take(MESSAGES_PER_TURN), received, selection)
+                state.absorb(messages.by_ref().take(MESSAGES_PER_TURN), received_ms, selection)
             });
             yield_now().await;
         }
@@ -118,16 +117,10 @@ impl Replay {
         responders: &[InstanceId],
     ) -> Option<Fetched> {
         let mut fetched = Fetched::default();
-        if peer.lacks(Extension::Replay) {
-            // An empty request is the barrier.
-            self.fetch_once(peer, &[], Some(Vec::new()), &mut fetched).await?;
-            self.fetch_legacy(peer, queries, responders, &mut fetched).await?;
-            return Some(fetched);
-        }
         let mut rest = queries.values().peekable();
         loop {
             let (mut chunk, mut bytes) = (Vec::new(), 0);
-            while let Some((_, query)) = rest.next_if(|_| bytes < QUERY_BYTES) {
+            while let Some(query) = rest.next_if(|_| bytes < QUERY_BYTES) {
                 bytes += 32 + 16 * query.cursor.len();
                 chunk.push(query.clone());
             }
@@ -149,10 +142,7 @@ impl Replay {
     ) -> Option<()> {
         let id = instance_of(peer);
         let mut response = self
-            .response_to(
-                peer,
-                self.with_state(|state, now| state.fetch(&self.view(peer), alive, queries, now)),
-            )
+            .response_to(peer, self.with_state(|state, now| state.fetch(id, alive, queries, now)))
             .await?;
         if let Some(status) = &response.status {
             fetched.watermark =
@@ -173,10 +163,6 @@ impl Replay {
             state.compare_emitters(id, &response.emitters, has_peers);
             state.contacts.entry(id).or_default().emitters_version = version;
             fetched.covers_emitters = true;
-        } else {
-            let mut state = self.lock();
-            let summaries = state.summarize(&response.messages);
-            state.compare_emitters(id, &summaries, has_peers);
         }
         self.absorb(response.messages, Selection::Rooms(id)).await;
         Some(())

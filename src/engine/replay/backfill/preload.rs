@@ -1,7 +1,7 @@
 //! A new server fetches the broadcasts to whole namespaces from just before its start (pure).
 //!
 //! In a deploy, a client can reconnect to a server that has started during its gap. With these messages in the log, its namespace is replayed
-//! at the connect, as on an older server, and later messages to other rooms do not overtake it.
+//! at the connect, as on a long-running server, and later messages to other rooms do not overtake it.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ const COVERAGE_LAG_US: u64 = 1_000_000;
 #[derive(Default)]
 pub(crate) struct Preload(RoomMap<Namespace>);
 
+#[derive(Default)]
 struct Namespace {
-    id: NamespaceId,
     /// The last fetch.
     fetch: Option<Fetch>,
 }
@@ -43,7 +43,7 @@ impl Preload {
     }
 
     pub(crate) fn add(&mut self, ns: &NamespaceId) {
-        self.0.entry(ns.everyone()).or_insert_with(|| Namespace { id: ns.clone(), fetch: None });
+        self.0.entry(ns.everyone()).or_default();
     }
 
     /// Whether a round is needed. A fetch is outdated if the log has turned out to lack messages at the later stamp `whole_after`.
@@ -58,7 +58,7 @@ impl Preload {
         let range = ReplayRange { position: after, claimed, ..ReplayRange::default() };
         for (key, ns) in self.0.iter_mut().filter(|(_, ns)| ns.is_due(whole_after)) {
             ns.fetch = Some(Fetch { round: Some(round), began: now, after });
-            queries.add(&ns.id, *key, &range);
+            queries.add(*key, &range);
         }
     }
 

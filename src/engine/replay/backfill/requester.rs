@@ -15,7 +15,6 @@ use crate::engine::replay::removals::Removal;
 use crate::engine::replay::session::needs::Query;
 use crate::engine::replay::verdict::Loss;
 use crate::engine::replay::{Contact, ReplayState};
-use crate::quic::wire::extensions::Extension;
 
 /// The parts of a complete response.
 #[derive(Default)]
@@ -86,29 +85,16 @@ impl ReplayState {
     /// The request for a server. It leaves out the messages of the `alive` ones, and of the unreachable ones, which no other log has whole.
     pub(super) fn fetch(
         &self,
-        peer: &PeerView<'_>,
+        id: InstanceId,
         alive: &[InstanceId],
         queries: Option<Vec<Query>>,
         now: Stamp,
     ) -> Kind {
-        let id = peer.id;
         let Contact { ledger_version: version, emitters_version, .. } =
             self.contacts.get(&id).copied().unwrap_or_default();
         let others = alive.iter().copied().filter(|server| *server != id);
         let alive = others.chain([self.own]).chain(self.ledger.unreachable()).collect();
-        if peer.knows(Extension::Witness) {
-            Kind::FetchWithLiveness {
-                version,
-                emitters_version,
-                alive,
-                queries,
-                absent: self.ledger.absent(now),
-            }
-        } else if peer.knows(Extension::Retention) {
-            Kind::FetchWithEmitters { version, emitters_version, alive, queries }
-        } else {
-            Kind::Fetch { version, alive, queries }
-        }
+        Kind::FetchWithLiveness { version, emitters_version, alive, queries, absent: self.ledger.absent(now) }
     }
 
     /// Takes the status, the liveness reports and the records out of a response, and merges them.

@@ -14,7 +14,7 @@ use crate::base::ids::InstanceId;
 use crate::engine::replay::CHECKPOINT_MS;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Ledger;
-use crate::engine::replay::session::needs::{Fetched, Need, Progress, Refetch, RoundId};
+use crate::engine::replay::session::needs::{Fetched, Need, Progress, RoundId};
 use crate::engine::replay::session::proof::{Barrier, RoundEnd};
 use crate::engine::replay::verdict::Loss;
 use crate::rooms::RoomMap;
@@ -43,8 +43,6 @@ pub(crate) enum Input {
     Request(Need),
     /// All clients need a position now.
     Checkpoint,
-    /// Connected clients may lack emitter messages that an older server or emitter cannot name.
-    RefetchEmitters,
     /// The links were checked, and this many servers have one.
     Linked(usize),
     Responded {
@@ -64,8 +62,8 @@ pub(crate) enum Output {
     Wake,
     /// Give up on a server in the ledger, because it has not responded within the resume window.
     GiveUp(InstanceId),
-    /// Query these servers, which are sorted, and report each response.
-    Begin { round: RoundId, responders: Arc<[InstanceId]>, refetch: Refetch },
+    /// Query these servers, which are sorted, and report each response. A repair also fetches the newest messages of live rooms.
+    Begin { round: RoundId, responders: Arc<[InstanceId]>, is_repair: bool },
     /// Clients get the messages of the servers that have responded.
     Partial { round: RoundId, outstanding: Vec<InstanceId>, losses: RoomMap<Vec<Loss>>, is_overdue: bool },
     /// The membership has changed, and the responses may not cover one server's messages. The rooms need another round.
@@ -98,8 +96,6 @@ pub(crate) struct Rounds {
     /// When the last checkpoint began, and its stamp. `None` if the next round has to be one.
     checkpoint: Option<(u64, Stamp)>,
     servers: u64,
-    /// Counts [`Input::RefetchEmitters`].
-    refetches: u64,
     /// The repairs that complete rounds have made.
     repaired: Repairs,
     /// The watermark of the last complete round: this server has every message up to it.
@@ -120,7 +116,6 @@ struct LastRound {
 struct Repairs {
     crashes: u64,
     unseen_ends: u64,
-    refetches: u64,
 }
 
 struct Round {
@@ -147,10 +142,6 @@ impl Rounds {
             }
             Input::Checkpoint => {
                 self.checkpoint = None;
-                self.request(0)
-            }
-            Input::RefetchEmitters => {
-                self.refetches += 1;
                 self.request(0)
             }
             Input::Linked(servers) => {
@@ -278,11 +269,7 @@ impl Rounds {
         let mut responders: Vec<InstanceId> = now.ledger.alive().collect();
         responders.sort_unstable();
         let responders = Arc::<[InstanceId]>::from(responders);
-        let repairs = Repairs {
-            crashes: now.ledger.crashes,
-            unseen_ends: now.ledger.unseen_ends,
-            refetches: self.refetches,
-        };
+        let repairs = Repairs { crashes: now.ledger.crashes, unseen_ends: now.ledger.unseen_ends };
         let round = Round {
             began_ms: now.ms,
             responders: Arc::clone(&responders),
@@ -295,14 +282,7 @@ impl Rounds {
             reported: None,
         };
         self.open.insert(id, round);
-        let refetch = if repairs.refetches > self.repaired.refetches {
-            Refetch::Emitters
-        } else if self.is_repairing(now.ledger) {
-            Refetch::Newest
-        } else {
-            Refetch::Nothing
-        };
-        Output::Begin { round: id, responders, refetch }
+        Output::Begin { round: id, responders, is_repair: self.is_repairing(now.ledger) }
     }
 
     fn end(&mut self, id: RoundId, round: Round, now: &Now<'_>) -> Output {
@@ -406,10 +386,7 @@ mod tests {
         fn linked_to(servers: &[InstanceId]) -> Self {
             let mut new = Self::default();
             servers.iter().for_each(|id| new.ledger.set_linked(*id, true, Stamp(1)));
-            assert!(matches!(
-                new.handle(Input::Tick, 1)[..],
-                [Output::Begin { refetch: Refetch::Nothing, .. }]
-            ));
+            assert!(matches!(new.handle(Input::Tick, 1)[..], [Output::Begin { is_repair: false, .. }]));
             new
         }
 
@@ -468,7 +445,7 @@ mod tests {
         assert!(matches!(server.handle(Input::Tick, WINDOW_MS + 1)[..], [Output::GiveUp(A)]));
         server.ledger.give_up(A, Stamp(1));
         let outputs = server.handle(Input::Tick, WINDOW_MS + 1);
-        assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { refetch: Refetch::Newest, .. }]));
+        assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { is_repair: true, .. }]));
         assert_eq!(server.rounds.position(), Stamp::ZERO);
     }
 
@@ -501,7 +478,7 @@ mod tests {
         server.ledger.set_linked(A, false, Stamp(2));
         server.ledger.give_up(A, Stamp(3));
         let outputs = server.handle(Input::Tick, 100);
-        assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { refetch: Refetch::Newest, .. }]));
+        assert!(matches!(outputs[..], [Output::Void(_), Output::Begin { is_repair: true, .. }]));
     }
 
     #[test]

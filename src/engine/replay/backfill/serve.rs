@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::exchange::{Kind, Part, Request, send_batch};
 use super::responder::{Outgoing, emitters, select_range};
-use super::rounds::Input;
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::PeerSlot;
 use crate::engine::Reply;
@@ -38,11 +37,6 @@ impl Replay {
         let mut parts = match request.kind {
             Kind::Fetch { version, alive, queries } => {
                 state.response(now, has_replay, version, &alive, queries)
-            }
-            Kind::FetchWithEmitters { version, emitters_version, alive, queries } => {
-                let mut parts = state.response(now, has_replay, version, &alive, queries);
-                parts.extend(emitters(&state, emitters_version));
-                parts
             }
             Kind::FetchWithLiveness { version, emitters_version, alive, queries, absent } => {
                 let mut parts = state.response(now, has_replay, version, &alive, queries);
@@ -107,10 +101,6 @@ impl Replay {
                 from.replay.note_handover();
                 return state.note_handover(instance_of(from), end, now);
             }
-            Kind::EmitterLoss => {
-                drop(state);
-                return self.on_gap(from);
-            }
             Kind::EmitterGap(emitter) => {
                 // An emitter with a link to this server reports its own gaps there.
                 let has_link =
@@ -121,21 +111,16 @@ impl Replay {
                 }
                 return;
             }
-            Kind::EmittedBeforeLink(_) => {
-                state.apply(Input::RefetchEmitters);
-                return;
-            }
+            Kind::Unused3 | Kind::Unused4 | Kind::Unused5 => return reply.end_as(EndStatus::Failed),
         };
         // Under the lock, so that every message after the reported stamp finds this replica.
         from.replay.note_log(request.has_replay);
         let replica = self.router.replica(from);
         let is_outside = self.router.config.domain.is_some() && replica == Replica::OtherDomain;
-        if from.knows(Extension::FailureDomain)
-            && (is_outside || self.router.replication_mode() >= ReplicationMode::CrossDomain)
-        {
+        if is_outside || self.router.replication_mode() >= ReplicationMode::CrossDomain {
             parts.push(Outgoing::Part(Part::SingleDomainUntil(state.ledger.single_domain_until)));
         }
-        if from.knows(Extension::HostReplicas) && replica > Replica::SameHost {
+        if replica > Replica::SameHost {
             parts.push(Outgoing::Part(Part::SingleHostUntil(state.ledger.single_host_until)));
         }
         drop(state);
@@ -144,8 +129,6 @@ impl Replay {
 
     /// Sends the parts in batches, under the requester's flow control.
     async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, to: Arc<Peer>, reply: Reply) {
-        let has_arrivals = to.knows(Extension::Retention);
-        let has_sites = to.knows(Extension::FailureDomain);
         let (now_ms, largest) =
             (self.router.clock.now_ms().cast_signed(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -164,19 +147,19 @@ impl Replay {
                 Outgoing::Part(Part::Server(mut record)) => {
                     let (host, site, covered) =
                         (record.host, record.site, std::mem::take(&mut record.covered));
-                    let late_meeting = record.late_meeting.filter(|_| to.knows(Extension::LateMeeting));
+                    let late_meeting = record.late_meeting;
                     batch.push(Part::Server(record));
                     batch.extend(late_meeting.map(Part::LateMeeting));
-                    if !covered.is_empty() && to.knows(Extension::ScopedLosses) {
+                    if !covered.is_empty() {
                         bytes += size_of_val(&covered[..]);
                         batch.push(Part::Covered(covered));
                     }
-                    batch.extend(host.filter(|_| to.knows(Extension::HostReplicas)).map(Part::Host));
-                    batch.extend(site.filter(|_| has_sites).map(Part::ServerSite));
+                    batch.extend(host.map(Part::Host));
+                    batch.extend(site.map(Part::ServerSite));
                 }
                 Outgoing::Part(Part::LivenessReport(report)) => {
                     batch.push(Part::LivenessReport(report));
-                    batch.extend(report.site.filter(|_| has_sites).map(Part::LivenessSite));
+                    batch.extend(report.site.map(Part::LivenessSite));
                 }
                 Outgoing::Part(part) => batch.push(part),
                 // The response has a longer header than the broadcast had, so a message near the frame limit counts as evicted.
@@ -192,7 +175,7 @@ impl Replay {
                     if entry.message.has_digests() && to.knows(Extension::Rights) {
                         batch.push(Part::Digests(entry.message.digests.clone()));
                     }
-                    if has_arrivals && entry.message.offset.stamp().is_none() {
+                    if entry.message.offset.stamp().is_none() {
                         batch.push(Part::Arrival(entry.message.arrival));
                     }
                 }

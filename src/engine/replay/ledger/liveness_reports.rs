@@ -100,14 +100,6 @@ impl Ledger {
         }
     }
 
-    /// Notes which instances gossip hears although they have no link here. It stands in for the liveness reports of older servers.
-    pub(crate) fn set_gossiped(&mut self, ids: Vec<InstanceId>, now: Stamp) {
-        for id in ids.iter().copied().filter(|id| self.is_lost(*id)).collect::<Vec<_>>() {
-            self.revive(id, now);
-        }
-        self.gossiped = ids;
-    }
-
     /// Notes that an origin was running at a stamp. Returns whether positions may have passed messages that it still has to send.
     pub(crate) fn note_running(&mut self, origin: InstanceId, stamp: Stamp) -> bool {
         let mut note = |id| {
@@ -179,7 +171,7 @@ impl Ledger {
     }
 
     pub(super) fn is_reached_by_others(&self, id: InstanceId) -> bool {
-        self.gossiped.contains(&id) || self.instances[&id].reached_by.iter().any(|it| self.is_linked(*it))
+        self.instances[&id].reached_by.iter().any(|it| self.is_linked(*it))
     }
 
     fn lose(&mut self, id: InstanceId, at: Stamp) {

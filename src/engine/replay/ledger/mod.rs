@@ -130,7 +130,7 @@ struct Instance {
     backup: Option<Backup>,
     /// Whether it has a log. `None` until it has reported that.
     has_replay: Option<bool>,
-    /// The stamp at which its monotonic clock was 0, for tickets in the format of 0.2.0.
+    /// The stamp at which its monotonic clock was 0.
     epoch: Option<i64>,
     /// The version of the ledger at the last change.
     version: u64,
@@ -210,8 +210,6 @@ pub(crate) struct Ledger {
     last_end: Stamp,
     /// The handovers that have covered silent servers, with their stamps. They count only once another server ends.
     covering_ends: Vec<(InstanceId, Stamp)>,
-    /// See [`set_gossiped`](Self::set_gossiped).
-    gossiped: Vec<InstanceId>,
     /// The latest [`Horizon::single_copy_until`] of any other instance.
     last_single_copy: Stamp,
     /// The host of the last end, if that was a crash. Its stamp also covers the ends elsewhere.
@@ -581,10 +579,6 @@ impl Ledger {
 
     pub(crate) fn name(&self, id: InstanceId) -> Option<&NodeId> {
         self.instances.get(&id)?.name.as_ref()
-    }
-
-    pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
-        self.instances.get(&id)?.epoch
     }
 
     /// A position before this stamp would not survive the next crash, or is too old already.

@@ -358,17 +358,6 @@ fn an_unreachable_server_is_lost_when_nobody_has_had_a_link_for_the_resume_windo
 }
 
 #[test]
-fn gossip_stands_in_for_the_liveness_reports_of_older_servers() {
-    let mut ledger = ledger();
-    ledger.set_linked(A, false, Stamp(5));
-    ledger.give_up(A, Stamp(10));
-    ledger.set_gossiped(vec![A], Stamp(11));
-    assert!(ledger.is_alive(A));
-    ledger.give_up(A, Stamp(20));
-    assert_eq!((ledger.unreachable().count(), horizons(&ledger)), (1, [11, 20]));
-}
-
-#[test]
 fn a_server_that_has_run_after_its_end_is_awaited_again_and_its_next_end_is_reported() {
     let ends: [fn(&mut Ledger); 2] =
         [|it| it.give_up(A, Stamp(10)), |it| it.report(A, (LogFate::Crashed, Stamp(10)), Stamp(10))];

@@ -21,7 +21,7 @@ use crate::engine::replay::offset::Offset;
 const MAX_ORIGINS: usize = 4096;
 /// The most messages in the journal of an origin. A server that is further behind has a hole.
 const MAX_JOURNAL: usize = 16_384;
-/// Coverage stays this far behind the watermark, in microseconds, because arrivals from older servers are estimates.
+/// Coverage stays this far behind the watermark, in microseconds, because servers stamp the arrival of the same message at slightly different times.
 const COVERAGE_MARGIN_US: u64 = 200_000;
 
 /// What a server tells the others about an origin.
@@ -66,8 +66,6 @@ struct Origin {
     journal_after: u64,
     /// Whether only other servers may have some of its messages.
     has_hole: bool,
-    /// Whether a message has arrived from the emitter itself.
-    is_direct: bool,
     /// The coverage that clients got before this server knew the origin.
     unknown_until: Stamp,
     version: u64,
@@ -102,11 +100,6 @@ impl Emitters {
         if origin.journal.len() > MAX_JOURNAL {
             origin.trim_journal();
         }
-    }
-
-    /// Notes that an emitter has sent a message straight to this server. Returns whether it has done so before.
-    pub(crate) fn mark_direct(&mut self, origin: InstanceId, now: Stamp) -> bool {
-        std::mem::replace(&mut self.origin(origin, now).is_direct, true)
     }
 
     /// Notes the summary of another server, after the attempt to fetch the difference. Returns whether that leaves a hole.

@@ -103,7 +103,7 @@ impl Message {
         self.rooms.iter().map(|room| RoomKey(*room))
     }
 
-    /// Prepares a new message for [`Named`]. Older servers send the lists in any order.
+    /// Prepares a new message for [`Named`].
     pub(crate) fn sorted(mut self) -> Self {
         self.rooms.sort_unstable();
         self.except.sort_unstable();
@@ -234,7 +234,7 @@ impl ReplayLog {
     pub(crate) fn add(&mut self, message: Message, at_ms: i64) -> (Arc<Entry>, bool) {
         let (offset, bytes) = (message.offset, message.bytes());
         if !message.except.is_empty() {
-            // For older clients and servers, positions do not cover the messages of emitters.
+            // Positions do not cover the messages of emitters.
             let kept_us = if offset.stamp().is_some() {
                 0
             } else {

@@ -15,7 +15,6 @@ use crate::engine::replay::ledger::Backup;
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
-use crate::quic::wire::extensions::Extension;
 
 /// How often a backup checks whether it is still worth waiting for.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
@@ -24,7 +23,7 @@ impl Replay {
     /// Asks one server after the other for a backup, and announces the first. The handover replaces one that has not finished.
     pub(in crate::engine::replay) async fn back_up(self: Arc<Self>) {
         let mut peers = self.router.peers();
-        peers.retain(|peer| peer.knows(Extension::FailureDomain));
+        peers.retain(|peer| peer.has_linked());
         // The newest server is the last to go in a rolling update.
         peers.sort_unstable_by_key(|peer| std::cmp::Reverse(peer.incarnation));
         for keeper in peers.iter().filter(|peer| self.router.replica(peer) == Replica::OtherDomain) {

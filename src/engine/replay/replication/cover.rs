@@ -16,7 +16,6 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::{Replay, instance_of};
 use crate::peers::close::CloseCode;
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 
 pub(super) struct Covered {
     server: InstanceId,
@@ -53,7 +52,7 @@ impl Replay {
         for peer in peers.iter().filter(|_| !servers.is_empty()) {
             if let Some(link) = peer.link().filter(|_| servers.contains(&instance_of(peer))) {
                 link.close(CloseCode::Left, "the server leaves");
-            } else if peer.knows(Extension::ScopedLosses) && peer.is_responsive() {
+            } else if peer.is_responsive() {
                 drop(self.request(peer, Kind::Covered(servers.clone())));
             }
         }
@@ -72,7 +71,7 @@ impl Replay {
             };
             state.ledger.may_count_as_alive(now).filter(is_due).collect()
         });
-        let keepers = responsive().filter(|peer| peer.is_replica() && peer.knows(Extension::ScopedLosses));
+        let keepers = responsive().filter(|peer| peer.is_replica());
         let keeper = keepers.max_by_key(|peer| (self.router.distance(peer), peer.incarnation));
         let Some(keeper) = keeper.filter(|_| !silent.is_empty()) else { return };
         let origins = silent.iter().flat_map(|id| id.origins()).collect();

@@ -19,7 +19,6 @@ use crate::engine::replay::ledger::LogFate;
 use crate::engine::replay::{Replay, ReplayState, instance_of, is_linked};
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
-use crate::quic::wire::extensions::Extension;
 
 /// How long a server may take to accept, before the log is also offered to the next one.
 const ACCEPT_TIME: Duration = Duration::from_millis(700);
@@ -79,7 +78,7 @@ impl Replay {
         let peers = self.router.peers();
         let notices: Vec<_> = peers
             .iter()
-            .filter(|peer| peer.knows(Extension::Replay))
+            .filter(|peer| peer.has_linked())
             .filter_map(|peer| self.request(peer, Kind::HandedOver(end)))
             .collect();
         // The drain waits for every queued frame, so nobody has to wait for the responses.
@@ -126,9 +125,7 @@ impl Replay {
         let accepted = Arc::new(AtomicUsize::new(0));
         loop {
             let mut peers = self.router.peers();
-            peers.retain(|peer| {
-                is_linked(peer) && peer.knows(Extension::Replay) && !offered.contains(&instance_of(peer))
-            });
+            peers.retain(|peer| is_linked(peer) && !offered.contains(&instance_of(peer)));
             // A node may be shutting down with all its pods. The newest server is the last to go in a rolling update.
             let is_neighbour =
                 |peer: &Peer| peer.domain().is_some() && peer.domain() == self.router.config.domain.as_ref();

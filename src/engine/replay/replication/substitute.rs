@@ -3,7 +3,6 @@
 //! If no server can, all of them are told that these messages have a single copy, so that a crash of this server gives the verdict "lost".
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -17,7 +16,6 @@ use crate::engine::replay::{Replay, ReplayState, instance_of};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
 use crate::quic::wire::decode_body;
-use crate::quic::wire::extensions::Extension;
 
 /// How often a copy checks that its servers still respond, and the pause after a failed one.
 pub(super) const CHECK_PAUSE: Duration = Duration::from_millis(50);
@@ -46,10 +44,6 @@ impl Replay {
         let state = &mut *self.lock();
         let required = self.settle_replicas(state);
         (required, state.replicas.unconfirmed(batch).map(Option::<&_>::cloned).collect())
-    }
-
-    pub(in crate::engine) fn can_substitute(&self, peer: &Peer) -> bool {
-        peer.knows(Extension::Substitute) && !self.has_no_substitutes.load(Ordering::Relaxed)
     }
 
     /// Applies a remedy to the messages that no replica at the `required` distance will confirm, unless there are none or one is under way.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::proof::Route;
-use super::protocol::{RoomName, Version};
+use super::protocol::RoomName;
 use super::{Report, Room, SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::InstanceId;
@@ -17,7 +17,7 @@ use crate::engine::replay::clock::{FIRST_STAMP, Stamp};
 use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::room_id::RoomId;
-use crate::engine::replay::verdict::{Finding, Incomplete, Phase, find_loss};
+use crate::engine::replay::verdict::{Finding, Incomplete, find_loss};
 
 /// The most messages that one step sends, because it holds the replay lock.
 const BATCH: usize = 256;
@@ -73,10 +73,9 @@ impl SessionState {
         let key = self.everyone;
         let room = self.rooms.get(&key).filter(|room| room.proof.is_closed())?;
         let review = room.catch_up.as_ref()?.review;
-        let is_plain = !matches!(review.phase, Phase::JoinTimeUnknown { .. })
-            && review.finding == Finding::NoLoss
-            && self.version.has_controls();
-        if !is_plain || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key.key)).is_some() {
+        if review.finding != Finding::NoLoss
+            || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key.key)).is_some()
+        {
             return None;
         }
         let backlog = self.backlog(&[key], BATCH, |_, origin| !held.contains(&origin), cx);
@@ -92,7 +91,7 @@ impl SessionState {
         let room = self.rooms.get_mut(&key)?;
         let mut events = Vec::new();
         for message in wanted {
-            let event = encode_for_client(message, self.version);
+            let event = encode_for_client(message);
             if self.target.local_origin().is_some() {
                 events.extend(event);
             } else if event.is_some_and(|event| !self.target.send(event, false)) {
@@ -118,7 +117,7 @@ impl SessionState {
         let mut events = Vec::new();
         for message in backlog.iter().map(|entry| &entry.message) {
             if self.wants(&keys, message, cx) && self.check_selected(message, cx) {
-                events.extend(encode_for_client(message, self.version));
+                events.extend(encode_for_client(message));
             }
         }
         for key in keys {
@@ -181,8 +180,7 @@ impl SessionState {
             }
             let is_sent = if self.check_sendable(message, cx) {
                 self.target.wants_replay()
-                    && encode_for_client(message, self.version)
-                        .is_none_or(|event| self.target.send_replayed(entry, event))
+                    && encode_for_client(message).is_none_or(|event| self.target.send_replayed(entry, event))
             } else {
                 self.flush()
             };
@@ -252,10 +250,8 @@ impl SessionState {
         let standing = self.standing_now(cx);
         for (key, room) in &mut self.rooms {
             if !room.proof.is_whole() || awaits_local(room) || (!self.is_admitted && room.name.is_none()) {
-                // A 0.2.0 server that has joined needs tickets in its format.
-                let is_outdated = room.standing.issued < outdated_before || (renews && cx.has_legacy_peer);
-                if is_outdated && room.has_ticket && room.stage == Stage::Live && self.version.has_controls()
-                {
+                let is_outdated = room.standing.issued < outdated_before;
+                if is_outdated && room.has_ticket && room.stage == Stage::Live {
                     room.standing = standing;
                     self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
                 }
@@ -356,14 +352,9 @@ pub(super) fn in_order(mut found: Vec<&Arc<Entry>>, limit: usize) -> Vec<Arc<Ent
 }
 
 /// Encodes a message for a client with replay.
-pub(crate) fn encode_for_client(message: &Message, version: Version) -> Option<Value> {
+pub(crate) fn encode_for_client(message: &Message) -> Option<Value> {
     let encoded = message.encoded();
-    let payload = if version.has_legacy_formats() {
-        encoded.with_trailer(Some(message.offset))
-    } else {
-        encoded.wrapped(message.offset)
-    };
-    encoded.value_of(&payload?)
+    encoded.value_of(&encoded.wrapped(message.offset)?)
 }
 
 pub(super) fn awaits_local(room: &Room) -> bool {

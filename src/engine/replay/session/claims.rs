@@ -3,20 +3,18 @@
 use std::sync::Arc;
 
 use super::protocol::{Group, RoomName};
-use super::ticket::{Body, MARKED, Past, Since, Standing, Ticket};
+use super::ticket::{Body, MARKED, Past, Standing, Ticket};
 use super::{CatchUp, Report, Room};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
-use crate::engine::replay::verdict::{Finding, Incomplete, Phase, Review};
+use crate::engine::replay::verdict::{Finding, Incomplete, Review};
 
 /// A ticket still excludes its client from replayed messages if its position is at most this far behind the client's newest one, in
 /// microseconds. That covers the age of a position, a gap, and a connection on which the room did not become live.
 const RECENT_US: u64 = 100_000_000;
-/// How much earlier than its stopwatch shows a client may have lost its connection, in microseconds: the handshake takes time too.
-const STOPWATCH_SLACK_US: u64 = 500_000;
 /// After this many unusable tickets, the others are refused unchecked. Otherwise any client could have a server check 25,000 signatures.
 const MAX_FAILURES: usize = 256;
 
@@ -25,7 +23,6 @@ const MAX_FAILURES: usize = 256;
 pub(super) struct Claim {
     pub(super) name: RoomName,
     pub(super) range: ReplayRange,
-    pub(super) ticket: Ticket,
     /// For a ticket of 0.10.0: generation 0, issued at the client's position.
     pub(super) standing: Standing,
     /// The server that gave the position, or else the ticket. A mark overrides both.
@@ -55,14 +52,10 @@ pub(super) struct Presented {
 impl Claim {
     /// The gated room, with a replay from the stamp `earliest` on.
     pub(super) fn redeem(self, earliest: Stamp, cx: &Context<'_>) -> Room {
-        let Self { name, mut range, ticket, standing, issuer, has_ended, .. } = self;
-        let phase = match ticket.since {
-            Since::Stamp(_) => Phase::Open,
-            Since::IssuerClock(time_us) => Phase::JoinTimeUnknown { issuer: ticket.issuer, time_us },
-        };
+        let Self { name, mut range, standing, issuer, has_ended, .. } = self;
         range.raise_start(if has_ended { cx.now } else { earliest });
         let finding = if has_ended { Finding::Unreported(Incomplete::Expired) } else { Finding::NoLoss };
-        let review = Review { phase, finding, ..Review::default() };
+        let review = Review { finding, ..Review::default() };
         let catch_up =
             CatchUp { issuer: Some(issuer), report: Report::Verdict, review, ..CatchUp::default() };
         let mut room = Room {
@@ -102,10 +95,8 @@ impl Presented {
     }
 
     fn read_group(&mut self, ns: &NamespaceId, group: Group, is_recent: bool, cx: &Context<'_>) {
-        let away_us = group.away_ms.map(|ms| ms.saturating_mul(1000).saturating_add(STOPWATCH_SLACK_US));
         let range = ReplayRange {
             position: Stamp(group.position.map_or(0, |position| position.number)),
-            estimate: away_us.map_or(Stamp::ZERO, |away_us| cx.now.minus_us(away_us)),
             claimed: group.cursor,
             ..ReplayRange::default()
         };
@@ -126,8 +117,7 @@ impl Presented {
                 self.refused.insert(room, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
                 continue;
             };
-            let since = if let Since::Stamp(since) = ticket.since { since } else { Stamp::ZERO };
-            let range = ReplayRange { since, joined_on: ticket.issuer, ..range.clone() };
+            let range = ReplayRange { since: ticket.since, joined_on: ticket.issuer, ..range.clone() };
             let unsigned = Standing { issued: range.judged_from().min(cx.now), ..Standing::default() };
             let standing = body.as_ref().map_or(unsigned, Body::standing);
             if let Some(past) = body.and_then(|body| body.past) {
@@ -137,8 +127,7 @@ impl Presented {
             let issuer = position.map_or(ticket.issuer, |position| position.origin);
             let name = name.map(Arc::from);
             let has_ended = standing.generation == 0 && cx.ends_tickets_of_0_10;
-            let claim =
-                Claim { name, range, ticket, standing, issuer, is_recent, is_superseded: false, has_ended };
+            let claim = Claim { name, range, standing, issuer, is_recent, is_superseded: false, has_ended };
             self.claims.insert(room, claim);
         }
     }

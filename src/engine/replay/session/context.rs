@@ -6,7 +6,7 @@ use ring::hmac;
 
 use super::budget::Budget;
 use super::protocol::{Control, RoomName};
-use super::ticket::{Body, Past, Since, Ticket};
+use super::ticket::{Body, Past, Ticket};
 use super::{Room, ticket};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
@@ -33,7 +33,6 @@ pub(crate) struct Context<'a> {
     /// See [`Emitters::covered`].
     pub(crate) covered: Option<Stamp>,
     pub(crate) emitters: &'a Emitters,
-    pub(crate) has_legacy_peer: bool,
     pub(crate) ticket_format: TicketFormat,
     /// Whether tickets in the format of 0.10.0 count as ended. No removal of a single client finds them, so they must not stay valid.
     pub(crate) ends_tickets_of_0_10: bool,
@@ -54,24 +53,16 @@ pub(crate) struct TicketFormat {
 impl Context<'_> {
     pub(crate) fn ticket(&self, ns: &NamespaceId, room: &Room, past: &Past) -> String {
         let (name, since) = (room.name.as_deref(), room.range.since);
-        if self.has_legacy_peer {
-            let since = Since::IssuerClock(since.on_clock(self.epoch.as_epoch()));
-            return Ticket { issuer: self.own, since }.sign(self.keys, ns.path(), name);
-        }
         let issuer = match room.redeemed {
             _ if room.is_marked => ticket::MARKED,
             Some(_) => room.range.joined_on,
             None => self.own,
         };
         if self.ticket_format.is_of_0_10 {
-            return Ticket { issuer, since: Since::Stamp(since) }.sign(self.keys, ns.path(), name);
+            return Ticket { issuer, since }.sign(self.keys, ns.path(), name);
         }
         let past = name.is_none().then(|| past.clone());
         Body::new(issuer, since, room.standing, past).sign(self.keys, Digest::of(ns, name))
-    }
-
-    pub(crate) fn epoch(&self, id: InstanceId) -> Option<i64> {
-        if id == self.own { Some(self.epoch.as_epoch()) } else { self.ledger.epoch(id) }
     }
 
     /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.

@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use socketioxide_core::Value;
 
-use super::claims::Claim;
 use super::exclusion::Exclusion;
 use super::needs::Need;
 use super::proof::{Relayed, Route};
-use super::ticket::Since;
 use super::{Room, SessionState, Stage};
 use crate::base::hash::HashSet;
 use crate::base::ids::InstanceId;
@@ -19,7 +17,7 @@ use crate::engine::replay::log::{List, Message};
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::range::Floor;
 use crate::engine::replay::room_id::{Named, RoomId};
-use crate::engine::replay::verdict::{Incomplete, Missing, Phase};
+use crate::engine::replay::verdict::{Incomplete, Missing};
 use crate::quic::wire::PayloadKind;
 use crate::quic::wire::events::is_envelope;
 
@@ -76,8 +74,7 @@ impl SessionState {
             room.range.since < room.joined
                 && (room.range.first_readable()..=room.joined).contains(&message.stamp)
         };
-        self.version.drops_duplicates()
-            && message.named().among(&self.rooms).any(|(_, room)| is_covered(room))
+        message.named().among(&self.rooms).any(|(_, room)| is_covered(room))
     }
 
     /// Sends a live message. Returns false if the client's buffer is full: then the caller has to [`hold`](Self::hold).
@@ -130,44 +127,35 @@ impl SessionState {
     /// duplicate.
     pub(super) fn has_through_any_room(&self, message: &Message, cx: &Context<'_>) -> bool {
         let (offset, local) = (message.offset, self.target.local_origin());
-        // Such a client also has one cursor for all rooms.
-        let is_legacy = !self.version.drops_duplicates();
         // An adapter that delivers by itself selects the clients later, when this one may have left the room.
         let may_be_queued = local.is_some() && self.gap_end.is_some_and(|end| message.stamp >= end);
-        let has = |key: RoomId| match (self.claims.get(&key), self.rooms.get(&key)) {
-            (Some(Claim { range, ticket, .. }), _) => {
-                is_legacy
-                    && matches!(ticket.since, Since::Stamp(since) if since < message.stamp)
-                    && range.has(offset, message.arrival)
-            }
-            (None, Some(room)) => {
+        let has = |key: RoomId| match self.rooms.get(&key).filter(|_| !self.claims.contains_key(&key)) {
+            Some(room) => {
                 let awaits_local =
                     local == Some(offset.origin) && room.catch_up.as_ref().is_some_and(|it| it.awaits_local);
                 let was_passed = !room.proof.holds(offset.origin) && !awaits_local;
                 // The state from an earlier connection may have passed the message in an incomplete replay.
-                let is_certain =
-                    is_legacy || !(may_be_queued || room.range.had_at_connect(offset, message.arrival));
+                let is_certain = !(may_be_queued || room.range.had_at_connect(offset, message.arrival));
                 // A join has the stamp of the message before it, if the clock has not advanced.
                 is_certain
                     && !room.proof.has_holes()
                     && room.range.since.max(room.joined) < message.stamp
                     && (was_passed || room.range.has(offset, message.arrival))
             }
-            (None, None) => false,
+            None => false,
         };
         let is_intact = |key: &RoomId| {
             message.stamp > cx.ledger.horizon().lost_until
                 && cx.log.losses(key.key).all(|loss| loss.stamp < message.stamp)
         };
         let joined = message.named().among(&self.rooms).map(|(key, _)| key);
-        let claimed = message.named().among(&self.claims).map(|(key, _)| key);
-        message.rooms.len() > 1 && joined.chain(claimed).filter(is_intact).any(has)
+        message.rooms.len() > 1 && joined.filter(is_intact).any(has)
     }
 
     /// Makes every reconnect incomplete until [`report_gap`](Self::report_gap). The client's cursor passes the gap meanwhile, and this server
-    /// may crash before any other has heard of it. A ticket in the format of 0.2.0 cannot have a mark.
+    /// may crash before any other has heard of it.
     pub(crate) fn mark_tickets(&mut self, cx: &Context<'_>) {
-        if self.version.has_controls() && !self.is_prefetch {
+        if !self.is_prefetch {
             self.set_marks(true, cx);
             self.flush();
         }
@@ -176,13 +164,7 @@ impl SessionState {
     fn set_marks(&mut self, is_marked: bool, cx: &Context<'_>) {
         for room in self.rooms.values_mut().filter(|room| room.is_marked != is_marked) {
             room.is_marked = is_marked;
-            // A ticket needs the time of the join. If that is not known yet, the end of the replay renews the ticket.
-            if room.has_ticket
-                && room
-                    .catch_up
-                    .as_ref()
-                    .is_none_or(|it| !matches!(it.review.phase, Phase::JoinTimeUnknown { .. }))
-            {
+            if room.has_ticket {
                 self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
             }
         }
@@ -210,15 +192,7 @@ impl SessionState {
                 continue;
             }
             if let Some(catch_up) = &mut room.catch_up {
-                // A client of 0.2.0 would mistake the event for the end of the replay.
-                let reports_now = self.version.has_controls();
-                catch_up.review.finding.add(reason, reports_now.then_some(cx.now));
-                if !reports_now {
-                    continue;
-                }
-            }
-            if !self.version.has_controls() {
-                self.control.renewed.insert(room.name.clone(), cx.ticket(&self.ns, room, &self.past));
+                catch_up.review.finding.report(reason, cx.now);
             }
             cx.give_verdict(&mut self.control, &room.name, Some(reason));
         }
@@ -307,7 +281,7 @@ impl SessionState {
 
     /// Moves the client's cursor past the messages that excluded it. Otherwise a replay after it has left a room would send them.
     pub(super) fn pass_excepted(&mut self, cx: &Context<'_>) {
-        if cx.log.last_except <= self.position || !self.version.has_controls() {
+        if cx.log.last_except <= self.position {
             return;
         }
         let is_caught_up = |room: &Room| room.has_ticket && room.catch_up.is_none();

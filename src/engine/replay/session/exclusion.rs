@@ -94,9 +94,7 @@ impl SessionState {
         if left.len() > Past::MAX_LEFT {
             *left_from = left.remove(0).until.plus_us(1).max(*left_from);
         }
-        if let Some(namespace) = self.rooms.get(&self.everyone).filter(|room| room.has_ticket)
-            && self.version.has_controls()
-        {
+        if let Some(namespace) = self.rooms.get(&self.everyone).filter(|room| room.has_ticket) {
             self.control.renewed.insert(None, cx.ticket(&self.ns, namespace, &self.past));
         }
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::catch_up::encode_for_client;
-use super::protocol::Version;
 use crate::engine::replay::log::Entry;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::{Admission, Incomplete, ReplayState, SessionId};
@@ -17,8 +16,8 @@ pub(crate) struct Gate<'a> {
     /// Whether a backfill has already fetched the message. Then clients with replay have received it.
     pub(super) is_repeat: bool,
     pub(super) is_late: bool,
-    /// The message for each [`Version`].
-    forms: [Option<Value>; 2],
+    /// The message for clients with replay, once one has needed it.
+    form: Option<Value>,
 }
 
 impl Gate<'_> {
@@ -43,11 +42,10 @@ impl Gate<'_> {
         {
             return admission;
         }
-        let event = &mut self.forms[usize::from(session.version.has_legacy_formats())];
-        if event.is_none() {
-            *event = encode_for_client(message, session.version);
+        if self.form.is_none() {
+            self.form = encode_for_client(message);
         }
-        if let Some(event) = event
+        if let Some(event) = &self.form
             && !session.send_live(event.clone())
         {
             self.hold(id);
@@ -60,15 +58,14 @@ impl Gate<'_> {
         if self.is_repeat {
             return None;
         }
-        self.forms[0] = encode_for_client(&self.entry.message, Version::Current);
-        self.forms[0].clone()
+        self.form = encode_for_client(&self.entry.message);
+        self.form.clone()
     }
 
     /// Whether [`deliver`](Self::deliver) would only send that event to a client that has joined. The adapter may then send it itself.
     pub(crate) fn may_share(&mut self, id: SessionId) -> bool {
         self.state.sessions.get_mut(id).is_some_and(|session| {
-            session.version == Version::Current
-                && session.connected_ms.is_some()
+            session.connected_ms.is_some()
                 && session.control.is_empty()
                 && matches!(
                     session.admit(&self.entry.message, self.is_late),
@@ -122,7 +119,7 @@ impl ReplayState {
             });
         }
         let mut gate =
-            Gate { state: self, entry, is_repeat: !is_new, is_late: late_us.is_some(), forms: [None, None] };
+            Gate { state: self, entry, is_repeat: !is_new, is_late: late_us.is_some(), form: None };
         let delivered = deliver(Some(&mut gate));
         self.log.evict();
         delivered

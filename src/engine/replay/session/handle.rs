@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use smallvec::SmallVec;
 
-use super::protocol::{ResumeRequest, RoomName, Version};
+use super::protocol::{ResumeRequest, RoomName};
 use super::{ReplayTarget, SessionState, Waiter};
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId};
@@ -22,18 +22,27 @@ use crate::peers::peer::count;
 pub(crate) struct Session {
     replay: Arc<Replay>,
     pub(crate) id: SessionId,
-    pub(crate) version: Version,
 }
 
 impl Session {
-    /// Begins a session, and the replay of broadcasts to the whole namespace. Also returns whether these are gated.
+    /// Begins a session, and the replay of broadcasts to the whole namespace. Also returns whether these are gated. `field` is the
+    /// handshake's `roomcast`. `None` if the client could not read the events of a replay, and has to be served without one.
     pub(crate) fn open(
         replay: &Arc<Replay>,
         ns: &NamespaceId,
         client: &str,
-        request: ResumeRequest,
+        field: &serde_json::Value,
         target: Box<dyn ReplayTarget>,
-    ) -> (Self, bool) {
+    ) -> Option<(Self, bool)> {
+        let Some(request) = ResumeRequest::read(field) else {
+            count(&replay.router.counters.replay_malformed, 1);
+            if replay.unversioned.is_due() {
+                tracing::warn!(node = %replay.router.id, %ns,
+                    "a client sent a `roomcast` field without `v: 2`, so it is served without replay: update its `roomcast/client`; \
+                     the metric roomcast_replay_malformed_total counts further ones");
+            }
+            return None;
+        };
         if request.is_malformed {
             count(&replay.router.counters.replay_malformed, 1);
             if replay.malformed.is_due() {
@@ -42,16 +51,15 @@ impl Session {
                      the metric roomcast_replay_malformed_total counts further ones");
             }
         }
-        let version = request.version;
         let id = replay.with_state(|state, _| {
             state.note_activity();
             state.serving_since_us.get_or_insert(state.time.us);
             let (sessions, cx) = state.sessions();
             sessions.insert(SessionState::new(ns, client, request, target, &cx))
         });
-        let session = Self { replay: Arc::clone(replay), id, version };
+        let session = Self { replay: Arc::clone(replay), id };
         let is_gated = session.change(&[None], SessionState::enter_namespace);
-        (session, is_gated == Some(true))
+        Some((session, is_gated == Some(true)))
     }
 
     /// The client has got these messages as plain events, before the adapter saw its handshake. Call it before [`connected`](Self::connected).

@@ -20,7 +20,7 @@ use crate::engine::replay::Context;
 use crate::engine::replay::log::{Entry, Message};
 use crate::engine::replay::range::Cursor;
 use crate::engine::replay::room_id::RoomId;
-use crate::engine::replay::verdict::{Incomplete, Phase};
+use crate::engine::replay::verdict::Incomplete;
 
 /// A message counts as at least this.
 const MESSAGE_BYTES: usize = 256;
@@ -89,9 +89,9 @@ impl SessionState {
 
     /// Like [`flush`](Self::flush), but also if the client's buffer is full.
     pub(super) fn flush_anyway(&mut self) {
-        let Self { control, target, version, .. } = self;
+        let Self { control, target, .. } = self;
         if self.connected_ms.is_some() {
-            control.flush(*version, target.kind(), |event| target.send_anyway(None, event));
+            control.flush(target.kind(), |event| target.send_anyway(None, event));
         }
     }
 
@@ -110,17 +110,17 @@ impl SessionState {
                 cx.give_verdict(&mut self.control, &room.name, Some(Incomplete::Evicted));
             }
         }
-        let Self { control, target, version, .. } = self;
+        let Self { control, target, .. } = self;
         let send = |entry, event| {
             let Some(events) = events else { return target.send_anyway(entry, event) };
             events.borrow_mut().push(event);
             true
         };
-        if !control.flush(*version, target.kind(), |event| send(None, event)) {
+        if !control.flush(target.kind(), |event| send(None, event)) {
             return;
         }
         for entry in &held.entries {
-            if encode_for_client(&entry.message, *version).is_some_and(|event| !send(Some(entry), event)) {
+            if encode_for_client(&entry.message).is_some_and(|event| !send(Some(entry), event)) {
                 return;
             }
         }
@@ -130,14 +130,10 @@ impl SessionState {
     fn held(&self, mut keys: Vec<RoomId>, unread: &Unread, cx: &Context<'_>) -> Option<Held> {
         let takes_messages =
             !self.has_sent_last && (self.connected_ms.is_some() || self.target.sends_early());
-        // A client of 0.2.0 has one cursor for all rooms, which every message moves.
-        if !takes_messages || !self.version.has_controls() {
+        if !takes_messages {
             return None;
         }
-        // Without the time of the join, a message could be from before it.
-        let is_gated = |room: &Room| {
-            room.catch_up.as_ref().is_some_and(|it| !matches!(it.review.phase, Phase::JoinTimeUnknown { .. }))
-        };
+        let is_gated = |room: &Room| room.catch_up.is_some();
         keys.sort_unstable();
         let gated: Vec<_> =
             keys.iter().copied().filter(|key| self.rooms.get(key).is_some_and(is_gated)).collect();
@@ -166,8 +162,7 @@ impl SessionState {
         }
         held.is_cut |= is_full;
         held.has_hole |= held.is_cut;
-        // A ticket in the format of 0.2.0 cannot have a mark.
-        if (held.entries.is_empty() && !held.is_cut) || (held.has_hole && cx.has_legacy_peer) {
+        if held.entries.is_empty() && !held.is_cut {
             return None;
         }
         cx.budget.charge(bytes - left);

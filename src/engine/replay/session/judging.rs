@@ -9,7 +9,7 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Cause;
 use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::verdict::{
-    Backfill, ConnectedRoom, Delivery, Facts, Finding, Incomplete, Issuer, KnownLoss, Phase, Verdict, judge,
+    Backfill, ConnectedRoom, Delivery, Facts, Incomplete, Issuer, KnownLoss, Phase, Verdict, judge,
     judge_connected,
 };
 
@@ -32,7 +32,6 @@ impl SessionState {
             };
             room.follow_log(key.key, cx.log, local);
             room.note_clock_jump(&progress, cx);
-            self.cause = room.resolve_join_time(&progress, cx).or(self.cause);
 
             let verdict = room.verdict(key.key, &progress, cx);
             let Some(catch_up) = room.catch_up.as_mut() else { continue };
@@ -51,12 +50,9 @@ impl SessionState {
             {
                 self.cause = Some(Cause::UnknownIssuer);
             }
-            let reports_now = self.version.has_controls();
             room.proof.reported_at = cx.now;
-            catch_up.review.finding.add(reason, reports_now.then_some(cx.now));
-            if reports_now {
-                cx.give_verdict(&mut self.control, &room.name, Some(reason));
-            }
+            catch_up.review.finding.report(reason, cx.now);
+            cx.give_verdict(&mut self.control, &room.name, Some(reason));
         }
         ready.sort_unstable();
         ready
@@ -160,26 +156,6 @@ impl Room {
         let is_first_join = !self.is_resumed && self.range.position == Stamp::ZERO;
         self.has_join_at_clock_jump |=
             is_first_join && !progress.is_complete && cx.position < cx.ledger.horizon().clock_jump;
-    }
-
-    /// Ends [`Phase::JoinTimeUnknown`] if possible. If no server knows the ticket's issuer, the replay begins now, and this returns the cause.
-    fn resolve_join_time(&mut self, progress: &Progress, cx: &Context<'_>) -> Option<Cause> {
-        let review = &mut self.catch_up.as_mut()?.review;
-        let Phase::JoinTimeUnknown { issuer, time_us } = review.phase else { return None };
-        let joined = cx.epoch(issuer).map(|epoch| Stamp::of_clock(time_us, epoch));
-        if joined.is_none() && !progress.is_complete {
-            return None;
-        }
-        review.phase = Phase::Open;
-        self.range.since = self.range.since.max(joined.unwrap_or(cx.now));
-        if joined.is_some() {
-            return None;
-        }
-        review.finding = match review.finding {
-            Finding::Reported { at, .. } => Finding::Reported { reason: Incomplete::Lost, at },
-            Finding::NoLoss | Finding::Unreported(_) => Finding::Unreported(Incomplete::Lost),
-        };
-        Some(Cause::UnknownIssuer)
     }
 }
 

@@ -36,7 +36,7 @@ use self::claims::{Claim, Presented};
 use self::held::Unread;
 use self::needs::{Need, RoundId};
 use self::proof::Proof;
-use self::protocol::{Control, ResumeRequest, RoomName, Version};
+use self::protocol::{Control, ResumeRequest, RoomName};
 use self::ticket::{Past, Standing};
 use super::clock::Stamp;
 use super::ledger::Cause;
@@ -163,7 +163,7 @@ pub(crate) struct Room {
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Whether the membership began before the client was connected.
     pub(crate) is_resumed: bool,
-    /// Whether the client has a ticket. A client of 0.2.0 only gets one from `rejoin`.
+    /// Whether the client has a ticket.
     has_ticket: bool,
     /// Set if the replay of the client's gap was skipped after a plain join. A later `rejoin` reports it.
     skipped: Option<Incomplete>,
@@ -180,7 +180,6 @@ pub(crate) struct Room {
 pub(crate) struct SessionState {
     pub(crate) id: Arc<str>,
     pub(crate) ns: NamespaceId,
-    pub(crate) version: Version,
     pub(crate) target: Box<dyn ReplayTarget>,
     pub(crate) rooms: ByRoom<Room>,
     claims: ByRoom<Claim>,
@@ -253,17 +252,10 @@ impl Room {
         }
     }
 
-    /// A room that the client joins for the first time. A client of 0.2.0 would get messages twice if its cursor stayed behind.
-    fn first_join(
-        name: RoomName,
-        since: Stamp,
-        standing: Standing,
-        version: Version,
-        cx: &Context<'_>,
-    ) -> Self {
-        let proof = if version.drops_duplicates() { Proof::first_join(cx.own) } else { Proof::default() };
+    /// A room that the client joins for the first time.
+    fn first_join(name: RoomName, since: Stamp, standing: Standing, cx: &Context<'_>) -> Self {
         let range = ReplayRange { since, joined_on: cx.own, ..ReplayRange::default() };
-        Self { proof, ..Self::new(name, range, standing) }
+        Self { proof: Proof::first_join(cx.own), ..Self::new(name, range, standing) }
     }
 
     /// Holds back some origins, until a backfill has brought their earlier messages.
@@ -295,7 +287,7 @@ impl SessionState {
         target: Box<dyn ReplayTarget>,
         cx: &Context<'_>,
     ) -> Self {
-        let ResumeRequest { version, was, groups, is_partial, .. } = request;
+        let ResumeRequest { was, groups, is_partial, .. } = request;
         let Presented { claims, refused, standing, past, previous_id, .. } =
             Presented::read(ns, id, groups, cx);
         let named = || was.iter().map(String::as_str).chain([id]);
@@ -307,7 +299,6 @@ impl SessionState {
         Self {
             id: id.into(),
             ns: ns.clone(),
-            version,
             target,
             rooms: ByRoom::default(),
             claims,
@@ -349,7 +340,7 @@ impl SessionState {
     fn enter_namespace(&mut self, cx: &Context<'_>) -> bool {
         let room = match self.claims.remove(&self.everyone) {
             Some(claim) => claim.redeem(Stamp::ZERO, cx),
-            None => Room::first_join(None, cx.now, self.standing_now(cx), self.version, cx),
+            None => Room::first_join(None, cx.now, self.standing_now(cx), cx),
         };
         let is_gated = room.is_resumed;
         self.rooms.insert(self.everyone, room);
@@ -382,11 +373,9 @@ impl SessionState {
         if self.rooms.contains_key(&key) {
             return;
         }
-        let first = Room::first_join(name.clone(), since, self.standing_now(cx), self.version, cx);
+        let first = Room::first_join(name.clone(), since, self.standing_now(cx), cx);
         let mut room = Room { joined: cx.now, ..first };
-        if !self.version.has_controls() {
-            room.stage = Stage::Live;
-        } else if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
+        if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
         } else {
             room.has_ticket = true;
@@ -408,7 +397,7 @@ impl SessionState {
         let key = self.key(name);
         let is_member = self.rooms.contains_key(&key);
         let standing = self.standing_now(cx);
-        let first_join = || Room::first_join(name.clone(), cx.now, standing, self.version, cx);
+        let first_join = || Room::first_join(name.clone(), cx.now, standing, cx);
         let room = self.rooms.entry(key).or_insert_with(first_join);
         // The namespace can be gated before it has its ticket.
         if let Some(catch_up) = room.catch_up.as_mut().filter(|_| room.has_ticket || name.is_some()) {
@@ -428,20 +417,13 @@ impl SessionState {
         let missing = self.is_partial.then_some(Incomplete::Invalid);
         let reason = if is_new { self.refused.remove(&key).or(missing) } else { None };
         let reason = reason.or(room.skipped.take());
-        let ticket = cx.ticket(&self.ns, room, &self.past);
         if is_new {
             room.stage = Stage::Joining;
-            self.control.set_ticket(name, Some(ticket.clone()));
+            self.control.set_ticket(name, Some(cx.ticket(&self.ns, room, &self.past)));
             // With a reason, the ticket must not arrive without the verdict.
             self.new_rooms.extend(self.target.local_origin().filter(|_| reason.is_none()).map(|_| key));
         }
-        if !self.version.has_controls() {
-            self.control.renewed.insert(name.clone(), ticket);
-        } else if (self.connected_ms.is_none() || has_replay)
-            && name.is_some()
-            && !is_member
-            && reason.is_none()
-        {
+        if (self.connected_ms.is_none() || has_replay) && name.is_some() && !is_member && reason.is_none() {
             // A client in a middleware gets no broadcasts, so it catches up when it is connected. The room also waits for the replays of the
             // same call, which a message to both rooms would otherwise overtake.
             room.catch_up = Some(Box::new(CatchUp { report: Report::Verdict, ..CatchUp::default() }));
@@ -464,9 +446,7 @@ impl SessionState {
             control.tickets.insert(room.name.clone(), Some(cx.ticket(&self.ns, room, &self.past)));
         }
         let event = std::cell::Cell::new(None);
-        if self.version.has_controls() {
-            control.flush(self.version, self.target.kind(), |sent| event.replace(Some(sent)).is_none());
-        }
+        control.flush(self.target.kind(), |sent| event.replace(Some(sent)).is_none());
         event.into_inner()
     }
 
@@ -520,9 +500,8 @@ impl SessionState {
 
     /// Sends the pending control event. Returns whether none is left.
     pub(crate) fn flush(&mut self) -> bool {
-        let Self { control, target, version, .. } = self;
+        let Self { control, target, .. } = self;
         control.is_empty()
-            || (self.connected_ms.is_some()
-                && control.flush(*version, target.kind(), |event| target.send(event, true)))
+            || (self.connected_ms.is_some() && control.flush(target.kind(), |event| target.send(event, true)))
     }
 }

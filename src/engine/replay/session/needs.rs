@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::base::hash::HashSet;
-use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
+use crate::base::ids::{InstanceId, RoomKey};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::range::{Cursor, ReplayRange};
 use crate::engine::replay::verdict::Loss;
@@ -20,16 +20,6 @@ pub(crate) enum Need {
     /// A first join becomes live. Its messages do not wait.
     Position,
     Replay,
-}
-
-/// What a round fetches for the rooms that are live.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refetch {
-    Nothing,
-    /// The messages after the newest ones here: a server that has crashed may have sent its last ones only to others.
-    Newest,
-    /// Also all emitter messages since the start of this server.
-    Emitters,
 }
 
 /// The request of a round.
@@ -76,19 +66,19 @@ impl Query {
     }
 }
 
-/// The queries of a backfill, each with its namespace.
+/// The queries of a backfill.
 #[derive(Default)]
-pub(crate) struct Queries(RoomMap<(NamespaceId, Query)>);
+pub(crate) struct Queries(RoomMap<Query>);
 
 impl Queries {
-    pub(crate) fn add(&mut self, ns: &NamespaceId, room: RoomKey, range: &ReplayRange) {
+    pub(crate) fn add(&mut self, room: RoomKey, range: &ReplayRange) {
         self.0
             .entry(room)
-            .and_modify(|(_, query)| query.include(range))
-            .or_insert_with(|| (ns.clone(), Query::new(room, range)));
+            .and_modify(|query| query.include(range))
+            .or_insert_with(|| Query::new(room, range));
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &(NamespaceId, Query)> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Query> {
         self.0.values()
     }
 }
@@ -96,7 +86,7 @@ impl Queries {
 /// The contents of a fetch response other than messages.
 #[derive(Default)]
 pub(crate) struct Fetched {
-    /// `None` if the server gives no stamps.
+    /// `None` if the server was built without the feature `events`.
     pub(crate) watermark: Option<Stamp>,
     /// Whether the server has named the emitter messages that it has.
     pub(crate) covers_emitters: bool,
@@ -131,15 +121,10 @@ mod tests {
             claimed: Arc::new(cursor.iter().copied().collect()),
             ..ReplayRange::default()
         };
-        let ns = NamespaceId::new("/").unwrap();
         let mut queries = Queries::default();
-        queries.add(&ns, RoomKey(1), &range(20, &[(a, 5), (b, 9)]));
-        queries.add(
-            &ns,
-            RoomKey(1),
-            &ReplayRange { sent: Cursor::from_iter([(a, 4)]), ..range(30, &[(a, 2)]) },
-        );
-        let [(_, query)] = Vec::from_iter(queries.values())[..] else { panic!("one query") };
+        queries.add(RoomKey(1), &range(20, &[(a, 5), (b, 9)]));
+        queries.add(RoomKey(1), &ReplayRange { sent: Cursor::from_iter([(a, 4)]), ..range(30, &[(a, 2)]) });
+        let [query] = Vec::from_iter(queries.values())[..] else { panic!("one query") };
         assert_eq!(query.position, Stamp(20));
         assert_eq!(query.cursor, [(a, 4)]);
     }

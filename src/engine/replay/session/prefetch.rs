@@ -11,7 +11,7 @@ use std::sync::Arc;
 use socketioxide_core::Value;
 
 use super::needs::Progress;
-use super::protocol::{ResumeRequest, RoomName, Version};
+use super::protocol::{ResumeRequest, RoomName};
 use super::{ReplayTarget, Room, SessionState, Stage};
 use crate::engine::replay::boundary::Output;
 use crate::engine::replay::clock::Stamp;
@@ -40,7 +40,7 @@ struct Nobody {
 impl ReplayState {
     /// Begins the prefetch of a session that is in a loop, unless it has one.
     pub(super) fn begin_prefetch(&mut self, id: SessionId) {
-        if self.prefetches.contains_key(&id) || !self.legacy_peers.is_empty() {
+        if self.prefetches.contains_key(&id) {
             return;
         }
         let (sessions, cx) = self.sessions();
@@ -133,14 +133,7 @@ impl SessionState {
 
     fn prefetch_session(&self, cx: &Context<'_>) -> Self {
         let target = Nobody { kind: self.target.kind(), opens_envelopes: self.target.opens_envelopes() };
-        let request = ResumeRequest {
-            version: Version::Current,
-            was: Vec::new(),
-            groups: Vec::new(),
-            is_partial: false,
-            is_malformed: false,
-        };
-        let mut prefetch_session = Self::new(&self.ns, "", request, Box::new(target), cx);
+        let mut prefetch_session = Self::new(&self.ns, "", ResumeRequest::default(), Box::new(target), cx);
         prefetch_session.is_prefetch = true;
         prefetch_session.rooms =
             self.claims.iter().map(|(key, claim)| (*key, claim.clone().redeem(Stamp::ZERO, cx))).collect();

@@ -24,16 +24,11 @@ const MAX_IDS: usize = 64;
 pub(crate) type RoomName = Option<Arc<str>>;
 
 /// The version of the client protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Version {
-    /// Clients of 0.2.0. See [`legacy`](crate::engine::replay::legacy).
-    Legacy = 1,
-    Current = 2,
-}
+const VERSION: u64 = 2;
 
 /// The field `roomcast` in the `auth` of a client.
+#[derive(Default)]
 pub(crate) struct ResumeRequest {
-    pub(in crate::engine::replay) version: Version,
     /// The client's earlier socket ids.
     pub(in crate::engine::replay) was: Vec<String>,
     /// The first one was live last.
@@ -46,7 +41,6 @@ pub(crate) struct ResumeRequest {
 /// Rooms in which a client has the same cursor and position.
 pub(crate) struct Group {
     pub(crate) position: Option<Offset>,
-    pub(crate) away_ms: Option<u64>,
     pub(crate) cursor: Arc<Cursor>,
     pub(crate) tickets: Vec<(Option<String>, String)>,
 }
@@ -58,54 +52,44 @@ struct Field {
     tickets: Vec<(Option<String>, Option<String>)>,
     groups: Vec<FieldGroup>,
     more: bool,
-    seen: BTreeMap<String, u64>,
-    away: f64,
 }
 
 #[derive(Deserialize)]
 struct FieldGroup {
     rooms: usize,
     position: Option<String>,
-    away: Option<f64>,
     #[serde(default)]
     seen: BTreeMap<String, u64>,
 }
 
 impl ResumeRequest {
     /// Reads an object, or its JSON in a string: the `auth` of some clients holds only strings. A malformed field makes a request without
-    /// tickets, whose replays are all [`Invalid`](Incomplete::Invalid).
-    pub(crate) fn read(field: &serde_json::Value) -> Self {
+    /// tickets, whose replays are all [`Invalid`](Incomplete::Invalid). `None` if it does not announce [`VERSION`] or a later one.
+    pub(crate) fn read(field: &serde_json::Value) -> Option<Self> {
         let decoded = field.as_str().and_then(|text| serde_json::from_str(text).ok());
         let field = decoded.as_ref().unwrap_or(field);
-        let is_current = field["v"].as_u64().is_some_and(|version| version >= Version::Current as u64);
-        let version = if is_current { Version::Current } else { Version::Legacy };
-        let malformed =
-            Self { version, was: Vec::new(), groups: Vec::new(), is_partial: true, is_malformed: true };
-        Self::parse(version, field).unwrap_or(malformed)
+        field["v"].as_u64().filter(|version| *version >= VERSION)?;
+        Some(Self::parse(field).unwrap_or(Self { is_partial: true, is_malformed: true, ..Self::default() }))
     }
 
-    fn parse(version: Version, field: &serde_json::Value) -> Option<Self> {
-        let Field { mut was, tickets, mut groups, more, seen, away } =
-            Field::deserialize(field).ok().filter(|_| field.is_object())?;
-        if version == Version::Legacy {
-            groups = vec![FieldGroup { rooms: tickets.len(), position: None, away: Some(away), seen }];
-        }
+    fn parse(field: &serde_json::Value) -> Option<Self> {
+        let Field { mut was, tickets, groups, more } = Field::deserialize(field).ok()?;
         let rooms = groups.iter().try_fold(0_usize, |sum, group| sum.checked_add(group.rooms));
         if groups.len() > MAX_GROUPS || rooms != Some(tickets.len()) {
             return None;
         }
         let mut tickets = tickets.into_iter();
-        let read = |FieldGroup { rooms, position, away, seen }| {
+        let read = |FieldGroup { rooms, position, seen }| {
             let position = if let Some(text) = position { Some(Offset::parse(&text)?) } else { None };
             let cursor = seen.iter().map(|(origin, last)| Some((parse_origin(origin)?, *last)));
             let cursor = cursor.collect::<Option<Cursor>>().filter(|cursor| cursor.len() <= MAX_ORIGINS)?;
             let tickets =
                 tickets.by_ref().take(rooms).filter_map(|(room, ticket)| Some((room, ticket?))).collect();
-            Some(Group { position, away_ms: away.map(|ms| ms as u64), cursor: Arc::new(cursor), tickets })
+            Some(Group { position, cursor: Arc::new(cursor), tickets })
         };
         let groups = groups.into_iter().map(read).collect::<Option<_>>()?;
         was.drain(..was.len().saturating_sub(MAX_IDS));
-        Some(Self { version, was, groups, is_partial: more, is_malformed: false })
+        Some(Self { was, groups, is_partial: more, is_malformed: false })
     }
 }
 
@@ -178,23 +162,23 @@ impl Control {
     }
 
     /// Sends the pending updates with `send`, which returns false if the client's buffer is full. Returns whether all were sent.
-    pub(crate) fn flush(
-        &mut self,
-        version: Version,
-        kind: PayloadKind,
-        send: impl Fn(Value) -> bool,
-    ) -> bool {
+    pub(crate) fn flush(&mut self, kind: PayloadKind, send: impl Fn(Value) -> bool) -> bool {
         if self.is_empty() {
             return true;
         }
-        let is_sent = match version {
-            Version::Current => event(kind, RESERVED_EVENT, &(self.take_update(),)).is_none_or(send),
-            Version::Legacy => self.flush_legacy(kind, send),
-        };
+        let is_sent = self.event(kind).is_none_or(send);
         if is_sent {
             *self = Self::default();
         }
         is_sent
+    }
+
+    fn event(&self, kind: PayloadKind) -> Option<Value> {
+        let parser =
+            if kind == PayloadKind::SocketIoBytes { SocketIoParser::MsgPack } else { SocketIoParser::Common };
+        let (kind, (payload, attachments)) =
+            encode_control(parser, RESERVED_EVENT, &(self.take_update(),)).ok()?;
+        decode_value(kind, &attachments, &payload).ok()
     }
 
     fn take_update(&self) -> WireControl<'_> {
@@ -223,13 +207,6 @@ impl Control {
     }
 }
 
-pub(crate) fn event(kind: PayloadKind, name: &str, data: &impl Serialize) -> Option<Value> {
-    let parser =
-        if kind == PayloadKind::SocketIoBytes { SocketIoParser::MsgPack } else { SocketIoParser::Common };
-    let (kind, (payload, attachments)) = encode_control(parser, name, data).ok()?;
-    decode_value(kind, &attachments, &payload).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -238,40 +215,48 @@ mod tests {
 
     #[test]
     fn groups_divide_the_tickets() {
-        let groups = json!([{ "rooms": 1, "position": "AAAAAAAA.7", "seen": { "AAAAAAAB": 3 } }, { "rooms": 2, "away": 5 }]);
+        let groups =
+            json!([{ "rooms": 1, "position": "AAAAAAAA.7", "seen": { "AAAAAAAB": 3 } }, { "rooms": 2 }]);
         let request = ResumeRequest::read(
             &json!({ "v": 2, "tickets": [[null, "x"], ["a", "y"], ["b", null]], "groups": groups }),
-        );
+        )
+        .unwrap();
         let [first, second] = &request.groups[..] else { panic!("two groups") };
         assert_eq!((first.position.unwrap().number, first.cursor.len(), first.tickets.len()), (7, 1, 1));
-        assert_eq!((second.away_ms, &second.tickets[..]), (Some(5), &[(Some("a".into()), "y".into())][..]));
+        assert_eq!(second.tickets, [(Some("a".into()), "y".into())]);
     }
 
     #[test]
     fn the_field_may_be_json_in_a_string() {
         let field = json!({ "v": 2, "was": ["id"], "tickets": [["a", "x"]], "groups": [{ "rooms": 1 }] });
-        let request = ResumeRequest::read(&field.to_string().into());
-        assert!(request.version == Version::Current && !request.is_malformed);
+        let request = ResumeRequest::read(&field.to_string().into()).unwrap();
+        assert!(!request.is_malformed);
         assert_eq!(request.was, ["id"]);
         assert_eq!(request.groups[0].tickets, [(Some("a".into()), "x".into())]);
     }
 
     #[test]
-    fn a_malformed_field_keeps_its_version() {
+    fn a_field_without_the_version_is_no_request() {
+        for field in
+            [json!("text"), json!([]), json!(false), json!({ "seen": {}, "away": 5 }), json!({ "v": 1 })]
+        {
+            assert!(ResumeRequest::read(&field).is_none(), "{field}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_field_is_a_request_without_tickets() {
         let seen: BTreeMap<_, _> = (0..=MAX_ORIGINS).map(|number| (format!("AAAA{number:04}"), 1)).collect();
-        let fields = [
-            (json!("text"), Version::Legacy),
-            (json!(r#"{ "v": 2, "was": 1 }"#), Version::Current),
-            (json!([]), Version::Legacy),
-            (json!({ "seen": { "AAAAAAAA": 1e20 } }), Version::Legacy),
-            (json!({ "seen": seen }), Version::Legacy),
-            (json!({ "v": 2, "tickets": [[null, "x"]] }), Version::Current),
-            (json!({ "v": 3, "groups": [{ "rooms": 0, "position": "7" }] }), Version::Current),
-            (json!({ "v": 2, "groups": vec![json!({ "rooms": 0 }); MAX_GROUPS + 1] }), Version::Current),
-        ];
-        for (field, version) in fields {
-            let request = ResumeRequest::read(&field);
-            assert!(request.is_malformed && request.is_partial && request.version == version, "{field}");
+        for field in [
+            json!(r#"{ "v": 2, "was": 1 }"#),
+            json!({ "v": 2, "groups": [{ "rooms": 0, "seen": { "AAAAAAAA": 1e20 } }] }),
+            json!({ "v": 2, "groups": [{ "rooms": 0, "seen": seen }] }),
+            json!({ "v": 2, "tickets": [[null, "x"]] }),
+            json!({ "v": 3, "groups": [{ "rooms": 0, "position": "7" }] }),
+            json!({ "v": 2, "groups": vec![json!({ "rooms": 0 }); MAX_GROUPS + 1] }),
+        ] {
+            let request = ResumeRequest::read(&field).unwrap();
+            assert!(request.is_malformed && request.is_partial, "{field}");
         }
     }
 }

@@ -7,7 +7,7 @@ use super::catch_up::Next;
 use super::needs::{Need, Progress, Queries, RoundId};
 use super::{Room, SessionState, Stage};
 use crate::base::hash::{HashMap, HashSet};
-use crate::base::ids::{NamespaceId, RoomKey};
+use crate::base::ids::RoomKey;
 use crate::engine::replay::SessionId;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, Ledger};
@@ -189,11 +189,8 @@ impl Sessions {
         members.filter_map(|id| Some((id, self.by_id.get(&id)?)))
     }
 
-    /// The rooms with members.
-    pub(crate) fn rooms(&self) -> impl Iterator<Item = (RoomKey, &NamespaceId)> {
-        self.members
-            .iter()
-            .filter_map(|(room, members)| Some((*room, &self.by_id.get(&members.first()?.0)?.ns)))
+    pub(crate) fn rooms(&self) -> impl Iterator<Item = RoomKey> {
+        self.members.keys().copied()
     }
 
     /// The sessions with a room that waits for a round.
@@ -227,7 +224,7 @@ impl Sessions {
                 room.stage = Stage::Requested(round);
                 if room.catch_up.is_some() {
                     room.follow_log(key.key, log, local);
-                    queries.add(&session.ns, key.key, &room.range);
+                    queries.add(key.key, &room.range);
                 }
             }
         }

@@ -25,14 +25,7 @@ pub(crate) const MARKED: InstanceId = InstanceId([0; InstanceId::BYTES]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ticket {
     pub(crate) issuer: InstanceId,
-    pub(crate) since: Since,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Since {
-    Stamp(Stamp),
-    /// Microseconds on the monotonic clock of the issuer. 0.2.0 servers read only this kind.
-    IssuerClock(i64),
+    pub(crate) since: Stamp,
 }
 
 /// The client and the connection to which a ticket was issued.
@@ -99,7 +92,7 @@ impl Body {
     }
 
     pub(super) fn ticket(&self) -> Ticket {
-        Ticket { issuer: self.issuer, since: Since::Stamp(self.since) }
+        Ticket { issuer: self.issuer, since: self.since }
     }
 
     pub(super) fn standing(&self) -> Standing {
@@ -138,12 +131,10 @@ impl Ticket {
         let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
         let (issuer, rest) = bytes.split_first_chunk()?;
         let (time, tag) = rest.split_first_chunk()?;
-        let kinds =
-            [Since::Stamp(Stamp(u64::from_be_bytes(*time))), Since::IssuerClock(i64::from_be_bytes(*time))];
-        let mut tickets = kinds.into_iter().map(|since| Self { issuer: InstanceId(*issuer), since });
-        tickets.find(|ticket| {
-            keys.iter().any(|key| ticket.tag(key, ns, room).as_ref()[..TAG_BYTES].ct_eq(tag).into())
-        })
+        let ticket = Self { issuer: InstanceId(*issuer), since: Stamp(u64::from_be_bytes(*time)) };
+        keys.iter()
+            .any(|key| ticket.tag(key, ns, room).as_ref()[..TAG_BYTES].ct_eq(tag).into())
+            .then_some(ticket)
     }
 
     /// The server that a well-formed ticket names. Nothing proves that it has made the ticket.
@@ -153,16 +144,12 @@ impl Ticket {
     }
 
     fn signed(self) -> Vec<u8> {
-        let time = match self.since {
-            Since::Stamp(stamp) => stamp.0.to_be_bytes(),
-            Since::IssuerClock(time_us) => time_us.to_be_bytes(),
-        };
-        [&self.issuer.0[..], &time].concat()
+        [&self.issuer.0[..], &self.since.0.to_be_bytes()].concat()
     }
 
     fn tag(self, key: &hmac::Key, ns: &str, room: Option<&str>) -> hmac::Tag {
         // The same keys make the checksums of session ids, which have no zero bytes.
-        let kind: &[u8] = if matches!(self.since, Since::Stamp(_)) { b"\0member\0" } else { b"\0ticket\0" };
+        let kind: &[u8] = b"\0member\0";
         let name = room.unwrap_or_default().as_bytes();
         hmac::sign(key, &[kind, &self.signed(), ns.as_bytes(), &[0, room.is_some().into()], name].concat())
     }
@@ -199,24 +186,22 @@ mod tests {
     #[test]
     fn a_ticket_is_for_one_room_and_cannot_be_changed() {
         let keys = ["new", "old"].map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
-        for since in [Since::Stamp(Stamp(5)), Since::IssuerClock(-5)] {
-            let ticket = Ticket { issuer: InstanceId([7; 6]), since };
-            let text = ticket.sign(&keys, "/", Some("a"));
-            assert_eq!(Ticket::read(&keys, &text, "/", Some("a")), Some(ticket));
-            assert_eq!(Ticket::read(&keys[1..], &text, "/", Some("a")), None);
-            assert_eq!(Ticket::read(&keys, &ticket.sign(&keys[1..], "/", None), "/", None), Some(ticket));
-            for (ns, room) in [("/", Some("b")), ("/", None), ("/", Some("")), ("/a", Some("a"))] {
-                assert_eq!(Ticket::read(&keys, &text, ns, room), None);
-            }
-            cases(150, |u| {
-                let mut bytes = BASE64URL.decode(&text).unwrap();
-                let index = u.choose_index(bytes.len())?;
-                bytes[index] ^= u.int_in_range(1..=255)?;
-                assert_eq!(Ticket::read(&keys, &BASE64URL.encode(bytes), "/", Some("a")), None);
-                assert_eq!(Ticket::read(&keys, u.arbitrary()?, "/", Some("a")), None);
-                Ok(())
-            });
-            assert_eq!(Ticket::read(&[], &ticket.sign(&[], "/", None), "/", None), None);
+        let ticket = Ticket { issuer: InstanceId([7; 6]), since: Stamp(5) };
+        let text = ticket.sign(&keys, "/", Some("a"));
+        assert_eq!(Ticket::read(&keys, &text, "/", Some("a")), Some(ticket));
+        assert_eq!(Ticket::read(&keys[1..], &text, "/", Some("a")), None);
+        assert_eq!(Ticket::read(&keys, &ticket.sign(&keys[1..], "/", None), "/", None), Some(ticket));
+        for (ns, room) in [("/", Some("b")), ("/", None), ("/", Some("")), ("/a", Some("a"))] {
+            assert_eq!(Ticket::read(&keys, &text, ns, room), None);
         }
+        cases(150, |u| {
+            let mut bytes = BASE64URL.decode(&text).unwrap();
+            let index = u.choose_index(bytes.len())?;
+            bytes[index] ^= u.int_in_range(1..=255)?;
+            assert_eq!(Ticket::read(&keys, &BASE64URL.encode(bytes), "/", Some("a")), None);
+            assert_eq!(Ticket::read(&keys, u.arbitrary()?, "/", Some("a")), None);
+            Ok(())
+        });
+        assert_eq!(Ticket::read(&[], &ticket.sign(&[], "/", None), "/", None), None);
     }
 }

@@ -73,24 +73,21 @@ impl ReplayState {
         self.ledger.note_copies(replica, message.arrival);
     }
 
-    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the clients. `follows` is whether
-    /// nothing is missing before it, whatever its number says.
+    /// Logs a message that comes straight from its emitter. Returns it, and whether it is new to the clients.
     pub(crate) fn log_from_emitter(
         &mut self,
         message: Message,
-        follows: bool,
         has_peers: impl FnOnce() -> bool,
     ) -> (Arc<Entry>, bool) {
         let Message { offset, arrival: now, .. } = message;
         self.clock_sync.note_use();
         self.hold_for_server(offset);
-        let previous = if follows { 0 } else { offset.number.saturating_sub(1) };
-        match self.emitters.accept(offset, previous, now) {
+        match self.emitters.accept(offset, offset.number.saturating_sub(1), now) {
             Continuity::Known(arrival) => {
                 // An emitter that was paused before it saw the acknowledgement sends the message again to new servers, however much later.
                 let age_ms = (now.us_since(arrival) / 1000).cast_signed();
                 let message = Message { arrival, stamp: message.stamp.min(arrival), ..message };
-                // It expires at once only if older clients may have forgotten it, because a jump of the stamps inflates the age.
+                // It expires at once only if clients may have forgotten it, because a jump of the stamps inflates the age.
                 let is_forgotten = u128::from(age_ms.cast_unsigned()) > MissedConfig::LONGEST.as_millis();
                 let (entry, is_new) =
                     self.log.add(message, self.log_time_ms() - if is_forgotten { age_ms } else { 0 });

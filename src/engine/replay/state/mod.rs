@@ -102,11 +102,7 @@ impl ReplayState {
         let is_log_short =
             self.log.evicted_until_ms.is_some_and(|at_ms| self.log_time_ms() < at_ms + RECONNECT_MS);
         let (_, waiting) = self.sessions.counts();
-        !is_horizon_ahead
-            && !is_log_short
-            && waiting == 0
-            && !self.has_unreported_gap
-            && self.legacy_peers.is_empty()
+        !is_horizon_ahead && !is_log_short && waiting == 0 && !self.has_unreported_gap
     }
 
     /// This server publishes, or issues a ticket.
@@ -177,7 +173,6 @@ impl ReplayState {
             position: self.rounds.position(),
             covered: self.emitters.covered(),
             emitters: &self.emitters,
-            has_legacy_peer: !self.legacy_peers.is_empty(),
             ticket_format: format,
             ends_tickets_of_0_10: !format.is_of_0_10 && update_age_us > self.ticket_age_us(),
             removals: &self.removals,

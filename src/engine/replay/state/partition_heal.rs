@@ -9,7 +9,6 @@ use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, PendingRoomList};
 use crate::engine::replay::verdict::{Incomplete, Loss};
 use crate::engine::router::Replica;
-use crate::quic::wire::extensions::Extension;
 
 /// A message from this long before a link's last one, in microseconds, may have had no responsive replica, or have waited for a late join.
 const UNSENT_US: u64 = 5_000_000;
@@ -20,9 +19,9 @@ const STARTING_US: u64 = 5_000_000;
 
 impl PeerView<'_> {
     /// Whether both servers were past their start when this one found the peer, as at the end of a partition. The crash of a new server
-    /// must not count as a possible split, or a crash loop would reload all clients. A server of 0.2.0 never sends a request.
+    /// must not count as a possible split, or a crash loop would reload all clients.
     pub(super) fn was_met_late(&self) -> bool {
-        self.added_us.min(self.age_when_added_us) > STARTING_US && self.knows(Extension::Replay)
+        self.added_us.min(self.age_when_added_us) > STARTING_US && self.extensions.is_some()
     }
 }
 
@@ -31,7 +30,7 @@ impl ReplayState {
     pub(crate) fn on_link_gap(&mut self, from: &PeerView<'_>) {
         let now = self.now();
         self.ledger.set_linked(from.id, from.is_linked(), now);
-        if from.knows(Extension::ScopedLosses) && self.ledger.is_returning(from.id) {
+        if self.ledger.is_returning(from.id) {
             self.ask_for_rooms(from.id);
         } else {
             self.report_gap();
@@ -40,7 +39,7 @@ impl ReplayState {
 
     /// This server and a peer were both active before they knew of each other.
     pub(super) fn on_split(&mut self, from: &PeerView<'_>, now: Stamp) {
-        if !from.knows(Extension::ScopedLosses) || !self.ledger.is_alive(from.id) {
+        if !self.ledger.is_alive(from.id) {
             self.ledger.record(Cause::Split, &[from.id], now);
             self.report_gap();
         } else if self.ledger.has_returned(from.id) {

@@ -15,7 +15,6 @@ use crate::quic::wire::extensions::Extension;
 impl ReplayState {
     /// Takes all peers. Call it regularly, and when a link has changed.
     pub(crate) fn observe_peers(&mut self, peers: &[PeerView<'_>], now: Stamp) {
-        let had_legacy = !self.legacy_peers.is_empty();
         // A peer that has gone may still be listed beside its successor.
         let linked: HashMap<_, _> =
             peers.iter().filter(|peer| peer.is_linked()).map(|peer| (peer.id, peer)).collect();
@@ -24,7 +23,6 @@ impl ReplayState {
         }
         for peer in linked.values() {
             self.ledger.set_linked(peer.id, true, now);
-            self.adapt_to_version(peer);
             if peer.was_met_late() {
                 self.ledger.note_late_meeting(peer.id, now);
             }
@@ -35,16 +33,11 @@ impl ReplayState {
         }
         peers.iter().for_each(|peer| self.ledger.set_name(peer.id, peer.name));
         self.ledger.expire(now);
-        self.legacy_peers.retain(|id| self.ledger.is_alive(*id));
         self.contacts.retain(|id, _| self.ledger.is_alive(*id) || linked.contains_key(id));
         self.choose_ticket_format(peers);
-        self.fall_back_to_gossip(peers, now);
         let window_us = u64::try_from(self.settings.resume_window.as_micros()).unwrap_or(u64::MAX);
         self.ledger.check_unreachable(window_us, now);
         self.ledger.check_leaving(now);
-        if !had_legacy && !self.legacy_peers.is_empty() {
-            self.apply(Input::Checkpoint);
-        }
         self.apply(Input::Linked(linked.len()));
     }
 

@@ -10,7 +10,7 @@ use crate::engine::replay::backfill::rounds::{Input, Now, Output, Rounds};
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::Lookup;
 use crate::engine::replay::range::ReplayRange;
-use crate::engine::replay::session::needs::{Backfill, Need, Progress, Refetch, RoundId};
+use crate::engine::replay::session::needs::{Backfill, Need, Progress, RoundId};
 use crate::engine::replay::timers::Timer;
 use crate::engine::replay::{ReplayState, SessionId};
 
@@ -88,10 +88,7 @@ impl ReplayState {
         now: Stamp,
     ) -> HashSet<InstanceId> {
         let newest = rooms.into_iter().flat_map(|room| self.log.lists(room)).filter_map(|list| list.newest());
-        // A 0.2.0 server also has numbers without stamps, but its own response contains all its messages.
-        let is_server = |id: InstanceId| self.ledger.is_alive(id) || self.ledger.is_alive(id.event_origin());
-        let unknown = newest
-            .filter(|it| it.stamp().is_none() && !self.emitters.knows(it.origin) && !is_server(it.origin));
+        let unknown = newest.filter(|it| it.stamp().is_none() && !self.emitters.knows(it.origin));
         let servers = outstanding.into_iter().chain(self.ledger.recently_ended(now));
         let emitters = unknown.map(|offset| offset.origin).chain(self.emitters.with_holes());
         emitters.chain(servers.flat_map(InstanceId::process_origins)).collect()
@@ -106,8 +103,8 @@ impl ReplayState {
                 }
                 self.ledger.give_up(server, now);
             }
-            Output::Begin { round, responders, refetch } => {
-                let mut backfill = self.backfill(round, responders, refetch);
+            Output::Begin { round, responders, is_repair } => {
+                let mut backfill = self.backfill(round, responders, is_repair);
                 if self.wants_preload() {
                     self.preload.begin(round, now, self.log.whole_after, &mut backfill.queries);
                 }
@@ -157,22 +154,18 @@ impl ReplayState {
         Preload::is_early(self.time.us)
             && self.rounds.position() > Stamp::ZERO
             && self.ledger.alive().next().is_some()
-            && self.legacy_peers.is_empty()
             && self.preload.is_due(self.log.whole_after)
     }
 
-    fn backfill(&mut self, round: RoundId, responders: Arc<[InstanceId]>, refetch: Refetch) -> Backfill {
+    fn backfill(&mut self, round: RoundId, responders: Arc<[InstanceId]>, is_repair: bool) -> Backfill {
         let mut queries = self.sessions.begin_round(round, &self.log, &self.ledger);
-        if refetch != Refetch::Nothing {
+        if is_repair {
             let position = self.rounds.position();
-            let since = if refetch == Refetch::Emitters { self.clock.epoch.min(position) } else { position };
-            for (room, ns) in self.sessions.rooms() {
-                let mut range = ReplayRange { since, position, ..ReplayRange::default() };
+            for room in self.sessions.rooms() {
+                let mut range = ReplayRange { since: position, position, ..ReplayRange::default() };
                 let newest = self.log.lists(room).iter().filter_map(|list| list.newest());
-                newest
-                    .filter(|it| refetch == Refetch::Newest || it.stamp().is_some())
-                    .for_each(|it| range.advance(it));
-                queries.add(ns, room, &range);
+                newest.for_each(|it| range.advance(it));
+                queries.add(room, &range);
             }
         }
         Backfill { round, responders, queries }

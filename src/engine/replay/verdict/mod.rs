@@ -24,15 +24,11 @@ use super::clock::Stamp;
 use super::ledger::Horizon;
 use super::offset::Offset;
 use super::range::ReplayRange;
-use crate::base::ids::InstanceId;
 use crate::engine::stats::counters::REPLAY_VERDICTS;
 
 /// Judges a replay. `review` has the results of the earlier calls.
 pub(super) fn judge(review: Review, facts: &Facts<'_>, losses: impl Iterator<Item = KnownLoss>) -> Verdict {
     let has_all_responses = facts.backfill != Backfill::Waiting;
-    if matches!(review.phase, Phase::JoinTimeUnknown { .. }) {
-        return Verdict::Blocked;
-    }
     // Example: a connected client waits for a crashed server's last messages, and the server that has not responded is the one with them.
     // The client gets all other origins live, so there is nothing to replay or to judge before the last response.
     if review.missing == Missing::GatedOrigins && !has_all_responses {
@@ -174,7 +170,7 @@ pub(super) enum Verdict {
     Pending,
     /// The client gets this verdict after the last message of its replay. A connected client is told nothing.
     Complete,
-    /// The client gets this verdict before any further message, or at the end of the replay if it is of 0.2.0.
+    /// The client gets this verdict before any further message.
     Incomplete(Incomplete),
     /// The client has got "incomplete", and nothing was lost since.
     AlreadyReported,
@@ -307,12 +303,6 @@ pub(super) enum Missing {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// A ticket in the format of 0.2.0 has the time of the join on its issuer's own clock. Until the backfill reveals that clock, a replay
-    /// could send messages from before the join.
-    JoinTimeUnknown {
-        issuer: InstanceId,
-        time_us: i64,
-    },
     /// Not yet judged with the responses of all servers.
     #[default]
     Open,
@@ -323,7 +313,7 @@ pub(super) enum Phase {
 pub(super) enum Finding {
     #[default]
     NoLoss,
-    /// The client has yet to hear of it. A client of 0.2.0 hears of it only at the end of the replay.
+    /// The client has yet to hear of it.
     Unreported(Incomplete),
     /// `reason` is that of the first report, and `at` the time of the last one.
     Reported { reason: Incomplete, at: Stamp },
@@ -341,10 +331,9 @@ impl Finding {
         matches!(self, Self::Reported { .. })
     }
 
-    /// Adds a loss. `reported_at` is set if the client hears of it now.
-    pub(super) fn add(&mut self, reason: Incomplete, reported_at: Option<Stamp>) {
-        let reason = self.reason().unwrap_or(reason);
-        *self = reported_at.map_or(Self::Unreported(reason), |at| Self::Reported { reason, at });
+    /// Adds a loss that the client hears of at this stamp.
+    pub(super) fn report(&mut self, reason: Incomplete, at: Stamp) {
+        *self = Self::Reported { reason: self.reason().unwrap_or(reason), at };
     }
 }
 

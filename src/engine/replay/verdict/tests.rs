@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Incomplete::{Evicted, Expired, Lost, Unkept};
 use super::Verdict::{AlreadyReported, Blocked, Complete, Incomplete as Reports, Pending};
 use super::*;
+use crate::base::ids::InstanceId;
 use crate::engine::replay::clock::FIRST_STAMP;
 use crate::engine::replay::range::{ALL_EMITTERS, Cursor};
 
@@ -132,7 +133,6 @@ fn each_case_has_its_verdict() {
         ..Case::new().issuer(Issuer::None)
     };
     let reloaded = || Case::new().finding(Finding::Reported { reason: Expired, at: at(500) });
-    let old_ticket = Phase::JoinTimeUnknown { issuer: SERVER, time_us: 0 };
     let unreviewed = Delivery::Backfill { omits_server: false, review: None };
     let one_copy = Horizon { single_copy_until: at(900), last_end: at(900), ..Horizon::default() };
     #[rustfmt::skip]
@@ -141,7 +141,6 @@ fn each_case_has_its_verdict() {
         ("nothing has happened",                 returning(), Complete),
         ("a server has not responded",           returning().backfill(Waiting), Pending),
         ("a known loss does not wait for it",    returning().backfill(Waiting).loss(201, None, Expired), Reports(Expired)),
-        ("the time of the join is unknown",      returning().phase(old_ticket).loss(201, None, Expired), Blocked),
         // Losses
         ("a loss at the position",               returning().loss(200, None, Evicted), Complete),
         ("a loss after the position",            returning().loss(201, None, Evicted), Reports(Evicted)),

@@ -17,7 +17,7 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
     }
     let mut sentences = Vec::from_iter(reloads(findings));
     sentences.extend(effects(findings));
-    let waiting = total(findings, |it| Some(it.impact?.waiting_clients));
+    let waiting = total(findings, |it| it.impact.waiting_clients);
     if waiting > 0 {
         sentences.push(format!("The verdict is still pending for {}.", count(waiting, "client")));
     }
@@ -56,7 +56,7 @@ fn effects(findings: &Findings<'_>) -> Vec<String> {
     };
     let has_drops = |summary: &Summary| {
         let [_, dropped_ms, _] = summary.delivery.ages_ms;
-        is_recent(dropped_ms) || summary.drops.is_some()
+        is_recent(dropped_ms)
     };
     sentences([
         ("Flushes fail on", with_problem(&["fenced"]), ", and clients that return there have to reload"),
@@ -70,8 +70,6 @@ fn effects(findings: &Findings<'_>) -> Vec<String> {
 }
 
 fn unknowns(findings: &Findings<'_>) -> Vec<String> {
-    let mut old = findings.responders(|it| it.impact.is_none());
-    old.extend(ids(&findings.servers(ServerState::TooOld)));
     let mut unknowns = sentences([
         (
             "Unknown: clients that are still on",
@@ -79,10 +77,14 @@ fn unknowns(findings: &Findings<'_>) -> Vec<String> {
             ". If the network is split, the clients of each side miss the other side's messages",
         ),
         ("Unknown: the clients on", ids(&findings.servers(ServerState::NoAnswer)), " (no answer)"),
-        ("Partly unknown: the clients on", old, " (roomcast 0.6.0 or older)"),
+        (
+            "Unknown: the clients on",
+            ids(&findings.servers(ServerState::TooOld)),
+            " (built without the feature `status`)",
+        ),
         (
             "Replay is off on",
-            findings.responders(|it| it.impact.is_some() && !it.has_replay()),
+            findings.responders(|it| !it.has_replay()),
             ", so it is unknown whether reconnecting clients have missed messages",
         ),
     ]);
@@ -92,7 +94,8 @@ fn unknowns(findings: &Findings<'_>) -> Vec<String> {
     let is_disrupted = !findings.report.healthy
         || findings.departures.iter().any(|departure| departure.end != ExitKind::Drained)
         || findings.summaries().any(has_live_losses);
-    let plain = total(findings, |it| Some(it.clients.saturating_sub(it.impact?.replay_clients?)));
+    let plain =
+        total(findings, |it| it.impact.replay_clients.map_or(0, |replay| it.clients.saturating_sub(replay)));
     if is_disrupted && plain > 0 {
         unknowns.push(format!("Unknown: whether {} without replay missed messages.", count(plain, "client")));
     }
@@ -105,6 +108,6 @@ fn sentences<const N: usize>(parts: [(&str, Vec<&str>, &str); N]) -> Vec<String>
     parts.map(|(before, servers, after)| format!("{before} {}{after}.", list(&servers))).collect()
 }
 
-fn total(findings: &Findings<'_>, get: fn(&Summary) -> Option<u64>) -> u64 {
-    findings.summaries().filter_map(get).fold(0, u64::saturating_add)
+fn total(findings: &Findings<'_>, get: fn(&Summary) -> u64) -> u64 {
+    findings.summaries().map(get).fold(0, u64::saturating_add)
 }

@@ -92,7 +92,7 @@ impl Findings<'_> {
         // A server that lacks a link to a running one cannot tell the two kinds of loss apart.
         let broken = || self.report.problems.iter().filter(|problem| problem.kind == "link_down");
         let linked = self.responses.iter().filter(|(id, _)| !broken().any(|it| it.servers.contains(id)));
-        let counts = linked.filter_map(|(_, it)| Some(it.summary.impact?.lost_to_unlinked));
+        let counts = linked.map(|(_, it)| it.summary.impact.lost_to_unlinked);
         counts.fold(0, u64::saturating_add).min(self.report.outcomes.lost)
     }
 }
@@ -102,13 +102,9 @@ fn has_reloads(summary: &Summary) -> bool {
     is_recent(incomplete_ms)
 }
 
-/// Whether it has recently lost messages for a running server. For an older server, every loss counts.
+/// Whether it has recently lost messages for a running server.
 fn has_live_losses(summary: &Summary) -> bool {
-    let [lost_ms, ..] = summary.delivery.ages_ms;
-    match summary.impact {
-        Some(impact) => is_recent(impact.live_loss_age_ms),
-        None => is_recent(lost_ms) || summary.losses.is_some(),
-    }
+    is_recent(summary.impact.live_loss_age_ms)
 }
 
 fn is_recent(age_ms: Option<u64>) -> bool {

@@ -57,7 +57,6 @@ fn reloads_and_the_limits_of_the_report_are_named() {
     for (changes, expected, has_no_reload) in [
         (reload(7_000), "Clients on a were told to reload, most recently 7 s ago.", false),
         (reload(600_000), NO_RELOAD, true),
-        (json!({ "impact": null }), "the clients on a (roomcast 0.6.0 or older)", false),
         (json!({ "impact": {} }), "Replay is off on a", false),
         (json!({ "phase": "draining" }), "Unknown: this server has closed its links.", false),
         (json!({ "impact": { "replay_clients": 4, "waiting_clients": 2 } }), "pending for 2 clients", true),

@@ -11,7 +11,7 @@ use socketioxide_core::Value;
 
 use super::catch_up::Next;
 use super::needs::Progress;
-use super::ticket::{MARKED, Since, Ticket};
+use super::ticket::{MARKED, Ticket};
 use super::*;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::Message;
@@ -99,7 +99,6 @@ impl Server {
             position: now,
             covered: Some(now),
             emitters: &self.emitters,
-            has_legacy_peer: false,
             ticket_format: Default::default(),
             ends_tickets_of_0_10: self.second > 100,
             removals: &self.removals,
@@ -122,11 +121,12 @@ impl Server {
 
     /// A client reconnects with a ticket for the namespace and a forged one for a room.
     fn reconnect(&self, seen: Json) -> SessionState {
-        let ticket = Ticket { issuer: OWN, since: Since::Stamp(JOINED) }.sign(&self.keys, "/", None);
+        let ticket = Ticket { issuer: OWN, since: JOINED }.sign(&self.keys, "/", None);
         let group = json!({ "rooms": 2, "position": format!("{}.{}", origin_name(OWN), JOINED.0 + SECOND), "seen": seen });
         let request = ResumeRequest::read(
             &json!({ "v": 2, "tickets": [[null, ticket], ["forged", ticket]], "groups": [group] }),
-        );
+        )
+        .unwrap();
         let mut session =
             SessionState::new(&self.ns, "id", request, Box::new(Arc::clone(&self.buffer)), &self.cx());
         assert!(session.enter_namespace(&self.cx()));
@@ -286,11 +286,12 @@ fn the_namespace_is_replayed_at_the_connect_and_not_again() {
 #[test]
 fn a_ticket_of_an_earlier_cluster_is_lost_and_gives_no_replay() {
     let server = Server::new();
-    let ticket = Ticket { issuer: InstanceId([9; 6]), since: Since::Stamp(Stamp(1)) };
+    let ticket = Ticket { issuer: InstanceId([9; 6]), since: Stamp(1) };
     let old_key = hmac::Key::new(hmac::HMAC_SHA256, b"the secret before the restart");
     let tickets = json!([["old", ticket.sign(&[old_key], "/", Some("old"))], ["malformed", "text"]]);
     let request =
-        ResumeRequest::read(&json!({ "v": 2, "tickets": tickets, "groups": [{ "rooms": 2, "seen": {} }] }));
+        ResumeRequest::read(&json!({ "v": 2, "tickets": tickets, "groups": [{ "rooms": 2, "seen": {} }] }))
+            .unwrap();
     let target = Box::new(Arc::clone(&server.buffer));
     let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
     assert!(session.claims.is_empty());

@@ -38,7 +38,8 @@ impl Server {
         let tickets = Vec::from_iter(&client.tickets);
         let field = json!({ "v": 2, "tickets": tickets, "groups": [{ "rooms": tickets.len() }] });
         let target = Box::new(Arc::clone(&self.buffer));
-        let mut session = SessionState::new(&self.ns, id, ResumeRequest::read(&field), target, &self.cx());
+        let mut session =
+            SessionState::new(&self.ns, id, ResumeRequest::read(&field).unwrap(), target, &self.cx());
         session.enter_namespace(&self.cx());
         session.connect(&self.cx());
         session
@@ -375,20 +376,10 @@ fn a_new_room_at_a_reconnect_brings_no_forgotten_removal() {
 }
 
 #[test]
-fn a_client_of_the_first_protocol_gets_tickets_that_a_removal_ends() {
-    let server = Server::new();
-    let (request, target) = (ResumeRequest::read(&json!({})), Box::new(Arc::clone(&server.buffer)));
-    let mut session = SessionState::new(&server.ns, "id", request, target, &server.cx());
-    server.rejoin(&mut session, &["team"], Stamp::ZERO);
-    let ticket = &session.control.renewed[&Some("team".into())];
-    assert!(ticket::Body::read(&server.keys, ticket, Digest::of(&server.ns, Some("team"))).is_some());
-}
-
-#[test]
 fn a_ticket_of_0_10_0_ends_soon_after_the_update() {
     for (second, expected) in [(20, json!(["said"])), (200, json!(["/ expired"]))] {
         let mut server = Server { second, ..Server::new() };
-        let ticket = Ticket { issuer: OWN, since: Since::Stamp(JOINED) }.sign(&server.keys, "/", None);
+        let ticket = Ticket { issuer: OWN, since: JOINED }.sign(&server.keys, "/", None);
         server.say("said", &[], &[], None);
         assert_eq!(server.visit(&mut Client { tickets: [(None, ticket)].into() }, "id", &[]).1, expected);
     }

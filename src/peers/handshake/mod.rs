@@ -11,7 +11,6 @@ use crate::peers::LinkError;
 use crate::peers::close::{CloseCode, connection_error};
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::tiebreak::Dialled;
-use crate::quic::driver::DriverPriority;
 use crate::quic::stream::OutStream;
 use crate::quic::tls::{self, ClusterName};
 use crate::quic::wire::extensions::{self, Extensions};
@@ -85,7 +84,6 @@ pub(crate) async fn accept(
     deadline: Instant,
 ) -> Result<Established, LinkError> {
     let connecting = incoming.accept().map_err(|error| connection_error(&error))?;
-    let priority = DriverPriority::of_newest();
     let conn = connecting.await.map_err(|error| connection_error(&error))?;
     let close = |error: &LinkError| CloseCode::Refused.close(&conn, &error.to_string());
     let verified = tls::verify_peer_name(&conn, &own.cluster);
@@ -101,9 +99,6 @@ pub(crate) async fn accept(
     let (mut send, reader, theirs) = received?;
     match theirs {
         Ok((theirs, extensions)) => {
-            if extensions.is_for_forwarding && !extensions.has(extensions::Extension::Trunk) {
-                priority.gather();
-            }
             let dialled = Dialled { by_us: false, nonce: theirs.nonce };
             Ok(Established { conn, send, reader, theirs, extensions, dialled })
         }
@@ -191,6 +186,10 @@ pub(crate) fn decode_hello(
         Header::Hello(hello) => {
             let identity = check_hello(&hello, own, remote)?;
             let extensions = extensions::decode(&frame[used..])?;
+            if !extensions.has_required() {
+                let version = if extensions.version.is_empty() { "0.1.0".into() } else { extensions.version };
+                return Err(LinkError::TooOld { version });
+            }
             Ok((ServerIdentity { domain: extensions.domain.clone(), ..identity }, extensions))
         }
         Header::Refused(refusal) => Err(match refusal.kind {
@@ -238,3 +237,6 @@ fn check_hello(
         domain: None,
     })
 }
+
+#[cfg(test)]
+mod tests;
