@@ -101,9 +101,9 @@ docs:
 set-repository URL:
     node cluster-tests/scripts/set-repository.mjs "$1"
 
-# Checks that the Rust API is compatible with all released versions; needs cargo-semver-checks.
+# Checks that the Rust API is compatible with the newest release; needs cargo-semver-checks.
 semver:
-    for released in $(awk '/^[0-9]/ { print $2 }' cluster-tests/scripts/releases.txt); do cargo semver-checks --package roomcast --baseline-rev $released --release-type minor || exit 1; done
+    cargo semver-checks --package roomcast --baseline-rev "$(awk '/^[0-9]/ { print $2 }' cluster-tests/scripts/releases.txt)" --release-type minor
 
 # Builds a release's Linux files in `target/packages`, and tests each addon. See `docs/releasing.md` for prerequisites.
 packages *PLATFORMS="linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl":

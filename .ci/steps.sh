@@ -14,7 +14,7 @@ export RUST_BACKTRACE=0
 # A step that needs the slow tests says so itself.
 unset ROOMCAST_SLOW TEST_NIGHTLY
 # A variable that is left from debugging must not narrow a run.
-unset ROOMCAST_SEED_COUNT TEST_RELEASES TEST_TREE TEST_PYTHON PYTEST_ADDOPTS
+unset ROOMCAST_SEED_COUNT TEST_TREE TEST_PYTHON PYTEST_ADDOPTS
 for name in $(compgen -e); do
     [[ ! $name =~ _SEEDS?$ ]] || unset "$name"
 done

@@ -51,7 +51,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          # The mixed clusters build the releases from the history.
+          # The mixed clusters build the newest release from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v7

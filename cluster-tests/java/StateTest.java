@@ -35,7 +35,7 @@ final class StateTest {
         run("the oldest offsets and origins are evicted", StateTest::offsetAndOriginLimits);
         run("a quiet origin expires with the position", StateTest::quietOrigins);
         run("the events of a previous socket prove nothing", StateTest::staleEvents);
-        run("a 0.2.0 server cannot claim a complete replay", StateTest::oldServer);
+        run("a plain event cannot claim a complete replay", StateTest::plainVerdict);
         System.out.println(passed + " passed, " + failed + " failed");
         if (failed > 0) System.exit(1);
     }
@@ -104,7 +104,7 @@ final class StateTest {
         expect(new JSONObject(), firstCursor(state));
     }
 
-    private static void oldServer(KeepUp.State state) throws JSONException {
+    private static void plainVerdict(KeepUp.State state) throws JSONException {
         expect(new JSONArray("[['rejoined', 'a', 't1', false, 'invalid']]"), receive(state, "['rejoined', 'a', 't1', true]"));
         state.handshake(UNLIMITED);
         expect(new JSONArray("[['rejoined', 'a', 't2', false, 'invalid']]"), receive(state, "['~rc', {tickets: [['a', 't2']], rejoined: [['a', null]]}]"));

@@ -14,7 +14,6 @@ import { keepUp } from "../../src/client/client.mjs";
  * @property {string[]} command
  * @property {string} folder
  * @property {Record<string, string>} env
- * @property {boolean} takesPosts - only these servers have authors, and are killed
  * @typedef {{ servers: Server[], kills: number, stopsAtLoss: boolean }} Plan
  */
 
@@ -24,7 +23,6 @@ const POSTS = 150;
 
 /** @type {Plan} */
 const { servers, kills, stopsAtLoss } = JSON.parse(process.argv[2]);
-const posting = servers.filter((server) => server.takesPosts);
 /** @type {Map<Server, import("node:child_process").ChildProcess>} */
 const running = new Map();
 const result = {
@@ -131,10 +129,10 @@ class Reader {
  * @param {Server} victim
  */
 async function postAndKill(victim) {
-  const authors = posting.flatMap((server) =>
+  const authors = servers.flatMap((server) =>
     Array.from({ length: AUTHORS_PER_SERVER }, () => ({
       server,
-      ...client(posting, { retries: 100, ackTimeout: 10_000 }),
+      ...client(servers, { retries: 100, ackTimeout: 10_000 }),
     })),
   );
   await Promise.all(authors.map(({ server, moveTo }) => moveTo(server)));
@@ -169,7 +167,7 @@ await rejoinAll();
 /** @type {Server[]} */
 const victims = [];
 while (result.kills < kills && !(stopsAtLoss && result.missingUntold > 0)) {
-  if (victims.length === 0) victims.push(...posting);
+  if (victims.length === 0) victims.push(...servers);
   readers.forEach((reader) => (reader.isTold = false));
   readers[servers.length].client.socket.disconnect();
   const acknowledged = await postAndKill(victims.splice(randomInt(victims.length), 1)[0]);

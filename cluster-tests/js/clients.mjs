@@ -7,10 +7,11 @@
 import { createInterface } from "node:readline";
 import { io } from "socket.io-client";
 import * as msgpack from "socket.io-msgpack-parser";
+import { keepUp } from "../../src/client/client.mjs";
 
 const sockets = new Map();
 
-function connect({ client, url, transport, parser, auth, first, then, transportOptions = {} }) {
+function connect({ client, url, transport, parser, auth, replay, first, then, transportOptions = {} }) {
   const socket = io(url, {
     transports: [transport ?? "websocket"].flat(),
     ...(parser === "msgpack" && { parser: msgpack }),
@@ -19,7 +20,7 @@ function connect({ client, url, transport, parser, auth, first, then, transportO
     forceNew: true,
     ...(!then && { reconnectionDelay: 100, reconnectionDelayMax: 500 }),
   });
-  sockets.set(client, socket);
+  sockets.set(client, replay ? keepUp(socket) : socket);
   socket.on("connect", () => say(client, "connect", socket.io.engine.transport.name));
   if (then) socket.io.on("reconnect_attempt", () => (socket.io.uri = then));
   if (first) socket.once("connect", () => first.forEach((event) => socket.emit(...event)));
@@ -30,8 +31,6 @@ function connect({ client, url, transport, parser, auth, first, then, transportO
   socket.on("disconnect", (reason) => say(client, "disconnect", reason));
   socket.onAny((event, ...data) => {
     if (typeof data.at(-1) === "function") data.pop()(true);
-    // The mark of a message that the server keeps.
-    if (typeof data.at(-1)?.["~"] === "string") data.pop();
     say(client, event, ...data);
   });
 }

@@ -195,17 +195,17 @@ const operations = {
     while (!clients.every(hasKnown)) await sleep(5);
     const url = `http://127.0.0.1:${proxy.address().port}`;
     const [room, other] = clients[0].rooms;
-    const listen = async (roomcast, { expectsReplay = false } = {}) => {
-      const socket = io(url, {
-        forceNew: true,
-        auth: { rooms: [room], roomcast },
-        transports: ["websocket"],
-      });
+    const visit = (rooms, tickets, seen = {}) => {
+      const groups = tickets.length > 0 ? [{ rooms: tickets.length, position: null, seen }] : [];
+      const auth = { rooms, roomcast: { v: 2, was: [], tickets, groups } };
+      return io(url, { forceNew: true, auth, transports: ["websocket"] });
+    };
+    const listen = async (tickets, { seen, expectsReplay = false } = {}) => {
+      const socket = visit([room], tickets, seen);
       const old = [];
-      socket.on(
-        "said",
-        (to, name, count) => count <= (known.get(`${to} ${name}`) ?? -1) && old.push([to, name, count]),
-      );
+      socket.on("~rc", (_offset, event, to, name, count) => {
+        if (event === "said" && count <= (known.get(`${to} ${name}`) ?? -1)) old.push([to, name, count]);
+      });
       await new Promise((done) => socket.once("joined", done));
       // The caller has a deadline for the expected replay. The fixed time is for a replay that must not happen.
       if (expectsReplay) while (old.length === 0) await sleep(5);
@@ -213,47 +213,24 @@ const operations = {
       socket.disconnect();
       return old;
     };
-    const away = 60000;
     const seen = Object.fromEntries([...known.keys()].map((key) => [key.slice(-8), 0]));
-    const forged = "A".repeat(32);
-    const old = [
-      await listen({ seen: {}, away, was: [], tickets: [] }),
-      await listen({
-        seen,
-        away,
-        was: [],
-        tickets: [
-          [room, forged],
-          [null, forged],
-        ],
-      }),
-    ];
+    const forged = [room, null].map((to) => [to, "A".repeat(32)]);
+    const old = [await listen([]), await listen(forged, { seen })];
     // Genuine tickets, first presented for the wrong rooms and then for the right ones, where they limit replay to the time of the join.
-    const own = io(url, {
-      forceNew: true,
-      auth: { rooms: [other, room], roomcast: { tickets: [] } },
-      transports: ["websocket"],
-    });
+    const own = visit([other, room], []);
     const tickets = new Map();
-    own.on("rejoined", (to, its) => tickets.set(to, its));
+    own.on("~rc", (control) => control.tickets?.forEach(([to, its]) => tickets.set(to, its)));
     while (tickets.size < 3) await sleep(10);
     own.disconnect();
     old.push(
-      await listen({
-        seen: {},
-        away,
-        was: [],
-        tickets: [
-          [room, tickets.get(other)],
-          [null, tickets.get(room)],
-        ],
-      }),
+      await listen([
+        [room, tickets.get(other)],
+        [null, tickets.get(room)],
+      ]),
     );
-    old.push(await listen({ seen: {}, away, was: [], tickets: [...tickets] }));
+    old.push(await listen([...tickets]));
     // Only the tickets grant access: with another client's tickets, the history is replayed.
-    old.push(
-      await listen({ seen: {}, away, was: [], tickets: [...clients[0].tickets] }, { expectsReplay: true }),
-    );
+    old.push(await listen([...clients[0].tickets], { expectsReplay: true }));
     return old.map((messages) => messages.length > 0);
   },
   ledger({ until }) {

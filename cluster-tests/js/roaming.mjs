@@ -62,8 +62,6 @@ function connect(url, number) {
   const room = `room ${Math.floor(number / MEMBERS)}`;
   const socket = io(url, {
     forceNew: true,
-    // Keeps the load balancer's cookies.
-    withCredentials: true,
     // Shorter than the defaults, to save time.
     reconnectionDelay: 200,
     reconnectionDelayMax: 1000,

@@ -32,6 +32,6 @@ for name, port in addresses:
 wanted = monitor["selector"]["matchLabels"].items()
 assert [name for name, each in services.items() if wanted <= each["metadata"].get("labels", {}).items()] == ["roomcast-peers"]
 
-# Backends that follow the manual of 0.6.0 use this name, which resolves to the pods themselves.
+# The seeds and the ServiceMonitor use this name, which resolves to the pods themselves.
 peers = services["roomcast-peers"]["spec"]
 assert peers["clusterIP"] == "None" and {"name": "status", "port": 9001} in peers["ports"]

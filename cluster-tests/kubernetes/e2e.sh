@@ -26,11 +26,10 @@ runs() { [[ $options == *" --language"[\ =]"$1 "* ]]; }
 "$SCRIPTS/prepare.sh" node
 if runs python; then "$SCRIPTS/prepare.sh" python-example; fi
 
-release=${RELEASES[0]#*=}
 export WORKER_NODES=0
 if [[ $options == *" --nodes "* ]]; then
     WORKER_NODES=3
-    "$SCRIPTS/prepare.sh" release "$release"
+    "$SCRIPTS/prepare.sh" release
 fi
 
 scratch=$(mktemp -d)
@@ -94,10 +93,10 @@ rm -rf target/kubernetes-e2e
 if [ "$WORKER_NODES" != 0 ]; then
     examples=target/kubernetes-e2e/released
     mkdir -p $examples
-    git archive "$release" examples | tar -xC $examples
-    released=(-released "$examples" "$BUILT/release-$release")
-    if runs rust; then load_rust "${released[@]}" "$BUILT/examples/chat_$release"; fi
-    if runs nodejs; then load_nodejs "${released[@]}" "$BUILT/examples/libnodejs_$release.so"; fi
+    git archive "$RELEASE" examples | tar -xC $examples
+    released=(-released "$examples" "$BUILT/release-$RELEASE")
+    if runs rust; then load_rust "${released[@]}" "$BUILT/examples/chat_$RELEASE"; fi
+    if runs nodejs; then load_nodejs "${released[@]}" "$BUILT/examples/libnodejs_$RELEASE.so"; fi
     if runs python; then load_python "${released[@]}" "$BUILT/examples/libpython_$release.so"; fi
 fi
 

@@ -11,9 +11,6 @@ import roomcast
 TODAY = Path(__file__).resolve().parents[2] / "src/python/roomcast"
 ENTRIES = {tuple(line.split("\t")[:2]): line for line in Path(os.environ["LEFT_OUT"]).read_text().splitlines()}
 
-# The `conftest.py` of 0.4.0 removes this variable before pytest-xdist starts its workers, which would skip the slow tests.
-os.environ["ROOMCAST_SLOW"] = "1"
-
 
 def pytest_configure() -> None:
     if Path(roomcast.__file__).resolve().parent != TODAY:

@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
-# `copy-release.sh COMMIT FOLDER` extracts a release, set up to reuse the dependencies that are already built. It gets today's profile,
+# `copy-release.sh FOLDER` extracts the newest release, set up to reuse the dependencies that are already built. It gets today's profile,
 # today's features through an extra workspace member, and today's lock file, unless a package that affects the wire format has changed.
 #
-# All versions are built into the same folder, so the programs and bindings of a release become examples with the commit in their names.
+# Both versions are built into the same folder, so the programs and bindings of the release become examples with the commit in their names.
 # `examples.txt` lists them.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
-commit=$1
-mkdir -p "$2/today/src"
-cd "$2"
-git -C "$ROOT" archive "$commit" | tar -x
+mkdir -p "$1/today/src"
+cd "$1"
+git -C "$ROOT" archive "$RELEASE" | tar -x
 
 # `take_tables PREFIX` replaces these tables of the release's manifest with today's.
 take_tables() {
@@ -33,21 +32,18 @@ if [ "$(wire_versions "$ROOT/Cargo.lock")" = "$(wire_versions Cargo.lock)" ]; th
     sed -i.old 's/^members = \[/&"today", /' Cargo.toml
 fi
 
-# `example NAME PACKAGE PATH CRATE_TYPE` adds an example, if the release has the file.
+# `example NAME PACKAGE PATH CRATE_TYPE` adds an example.
 example() {
-    [ -e "$2/$3" ] || return 0
-    printf '\n[[example]]\nname = "%s_%s"\npath = "%s"\ncrate-type = ["%s"]\n' "$1" "$commit" "$3" "$4" >>"$2/Cargo.toml"
-    echo "$1_$commit" >>examples.txt
+    printf '\n[[example]]\nname = "%s_%s"\npath = "%s"\ncrate-type = ["%s"]\n' "$1" "$RELEASE" "$3" "$4" >>"$2/Cargo.toml"
+    echo "$1_$RELEASE" >>examples.txt
 }
 # Today's program, which is built with both versions.
 ln -s "$ROOT/cluster-tests/tests/released/server.rs" today/server.rs
 example server . today/server.rs bin
+example chat . examples/chat/main.rs bin
 example emitter . examples/emitter.rs bin
-example returns . cluster-tests/tests/returns/server.rs bin
-example returns . cluster-tests/tests/fixtures/returns/server.rs bin
+for program in documents returns selects; do
+    example "$program" . "cluster-tests/tests/fixtures/$program/server.rs" bin
+done
 example nodejs src/nodejs addon.rs cdylib
 example python src/python native/lib.rs cdylib
-# Only the tests of forwarding run a release's chat, from 0.3.0 on.
-if git -C "$ROOT" merge-base --is-ancestor d7dbae1 "$commit"; then
-    example chat . examples/chat/main.rs bin
-fi

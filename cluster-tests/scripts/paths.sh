@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# Where the scripts in this folder find the repository, its builds and its releases, and how they run a suite. They source this file.
+# Where the scripts in this folder find the repository, its builds and its newest release, and how they run a suite. They source this file.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 SCRIPTS=$ROOT/cluster-tests/scripts
@@ -24,9 +24,8 @@ for tools in "$ROOT"/target/tools/{promtool/usr/bin,nginx/usr/sbin}; do
     [[ ! -d $tools || $PATH == *"$tools"* ]] || PATH=$PATH:$tools
 done
 
-# The releases as `0_7_0=COMMIT`, from the newest to the oldest. The Python package exists from 0.4.0 on.
-read -ra RELEASES <<<"$(awk '/^[0-9]/ { gsub(/\./, "_"); printf "%s=%s ", $1, $2 }' "$SCRIPTS/releases.txt")"
-read -ra PYTHON_RELEASES <<<"${RELEASES[*]/#0_[1-3]_*/}"
+# The commit of the newest release.
+RELEASE=$(awk '/^[0-9]/ { print $2 }' "$SCRIPTS/releases.txt")
 
 # The Python tests that go through all web servers. They take as long as all others, so the full run has a part for them.
 WEB_FILES=(test_{forwarding,proxies,shutdown,web_servers}.py)

@@ -12,8 +12,8 @@
 #   prepare.sh manifest-tools              an environment for `kubernetes/check.sh`
 #   prepare.sh site-tools                  an environment for `site.sh`
 #   prepare.sh venv NAME PIP_ARGUMENT...   another Python environment, in target/NAME
-#   prepare.sh source COMMIT               the source of a release
-#   prepare.sh release COMMIT              the programs and packages of a release
+#   prepare.sh source                      the source of the newest release
+#   prepare.sh release                     its programs and packages
 #
 # Exits with 77 if this machine lacks a tool or cannot reach a registry. The last line is then "REQUIREMENT: REMEDY".
 set -euo pipefail
@@ -137,30 +137,31 @@ part_site-tools() {
 }
 
 part_source() {
-    local folder=$BUILT/release-$1
-    [ ! -d "$folder" ] || return 0
-    git cat-file -e "$1" 2>/dev/null || needs "the history of the repository" "run \`git fetch --unshallow\`"
-    "$SCRIPTS/copy-release.sh" "$1" "$folder.$$"
+    local folder=$BUILT/release-$RELEASE
+    [ ! "$folder/examples.txt" -nt "$SCRIPTS/copy-release.sh" ] || return 0
+    git cat-file -e "$RELEASE" 2>/dev/null || needs "the history of the repository" "run \`git fetch --unshallow\`"
+    "$SCRIPTS/copy-release.sh" "$folder.$$"
+    rm -rf "$folder"
     mv "$folder.$$" "$folder"
 }
 
 part_release() {
-    part_source "$1"
+    part_source
     part_packages src/nodejs
-    cd "$BUILT/release-$1"
+    cd "$BUILT/release-$RELEASE"
     # shellcheck disable=SC2046 # One word for each example.
     cargo_build_listed artifacts.json $(sed 's/^/--example=/' examples.txt) &
     cd src/nodejs
     if [ ! -e roomcast.node ]; then
         ln -sfn "$ROOT/src/nodejs/node_modules" node_modules
-        # Releases up to 0.10.0 name a module resolution that TypeScript 7 has removed.
+        # 0.10.0 names a module resolution that TypeScript 7 has removed.
         compile_typescript --declaration false --module nodenext --moduleResolution nodenext
     fi
     wait $!
-    replace "$BUILT/examples/libnodejs_$1.$LIBRARY" roomcast.node
+    replace "$BUILT/examples/libnodejs_$RELEASE.$LIBRARY" roomcast.node
     # Today's program, which runs with both versions.
     replace "$ROOT/src/nodejs/tests/versions-server.mjs" tests/versions-server.mjs
-    [ ! -d ../python ] || replace "$BUILT/examples/libpython_$1.$LIBRARY" ../python/roomcast/_native.abi3.so
+    replace "$BUILT/examples/libpython_$RELEASE.$LIBRARY" ../python/roomcast/_native.abi3.so
 }
 
 if [ "$(type -t "part_${1:-}")" != function ]; then

@@ -8,10 +8,10 @@ export ROOMCAST_REQUIRE_ALL=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
-# Versions, links, the code of the pages, and servers and programs of the released versions.
-"$SCRIPTS/test-released.sh" "${RELEASES[@]%=*}"
+# Versions, links, the code of the pages, and servers and programs of the newest release.
+"$SCRIPTS/test-released.sh"
 cargo test --workspace --test sources -- --include-ignored
-cargo test --workspace --test real_time -- --include-ignored docs:: released:: rolling_update --skip _0_
+cargo test --workspace --test real_time -- --include-ignored docs:: rolling_update --skip newest_release
 actionlint
 sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
 systemd-analyze verify "$folder/chat.service"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the Python package, and runs pytest with the given arguments, by default with all tests of this run: those of the package, and the
 # contract suite. A file is a path, or a name like `test_replay.py` in either folder.
+# The mixed clusters with the newest release run only if their files are named.
 # With `TEST_PYTHON`, it uses that interpreter and the package that is installed for it.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
@@ -13,14 +14,12 @@ options+=("--timeout=$timeout" -o "faulthandler_timeout=$((timeout + 30))" -o fa
 # Most tests wait, so two files run at a time.
 [ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
 [ $# -gt 0 ] || [ "${ROOMCAST_SLOW:-}" = 1 ] || options+=(-m "not slow")
-folders=("$TEST_TREE/src/python/tests")
-# The tree of an older release has no contract suite.
-[ ! -d "$TEST_TREE/cluster-tests/contract" ] || folders+=("$TEST_TREE/cluster-tests/contract")
+folders=("$TEST_TREE"/{src/python/tests,cluster-tests/contract})
 files=()
 for argument; do
     if [[ $argument =~ ^(--ignore=)?([^-:][^:]*/|/)?(test_[a-z0-9_]+\.py)(::.*)?$ ]]; then
         file=${folders[0]}/${BASH_REMATCH[3]}
-        [ -e "$file" ] || file=${folders[${#folders[@]} - 1]}/${BASH_REMATCH[3]}
+        [ -e "$file" ] || file=${folders[1]}/${BASH_REMATCH[3]}
         if [ -n "${BASH_REMATCH[1]}" ]; then options+=("--ignore=$file"); else files+=("$file${BASH_REMATCH[4]}"); fi
     elif [[ $argument == *cluster-tests/contract || $argument == *cluster-tests/contract/ ]]; then
         files+=("$TEST_TREE/cluster-tests/contract")
@@ -29,6 +28,8 @@ for argument; do
     fi
 done
 [ ${#files[@]} -gt 0 ] || files=("${folders[@]}")
+# pytest still collects an ignored file that is named.
+options+=("--ignore-glob=*/test_mixed_release*.py")
 
 # The official JavaScript client, and servers in the other languages for mixed clusters.
 "$SCRIPTS/prepare.sh" packages cluster-tests/js
@@ -37,16 +38,12 @@ done
 export CHAT=$BUILT/examples/chat SELECTS=$BUILT/examples/selects RETURNS=$BUILT/examples/returns
 export DOCUMENTS=$BUILT/examples/documents GAME=$BUILT/examples/game
 [ -n "${TEST_PYTHON:-}" ] || "$SCRIPTS/prepare.sh" python
-releases=${PYTHON_RELEASES[*]}
-[[ ($* != *.py* && $* != *cluster-tests/contract*) || $* == *test_mixed_releases* ]] || releases=
-# Without the history of the repository, the tests with a release skip themselves. `TEST_RELEASES` limits the releases that are built.
-for release in ${TEST_RELEASES-$releases}; do
-    commit=${release#*=}
-    if [ "${ROOMCAST_SLOW:-}" = 1 ] && "$SCRIPTS/prepare.sh" source "$commit"; then
-        "$SCRIPTS/prepare.sh" release "$commit"
-        export "RELEASED_PYTHON_${release%=*}=$BUILT/release-$commit/src/python"
-    fi
-done
+# Without the history of the repository, the tests with the release skip themselves.
+if [[ ${files[*]} == */test_mixed_release* && ${ROOMCAST_SLOW:-} == 1 ]] && "$SCRIPTS/prepare.sh" source; then
+    "$SCRIPTS/prepare.sh" release
+    export RELEASED=$BUILT/release-$RELEASE
+    export RELEASED_SELECTS=$BUILT/examples/selects_$RELEASE RELEASED_DOCUMENTS=$BUILT/examples/documents_$RELEASE
+fi
 
 # With these, Node.js and Python take several times as long to start.
 unset NODE_EXTRA_CA_CERTS PYTHONDONTWRITEBYTECODE

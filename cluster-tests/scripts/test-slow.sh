@@ -12,14 +12,14 @@ for language; do
     case $language in
     rust)
         "$SCRIPTS/prepare.sh" integration
-        run_suite rust cargo test --workspace --no-fail-fast --test real_time --test sources -- --ignored --skip _0_ || status=1
+        run_suite rust cargo test --workspace --no-fail-fast --test real_time --test sources -- --ignored --skip newest_release || status=1
         ;;
     nodejs) "$SCRIPTS/test-node.sh" --only-slow || status=1 ;;
     python | web)
-        files=(--dist=loadfile --ignore=test_mixed_releases.py "${WEB_FILES[@]/#/--ignore=}")
+        files=(--dist=loadfile "${WEB_FILES[@]/#/--ignore=}")
         # One of these files would outlast all others.
         [ "$language" = python ] || files=(--dist=worksteal "${WEB_FILES[@]}")
-        TEST_RELEASES='' "$SCRIPTS/test-python.sh" --numprocesses=3 -m slow "${files[@]}" || status=1
+        "$SCRIPTS/test-python.sh" --numprocesses=3 -m slow "${files[@]}" || status=1
         ;;
     *)
         echo "there is no language $language; expected rust, nodejs, python or web" >&2

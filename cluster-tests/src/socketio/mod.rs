@@ -353,11 +353,7 @@ async fn run(
                     Some(In::Connected { .. }) => answer(Ok(())),
                     Some(In::Refused(reason)) => answer(Err(reason)),
                     Some(In::Disconnected) => return,
-                    Some(In::Event { mut parts, ack }) => {
-                        // With replay, 0.2.0 servers append the message's offset for every client.
-                        parts.pop_if(|last| last["~"].is_string());
-                        mailbox.deliver(parts, ack);
-                    }
+                    Some(In::Event { parts, ack }) => mailbox.deliver(parts, ack),
                     Some(In::Close) | None => {}
                 }
             }

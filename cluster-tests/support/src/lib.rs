@@ -2,7 +2,7 @@
 //!
 //! - [`skips`]: tools that a machine may lack, and long variants.
 //! - [`prepare`]: installs and builds, through `scripts/prepare.sh`.
-//! - [`programs`] and [`releases`]: the results, for today's version and for released ones.
+//! - [`programs`] and [`release`]: the results, for today's version and for the newest release.
 //! - [`pages`]: the code blocks of the manual.
 
 #![expect(clippy::unwrap_used, reason = "only tests call these functions")]
@@ -10,7 +10,7 @@
 pub mod pages;
 pub mod prepare;
 pub mod programs;
-pub mod releases;
+pub mod release;
 pub mod skips;
 
 use std::path::PathBuf;

@@ -41,18 +41,6 @@ impl Split {
     pub fn of(page: &str) -> Self {
         let server = block(page, "rust", "pub async fn");
         let test = blocks(page, "rust").into_iter().filter(|block| *block != server).collect();
-        if server.contains("roomcast::Server") || server.contains("roomcast::serve") {
-            return Self {
-                server: server.replace(r#"rejoin("lobby").await"#, r#"join("lobby")"#),
-                changed: server,
-                test,
-            };
-        }
-        // The pages of releases up to 0.6.0 add the adapter in a diff.
-        let change = block(page, "diff", "RoomcastAdapter");
-        let before = side(&change, '+');
-        assert!(server.contains(&before), "{page} changes this, which is not in the server:\n{before}");
-        let changed = server.replace(&before, &side(&change, '-'));
-        Self { server, changed, test }
+        Self { server: server.replace(r#"rejoin("lobby").await"#, r#"join("lobby")"#), changed: server, test }
     }
 }

@@ -83,12 +83,9 @@ pub(crate) fn read_artifacts(messages: &Path) -> Vec<Artifact> {
     fs::read_to_string(messages).unwrap().lines().filter_map(artifact).collect()
 }
 
-pub(crate) fn try_find<'a>(built: &'a [Artifact], name: &str) -> Option<&'a Path> {
-    built.iter().find(|it| !it.is_library && it.name == name).map(|it| &*it.file)
-}
-
 pub(crate) fn find<'a>(built: &'a [Artifact], name: &str) -> &'a Path {
-    try_find(built, name).unwrap_or_else(|| panic!("cargo has not built {name}"))
+    let found = built.iter().find(|it| !it.is_library && it.name == name);
+    &found.unwrap_or_else(|| panic!("cargo has not built {name}")).file
 }
 
 pub(crate) fn find_library(built: &[Artifact]) -> &Path {

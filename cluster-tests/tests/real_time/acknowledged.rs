@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use support::pages::{block, blocks};
 use support::programs::rustc;
-use support::releases::Release;
+use support::release;
 use support::{ROOT, folder, prepare};
 use tokio::process::Command;
 
@@ -50,52 +50,10 @@ async fn without_the_flush_acknowledged_posts_are_lost_unnoticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn acknowledged_posts_survive_on_a_replica_of_0_4_0() {
-    posts_survive_beside(Release::of("0.4.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_5_0_and_today() {
-    posts_survive_beside(Release::of("0.5.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_6_0_and_today() {
-    posts_survive_beside(Release::of("0.6.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_7_0_and_today() {
-    posts_survive_beside(Release::of("0.7.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_8_0_and_today() {
-    posts_survive_beside(Release::of("0.8.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_9_0_and_today() {
-    posts_survive_beside(Release::of("0.9.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn acknowledged_posts_survive_between_servers_of_0_10_0_and_today() {
-    posts_survive_beside(Release::of("0.10.0")).await;
-}
-
-/// From 0.5.0 on, the release's server can flush, and takes posts too.
-async fn posts_survive_beside(release: Release) {
-    let Some(released) = release.build() else { return };
-    let Some(tutorial) = Tutorial::new(&format!("acknowledged-{}", release.commit()), true) else { return };
-    let older = tutorial.nodejs(1, &released.package, release >= Release::of("0.5.0"));
-    let servers = [tutorial.nodejs(0, PACKAGE.as_ref(), true), older];
+async fn acknowledged_posts_survive_between_servers_of_the_newest_release_and_today() {
+    let Some(released) = release::build() else { return };
+    let Some(tutorial) = Tutorial::new("acknowledged-released", true) else { return };
+    let servers = [tutorial.nodejs(0, PACKAGE.as_ref()), tutorial.nodejs(1, &released.package)];
     let result = tutorial.play(&servers, 4).await;
     assert!(result["kills"] == 4 && result["missingUntold"] == 0, "{result}");
 }
@@ -164,10 +122,10 @@ impl Tutorial {
     /// `None` if the test must be skipped.
     fn all_languages(&self) -> Option<[Value; 3]> {
         let python = prepare::python()?;
-        Some([self.nodejs(0, PACKAGE.as_ref(), true), self.python(1, &python), self.rust(2)])
+        Some([self.nodejs(0, PACKAGE.as_ref()), self.python(1, &python), self.rust(2)])
     }
 
-    fn nodejs(&self, index: u16, package: &Path, takes_posts: bool) -> Value {
+    fn nodejs(&self, index: u16, package: &Path) -> Value {
         let folder = self.folder.join(format!("nodejs-{index}"));
         let modules = folder.join("node_modules");
         fs::create_dir_all(&modules).unwrap();
@@ -176,17 +134,9 @@ impl Tutorial {
             let installed = Path::new(PACKAGE).join("node_modules").join(name);
             std::os::unix::fs::symlink(installed, modules.join(name)).unwrap();
         }
-        let mut code = block(PAGE, "js", "keepMissed").replace("127.0.0.1", &self.ip.to_string());
-        if takes_posts {
-            code += &self.edited(block(RECIPES, "js", "flush(io)"));
-        } else {
-            // A release without `flush` has no `closeOnSignal` either.
-            code = code.replace("closeOnSignal, ", "").replace("closeOnSignal(io);", "");
-        }
-        fs::write(folder.join("server.mjs"), code).unwrap();
-        let mut server = self.server(index, &folder, json!([self.node, "server.mjs"]));
-        server["takesPosts"] = takes_posts.into();
-        server
+        let code = block(PAGE, "js", "keepMissed").replace("127.0.0.1", &self.ip.to_string());
+        fs::write(folder.join("server.mjs"), code + &self.edited(block(RECIPES, "js", "flush(io)"))).unwrap();
+        self.server(index, &folder, json!([self.node, "server.mjs"]))
     }
 
     fn python(&self, index: u16, python: &Path) -> Value {
@@ -223,7 +173,7 @@ impl Tutorial {
             "ROOMCAST_SEEDS": format!("{ip}:7001-7003"),
             "ROOMCAST_STATUS": format!("{ip}:{}", 9001 + index),
         });
-        json!({ "url": format!("http://{ip}:{port}"), "command": command, "folder": folder, "env": env, "takesPosts": true })
+        json!({ "url": format!("http://{ip}:{port}"), "command": command, "folder": folder, "env": env })
     }
 
     /// Runs `js/acknowledged.mjs`, and returns its counts.

@@ -39,9 +39,7 @@ async fn client_drops_are_counted_only_for_clients_that_resume_reading() {
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().layer(layer)).await });
     for client in [&mut reads, &mut slow, &mut gone] {
-        // Like a page with `keepUp`.
-        let auth = json!({ "roomcast": {} });
-        client.connect("it", addr, json!({ "transport": "polling", "auth": auth })).await;
+        client.connect("it", addr, json!({ "transport": "polling", "replay": true })).await;
     }
     let (main, drops) =
         (nodes[0].namespace("/").unwrap(), || Report::collect(&nodes[1]).counters["client_drops"]);

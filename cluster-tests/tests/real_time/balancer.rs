@@ -1,35 +1,29 @@
-//! A round-robin HTTP load balancer with optional cookie affinity, to put in front of test servers.
+//! A round-robin HTTP load balancer, to put in front of test servers.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// The affinity cookie, which names the client's server.
-const COOKIE: &str = "balancer-server=";
-
-/// Sends each request to the next running server; with affinity, to the server that last responded to the client.
+/// Sends each request to the next running server.
 pub(crate) struct Balancer {
     pub(crate) addr: SocketAddr,
     servers: Arc<watch::Sender<Vec<SocketAddr>>>,
-    has_affinity: Arc<AtomicBool>,
 }
 
 impl Balancer {
-    /// Starts a balancer without affinity.
     pub(crate) async fn start(servers: Vec<SocketAddr>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (servers, has_affinity) = (Arc::new(watch::Sender::new(servers)), Arc::default());
-        let balancer = Self { addr, servers: Arc::clone(&servers), has_affinity: Arc::clone(&has_affinity) };
+        let servers = Arc::new(watch::Sender::new(servers));
+        let balancer = Self { addr, servers: Arc::clone(&servers) };
         tokio::spawn(async move {
             for number in 0.. {
                 let (client, _) = listener.accept().await.unwrap();
-                tokio::spawn(balance(client, number, servers.subscribe(), Arc::clone(&has_affinity)));
+                tokio::spawn(balance(client, number, servers.subscribe()));
             }
         });
         balancer
@@ -39,17 +33,12 @@ impl Balancer {
     pub(crate) fn set_servers(&self, servers: impl IntoIterator<Item = SocketAddr>) {
         self.servers.send_replace(servers.into_iter().collect());
     }
-
-    pub(crate) fn set_affinity(&self, has_affinity: bool) {
-        self.has_affinity.store(has_affinity, Ordering::Relaxed);
-    }
 }
 
 async fn balance(
     mut client: TcpStream,
     number: usize,
     mut all: watch::Receiver<Vec<SocketAddr>>,
-    has_affinity: Arc<AtomicBool>,
 ) -> io::Result<()> {
     let mut headers = read_until(&mut client, b"\r\n\r\n").await?;
     // Disables keep-alive, so that the next request goes to the next server.
@@ -59,25 +48,11 @@ async fn balance(
     let mut servers = all.borrow().clone();
     let first = number % servers.len();
     servers.rotate_left(first);
-    let has_affinity = has_affinity.load(Ordering::Relaxed);
-    if has_affinity {
-        // The cookie's server sorts first (`false < true`), and the stable sort keeps the order of the others.
-        servers.sort_by_key(|server| find(&headers, format!("{COOKIE}{server}").as_bytes()).is_none());
-    }
     for addr in servers {
         let Ok(mut server) = TcpStream::connect(addr).await else { continue };
         server.write_all(&headers).await?;
-        let forward = async {
-            if has_affinity {
-                let mut response = read_until(&mut server, b"\r\n").await?;
-                let at = find(&response, b"\r\n").unwrap_or(response.len());
-                response.splice(at..at, format!("\r\nSet-Cookie: {COOKIE}{addr}").into_bytes());
-                client.write_all(&response).await?;
-            }
-            copy_bidirectional(&mut client, &mut server).await
-        };
         tokio::select! {
-            _ = forward => {}
+            _ = copy_bidirectional(&mut client, &mut server) => {}
             _ = all.wait_for(|all| !all.contains(&addr)) => {}
         }
         break;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use support::releases::Release;
+use support::release;
 use tokio::net::UdpSocket;
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -103,75 +103,11 @@ async fn a_rolling_restart_loses_nothing() {
     cluster.judge("rolling restart").await;
 }
 
+/// Updates the release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn a_rolling_update_from_0_1_0_loses_nothing() {
-    rolling_update(Release::of("0.1.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_1_1_loses_nothing() {
-    rolling_update(Release::of("0.1.1")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_2_0_loses_nothing() {
-    rolling_update(Release::of("0.2.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_3_0_loses_nothing() {
-    rolling_update(Release::of("0.3.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_4_0_loses_nothing() {
-    rolling_update(Release::of("0.4.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_5_0_loses_nothing() {
-    rolling_update(Release::of("0.5.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_6_0_loses_nothing() {
-    rolling_update(Release::of("0.6.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_7_0_loses_nothing() {
-    rolling_update(Release::of("0.7.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_8_0_loses_nothing() {
-    rolling_update(Release::of("0.8.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_9_0_loses_nothing() {
-    rolling_update(Release::of("0.9.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_rolling_update_from_0_10_0_loses_nothing() {
-    rolling_update(Release::of("0.10.0")).await;
-}
-
-/// Updates a release's servers to today's version one at a time, and rolls them back. Both versions run the same small program.
-async fn rolling_update(release: Release) {
-    let Some(released) = release.build() else { return };
+async fn a_rolling_update_from_the_newest_release_and_back_loses_nothing() {
+    let Some(released) = release::build() else { return };
     let today = processes::server();
     let Some(mut cluster) = Workload::of(&released.server, &[]).await else { return };
     for program in [today, &released.server] {

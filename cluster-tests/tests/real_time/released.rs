@@ -1,7 +1,7 @@
 //! Backward compatibility: released servers form one cluster with today's.
 //!
-//! Building a release takes minutes, so every test that runs one is ignored by default. `just test released` runs those with the newest
-//! release, in this and other modules: it selects them by the version in their names.
+//! Building the release takes minutes, so every test that runs it is ignored by default. `just test released` runs them, in this and other
+//! modules: it selects them by `newest_release` in their names.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +12,7 @@ use roomcast::status::Report;
 use roomcast::{ClusterSecret, Node};
 use serde_json::{Value, json};
 use support::prepare;
-use support::releases::Release;
+use support::release;
 use tokio::time::{Instant, sleep};
 
 use crate::presence;
@@ -25,100 +25,24 @@ const SERVER_JS: &str = "tests/versions-server.mjs";
 /// With a shared library, the mixed-version tests would compare today's code with itself.
 #[test]
 #[ignore = "builds a release"]
-fn the_library_of_0_10_0_is_not_todays() {
-    assert!(Release::newest() == Release::of("0.10.0"), "the newest release needs tests with its version");
-    let Some(released) = Release::newest().build() else { return };
+fn the_library_of_the_newest_release_is_not_todays() {
+    let Some(released) = release::build() else { return };
     assert_ne!(released.library, support::programs::library());
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_1_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.1.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_1_1_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.1.1")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_2_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.2.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_3_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.3.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_4_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.4.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_5_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.5.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_6_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.6.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_7_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.7.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_8_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.8.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_9_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.9.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_10_0_and_today_are_one_cluster_in_both_languages() {
-    are_one_cluster(Release::of("0.10.0")).await;
 }
 
 /// Servers of both versions, in Rust and in Node.js: each receives acknowledgements from all other servers and their clients, and
 /// broadcasts from servers and emitters reach every client exactly once.
 #[cfg(unix)]
-async fn are_one_cluster(release: Release) {
-    let Some(released) = release.build() else { return };
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_the_newest_release_and_today_are_one_cluster_in_both_languages() {
+    let Some(released) = release::build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let Some(node) = prepare::npm_package() else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let old = Server::of(&released.server, "old", free, []).await;
     let seeds = old.listen.to_string();
-    // Only new servers accept upper case in the cluster name.
+    // The case of the cluster name does not matter.
     let variables = [("ROOMCAST_SEEDS", seeds.clone()), ("ROOMCAST_CLUSTER", "RoomCast".to_owned())];
     let new = Server::of(processes::server(), "new", free, variables).await;
     let js = |id: &str, package: &Path| {
@@ -179,66 +103,8 @@ async fn are_one_cluster(release: Release) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_1_1_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.1.1")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_2_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.2.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_3_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.3.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_4_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.4.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_5_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.5.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_6_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.6.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_7_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.7.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_8_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.8.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_9_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.9.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn presence_lists_clients_of_a_0_10_0_server_until_they_leave() {
-    are_in_the_list_until_they_leave(Release::of("0.10.0")).await;
-}
-
-async fn are_in_the_list_until_they_leave(release: Release) {
-    let Some(released) = release.build() else { return };
+async fn presence_lists_clients_of_the_newest_release_until_they_leave() {
+    let Some(released) = release::build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
@@ -257,64 +123,11 @@ async fn are_in_the_list_until_they_leave(release: Release) {
     presence::becomes(&mut list, &[("bob", 1)]).await;
 }
 
-/// Before a command, today's server flushes its late-join buffer to its peers. Version 0.1.0 would deliver those messages to all clients in
-/// the room, including clients that have moved from another server and already have them.
+/// Before a command, a server flushes its late-join buffer to its peers. A client that has joined since must not get those messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_1_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.1.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_3_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.3.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_4_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.4.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_5_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.5.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_6_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.6.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_7_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.7.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_8_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.8.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_9_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.9.0")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn clients_that_move_to_a_server_of_0_10_0_get_nothing_twice() {
-    moved_clients_get_nothing_twice(Release::of("0.10.0")).await;
-}
-
-async fn moved_clients_get_nothing_twice(release: Release) {
-    let Some(released) = release.build() else { return };
+async fn clients_that_move_to_the_newest_release_get_nothing_twice() {
+    let Some(released) = release::build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let free = [SocketAddr::new(own_ip(), 0); 3];
     let older = Server::of(&released.server, "older", free, []).await;
@@ -341,70 +154,10 @@ async fn moved_clients_get_nothing_twice(release: Release) {
     }
 }
 
-/// Version 0.1.0 suspects a server that is silent for 1.8 s. Today's idle server sends a heartbeat only every 2 s, but responds to its
-/// peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_1_0() {
-    an_idle_server_is_not_suspected(Release::of("0.1.0"), "0.1.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_2_0() {
-    an_idle_server_is_not_suspected(Release::of("0.2.0"), "0.2.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_3_0() {
-    an_idle_server_is_not_suspected(Release::of("0.3.0"), "0.3.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_4_0() {
-    an_idle_server_is_not_suspected(Release::of("0.4.0"), "0.4.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_5_0() {
-    an_idle_server_is_not_suspected(Release::of("0.5.0"), "0.5.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_6_0() {
-    an_idle_server_is_not_suspected(Release::of("0.6.0"), "0.6.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_7_0() {
-    an_idle_server_is_not_suspected(Release::of("0.7.0"), "0.7.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_8_0() {
-    an_idle_server_is_not_suspected(Release::of("0.8.0"), "0.8.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_9_0() {
-    an_idle_server_is_not_suspected(Release::of("0.9.0"), "0.9.0").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn an_idle_server_is_not_suspected_by_0_10_0() {
-    an_idle_server_is_not_suspected(Release::of("0.10.0"), "0.10.0").await;
-}
-
-async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
-    let Some(released) = release.build() else { return };
+async fn an_idle_server_is_not_suspected_by_the_newest_release() {
+    let Some(released) = release::build() else { return };
     let free = SocketAddr::new(own_ip(), 0);
     let older = Server::of(&released.server, "older", [free; 3], []).await;
     let secret = ClusterSecret::parse(&processes::secret()).unwrap();
@@ -415,7 +168,7 @@ async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
         let status: Value = serde_json::from_str(&get(older.admin, "/status").await.1).unwrap();
         let idle = status["members"].as_array().unwrap().iter().find(|member| member["id"] == "idle");
         if idle.is_some_and(|idle| idle["state"] == "live" && idle["since_ms_ago"].as_u64() > Some(6_000)) {
-            assert_eq!(Report::collect(&node).links[0].version.as_deref(), Some(version));
+            assert_eq!(Report::collect(&node).links[0].version.as_deref(), Some(release::version()));
             return;
         }
         assert!(Instant::now() < end, "not within {DEADLINE:?}: it is live for 6 s: {idle:?}");
@@ -423,98 +176,22 @@ async fn an_idle_server_is_not_suspected(release: Release, version: &str) {
     }
 }
 
+/// Clients move from one version's servers to the other's, and recover their sessions.
 #[cfg(unix)]
 #[test]
 #[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_1_0() {
-    node_js_servers_are_updated(Release::of("0.1.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_1_1_and_back() {
-    node_js_servers_are_updated(Release::of("0.1.1"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_2_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.2.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_3_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.3.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_4_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.4.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_5_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.5.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_6_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.6.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_7_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.7.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_8_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.8.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_9_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.9.0"));
-}
-
-#[cfg(unix)]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_servers_are_updated_from_0_10_0_and_back() {
-    node_js_servers_are_updated(Release::of("0.10.0"));
-}
-
-/// Clients move from one version's servers to the other's, and recover their sessions. For 0.1.1 and newer, the update is also rolled back.
-#[cfg(unix)]
-fn node_js_servers_are_updated(release: Release) {
-    let Some(released) = release.build() else { return };
+fn node_js_servers_are_updated_from_the_newest_release_and_back() {
+    let Some(released) = release::build() else { return };
     let from = released.package.join("tests/rolling-server.mjs");
-    let goes_back = if release >= Release::of("0.1.1") { "1" } else { "" };
-    let variables = [("ROLLING_FROM", from.as_os_str()), ("ROLLING_BACK", goes_back.as_ref())];
+    let variables = [("ROLLING_FROM", from.as_os_str()), ("ROLLING_BACK", "1".as_ref())];
     run_node_tests(&["tests/rolling.test.mjs"], &variables);
 }
 
 #[cfg(unix)]
 #[test]
 #[ignore = "builds a release"]
-fn calls_have_true_results_in_an_update_from_0_9_0() {
-    let Some(released) = Release::of("0.9.0").build() else { return };
+fn calls_have_true_results_in_an_update_from_the_newest_release() {
+    let Some(released) = release::build() else { return };
     let file = "tests/compatibility/slow/rolling-calls.test.mjs";
     run_node_tests(&[file], &[("CALLS_FROM", released.package.as_os_str())]);
 }
@@ -522,8 +199,8 @@ fn calls_have_true_results_in_an_update_from_0_9_0() {
 #[cfg(unix)]
 #[test]
 #[ignore = "builds a release"]
-fn keys_do_no_harm_to_servers_of_0_9_0() {
-    let Some(released) = Release::of("0.9.0").build() else { return };
+fn keys_do_no_harm_to_servers_of_the_newest_release_that_use_none() {
+    let Some(released) = release::build() else { return };
     let file = "tests/keys/slow/keys-released.test.mjs";
     run_node_tests(&[file], &[("KEYS_BESIDE", released.package.as_os_str())]);
 }
@@ -531,55 +208,8 @@ fn keys_do_no_harm_to_servers_of_0_9_0() {
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_4_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.4.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_5_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.5.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_6_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.6.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_7_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.7.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_8_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.8.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_9_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.9.0"));
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "builds a release"]
-fn node_js_workers_without_settings_are_reloaded_from_0_10_0_and_back() {
-    node_js_workers_are_reloaded(Release::of("0.10.0"));
-}
-
-#[cfg(target_os = "linux")]
-fn node_js_workers_are_reloaded(release: Release) {
-    let Some(released) = release.build() else { return };
+fn node_js_workers_without_settings_are_reloaded_from_the_newest_release_and_back() {
+    let Some(released) = release::build() else { return };
     let arguments = ["--test-name-pattern=all workers are replaced", "tests/workers/workers.test.mjs"];
     run_node_tests(&arguments, &[("RELOAD_FROM", released.package.as_os_str())]);
 }

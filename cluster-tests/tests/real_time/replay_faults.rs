@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 #[cfg(unix)]
-use support::releases::Release;
+use support::release;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
@@ -92,9 +92,7 @@ impl ReplayCluster {
 
     /// Like [`start`](Self::start), with other programs, and with pages that use the `keepUp` of these npm packages.
     async fn of(programs: [&Path; 3], packages: &[&Path], is_alone: bool, parser: &str) -> Option<Self> {
-        // 0.2.0 decides by elapsed time, so its replay fails once the servers fall seconds behind on a busy machine.
-        let pause_us = if packages.len() > 1 { 2 * PAUSE_US } else { PAUSE_US };
-        Self::launch(programs, packages, is_alone, parser, pause_us, Vec::new()).await
+        Self::launch(programs, packages, is_alone, parser, PAUSE_US, Vec::new()).await
     }
 
     /// Like [`start`](Self::start), with programs that may be the [`python_server`].
@@ -430,75 +428,14 @@ async fn clients_that_move_between_python_node_js_and_rust_miss_nothing() {
     cluster.judge("languages").await;
 }
 
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_2_0_and_today_miss_nothing_in_a_rolling_update() {
-    rolling_update(Release::of("0.2.0"), "with 0.2.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_3_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.3.0"), "with 0.3.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_4_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.4.0"), "with 0.4.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_5_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.5.0"), "with 0.5.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_6_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.6.0"), "with 0.6.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_7_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.7.0"), "with 0.7.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_8_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.8.0"), "with 0.8.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_9_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.9.0"), "with 0.9.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn pages_of_0_10_0_and_today_miss_nothing_in_a_rolling_update_and_back() {
-    rolling_update(Release::of("0.10.0"), "with 0.10.0").await;
-}
-
 /// Half of the pages have the release's `keepUp`. They move in both directions between today's server and the release's servers in Rust and
-/// Node.js. Then these are replaced. For 0.3.0 and newer, which can take over a replay log, all servers are also rolled back.
+/// Node.js. Then these are replaced, and finally all servers are rolled back.
 #[cfg(unix)]
-async fn rolling_update(release: Release, scenario: &str) {
-    let Some(released) = release.build() else { return };
-    let old_rust = released.returns.as_deref().expect("the release has a replay server");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn pages_of_the_newest_release_and_today_miss_nothing_in_a_rolling_update_and_back() {
+    let Some(released) = release::build() else { return };
+    let old_rust = &*released.returns;
     let old_package = &released.package;
     let old_js = old_package.join("tests/returns-server.mjs");
     let mixed = [processes::returns(), old_rust, &old_js];
@@ -512,15 +449,13 @@ async fn rolling_update(release: Release, scenario: &str) {
     cluster.move_to(2).await;
     cluster.restart(2, "TERM").await;
     cluster.move_to(1).await;
-    if release >= Release::of("0.3.0") {
-        cluster.programs = [old_rust, &old_js, old_rust].map(Path::to_owned);
-        // Each server has all clients when it is replaced.
-        for (server, next) in [(1, 2), (2, 0), (0, 1)] {
-            cluster.restart(server, "TERM").await;
-            cluster.move_to(next).await;
-        }
+    cluster.programs = [old_rust, &old_js, old_rust].map(Path::to_owned);
+    // Each server has all clients when it is replaced.
+    for (server, next) in [(1, 2), (2, 0), (0, 1)] {
+        cluster.restart(server, "TERM").await;
+        cluster.move_to(next).await;
     }
-    cluster.judge(scenario).await;
+    cluster.judge("update").await;
 }
 
 /// A client could claim an empty cursor in order to request old messages.

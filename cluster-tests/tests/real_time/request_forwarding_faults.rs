@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use support::prepare;
-use support::releases::Release;
+use support::release;
 use tokio::time::{Instant, sleep};
 
 use crate::balancer::Balancer;
@@ -47,77 +47,23 @@ async fn clients_of_node_js_servers_reconnect_too() {
     }
 }
 
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_3_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.3.0"), "0.3.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_4_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.4.0"), "0.4.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_5_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.5.0"), "0.5.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_6_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.6.0"), "0.6.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_7_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.7.0"), "0.7.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_8_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.8.0"), "0.8.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_9_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.9.0"), "0.9.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_of_0_10_0_and_today_forward_to_each_other_in_both_languages() {
-    forward_to_each_other(Release::of("0.10.0"), "0.10.0").await;
-}
-
 /// The last server is the one that drains, so each version takes that place once.
 #[cfg(unix)]
-async fn forward_to_each_other(release: Release, version: &str) {
-    let Some(released) = release.build() else { return };
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a release"]
+async fn servers_of_the_newest_release_and_today_forward_to_each_other_in_both_languages() {
+    let Some(released) = release::build() else { return };
     let Some(_) = prepare::npm_package() else { return };
-    let old_rust = released.chat.as_deref().expect("it is built for 0.3.0 and newer");
+    let old_rust = &*released.chat;
     let old_js = released.package.join("tests/roaming-server.mjs");
-    reconnect_during_faults([old_rust, &old_js, processes::chat()], &format!("mostly {version}")).await;
-    reconnect_during_faults([processes::chat(), Path::new(NODE_JS), old_rust], &format!("one of {version}"))
+    reconnect_during_faults([old_rust, &old_js, processes::chat()], "mostly released").await;
+    reconnect_during_faults([processes::chat(), Path::new(NODE_JS), old_rust], "one released")
         .await;
 }
 
 /// One server is killed, and another is frozen and then updated. Their clients reconnect, and the clients of other servers are unaffected.
 async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
-    let Some(mut cluster) = Roaming::start(programs, false).await else { return };
+    let Some(mut cluster) = Roaming::start(programs).await else { return };
     let direct = format!("http://{}", cluster.servers[A].http);
     cluster.clients.call("connect", json!({ "url": direct, "count": DIRECT })).await;
     cluster.all_sending(cluster.all + DIRECT).await;
@@ -149,45 +95,19 @@ async fn reconnect_during_faults(programs: [&Path; 3], scenario: &str) {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_7_0_and_back() {
-    forwarded_clients_lose_nothing(Release::of("0.7.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_8_0_and_back() {
-    forwarded_clients_lose_nothing(Release::of("0.8.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_9_0_and_back() {
-    forwarded_clients_lose_nothing(Release::of("0.9.0")).await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_0_10_0_and_back() {
-    forwarded_clients_lose_nothing(Release::of("0.10.0")).await;
-}
-
-#[cfg(unix)]
-async fn forwarded_clients_lose_nothing(release: Release) {
-    let Some(released) = release.build() else { return };
+async fn forwarded_clients_lose_nothing_in_a_rolling_update_from_the_newest_release_and_back() {
+    let Some(released) = release::build() else { return };
     let Some(_) = prepare::npm_package() else { return };
-    let old_rust = released.chat.as_deref().expect("it is built for 0.3.0 and newer");
+    let old_rust = &*released.chat;
     let old_js = released.package.join("tests/roaming-server.mjs");
     update_and_roll_back(old_rust, processes::chat(), "Rust update").await;
     update_and_roll_back(&old_js, Path::new(NODE_JS), "Node.js update").await;
 }
 
-/// Without affinity, each version drains while it forwards clients to the other, and while it owns sessions that the other forwards.
+/// Each version drains while it forwards clients to the other, and while it owns sessions that the other forwards.
 #[cfg(unix)]
 async fn update_and_roll_back(old: &Path, new: &Path, scenario: &str) {
-    let Some(mut cluster) = Roaming::start([old; 3], false).await else { return };
+    let Some(mut cluster) = Roaming::start([old; 3]).await else { return };
     assert!(cluster.forwarded_requests().await > 0, "no request is forwarded");
     for program in [new, old] {
         for server in [A, B, C] {
@@ -196,40 +116,6 @@ async fn update_and_roll_back(old: &Path, new: &Path, scenario: &str) {
         }
     }
     cluster.judge(scenario).await;
-}
-
-/// Servers of 0.1.0 do not forward, so the balancer keeps its affinity until the last of them is gone.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn affinity_ends_after_a_rolling_update_from_0_1_0() {
-    let Some(released) = Release::of("0.1.0").build() else { return };
-    let today = processes::chat();
-    let Some(mut cluster) = Roaming::start([&released.server; 3], true).await else { return };
-    for server in [A, B, C] {
-        cluster.restart(today, server, "TERM").await;
-        cluster.all_sending(cluster.all).await;
-        if server == A {
-            // This server cannot forward to the old servers' sessions, and the metric must show that to the operator.
-            let session = "/socket.io/?EIO=4&transport=polling&sid=AAAAAAAAAAAAAAAA";
-            assert_eq!(get(cluster.servers[A].http, session).await.0, 400);
-            let metrics = get(cluster.servers[A].admin, "/metrics").await.1;
-            let failed = metrics.lines().find_map(|line| line.strip_prefix("roomcast_detours_failed_total "));
-            assert!(failed.is_some_and(|count| count != "0"), "{metrics}");
-        }
-    }
-    let url = json!({ "url": format!("http://{}", cluster.balancer.addr) });
-    let before = cluster.count(url.clone()).await.ever;
-    assert!(before >= cluster.all, "only {before} sessions went through the balancer");
-    cluster.balancer.set_affinity(false);
-    // Expects a few forwarded requests for each long-polling client.
-    let end = Instant::now() + DEADLINE;
-    while cluster.forwarded_requests().await < cluster.all {
-        assert!(Instant::now() < end, "not within {DEADLINE:?}: servers pass requests on");
-        sleep(Duration::from_millis(100)).await;
-    }
-    cluster.trace("the servers pass requests on");
-    assert_eq!(cluster.count(url).await.ever, before, "every client keeps its session");
-    cluster.judge("affinity ends").await;
 }
 
 /// The servers, and clients that send continuously through a load balancer.
@@ -261,11 +147,10 @@ struct Ledger {
 
 impl Roaming {
     /// Returns when all clients have joined their rooms.
-    async fn start(programs: [&Path; 3], has_affinity: bool) -> Option<Self> {
+    async fn start(programs: [&Path; 3]) -> Option<Self> {
         let (started, clients) = (Instant::now(), RpcProcess::start("roaming.mjs")?);
         let servers = Server::cluster_of(programs, &[]).await;
         let balancer = Balancer::start(servers.iter().map(|server| server.http).collect()).await;
-        balancer.set_affinity(has_affinity);
         let url = format!("http://{}", balancer.addr);
         let all = support::variable("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
         let mut cluster = Self { servers, balancer, clients, all, started };

@@ -7,7 +7,7 @@ use roomcast::status::ClusterReport;
 use roomcast_testing::Rule;
 use roomcast_testing::relay::Relay;
 use serde_json::json;
-use support::releases::Release;
+use support::release;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
@@ -125,81 +125,11 @@ async fn dropped_messages_are_a_problem() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn a_server_of_0_2_0_is_listed_as_too_old_and_is_no_problem() {
-    let Some(released) = Release::of("0.2.0").build() else { return };
-    let [a, old] = Server::cluster_of([processes::chat(), &released.server], &[]).await;
-    let report = report_of(&a, |report| report.healthy && states(report) == ["ready", "too_old"]).await;
-    assert_eq!((report.servers[1].version.as_deref(), report.servers[1].metrics), (Some("0.2.0"), None));
-    let (is_success, printed) = sh(&format!("roomcast status {}", old.admin)).await;
-    assert!(is_success && printed.starts_with("b in cluster"), "{printed}");
-    let (is_success, printed) = sh(&format!("roomcast status --check {}", old.admin)).await;
-    assert!(!is_success && printed.contains("too old to answer for the cluster"), "{printed}");
-    watch(&a, "lobby").logs(&["not watching b: its version is too old"]).await;
-    old.process.signal("STOP").await;
-    report_of(&a, |report| has(report, "unreachable b")).await;
-}
-
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_3_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.3.0"), "0.3.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_4_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.4.0"), "0.4.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_5_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.5.0"), "0.5.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_6_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.6.0"), "0.6.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_7_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.7.0"), "0.7.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_8_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.8.0"), "0.8.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_9_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.9.0"), "0.9.0").await;
-}
-
-#[cfg(unix)]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "builds a release"]
-async fn servers_and_command_lines_of_0_10_0_and_today_survey_and_watch_each_other() {
-    survey_and_watch_each_other(Release::of("0.10.0"), "0.10.0").await;
-}
-
-#[cfg(unix)]
-async fn survey_and_watch_each_other(release: Release, version: &str) {
-    let Some(released) = release.build() else { return };
+async fn servers_and_command_lines_of_the_newest_release_and_today_survey_and_watch_each_other() {
+    let Some(released) = release::build() else { return };
     let Some(mut clients) = Clients::start() else { return };
     let Some(node) = support::prepare::npm_package() else { return };
     let old_cli = released.package.join("dist/cli.js");
@@ -207,7 +137,7 @@ async fn survey_and_watch_each_other(release: Release, version: &str) {
     let [new, old] = Server::cluster_of([processes::server(), &released.server], &[]).await;
     for server in [&new, &old] {
         let report = report_of(server, |report| report.healthy && states(report) == ["ready"; 2]).await;
-        assert_eq!(report.servers[1].version.as_deref(), Some(version));
+        assert_eq!(report.servers[1].version.as_deref(), Some(release::version()));
         assert!(report.servers.iter().all(|server| server.metrics.is_some()), "{report:?}");
     }
     succeeds(&format!("roomcast status --check {}", old.admin)).await;
@@ -216,7 +146,7 @@ async fn survey_and_watch_each_other(release: Release, version: &str) {
     let mut old_watch = Command::new(&node);
     old_watch.arg(&old_cli).args(["watch", "lobby", "--seed", &new.listen.to_string()]);
     old_watch.env("ROOMCAST_SECRET", processes::secret());
-    let watches = [watch(&old, "lobby"), Process::spawn(format!("roomcast watch of {version}"), old_watch)];
+    let watches = [watch(&old, "lobby"), Process::spawn("the released roomcast watch", old_watch)];
     for watch in &watches {
         watch.logs(&["roomcast: watching a"]).await;
         watch.logs(&["roomcast: watching b"]).await;

@@ -21,9 +21,6 @@ fn every_verdict_is_right_for_flushed_messages() {
             if has_hosts {
                 share_hosts(world);
             }
-            if seed % 4 >= 2 {
-                world.assume_older_peers();
-            }
             world.flush_rate = 100;
             for _ in 0..CRASHES {
                 let servers = world.pick(&[2, 3, 3, 4]);
@@ -137,31 +134,8 @@ fn a_substitute_copies_the_messages_of_a_stalled_replica() {
 }
 
 #[test]
-fn a_flush_names_a_stalled_replica_that_no_server_of_0_4_0_can_replace() {
-    directed(async |world| {
-        world.assume_older_peers();
-        say_to_empty_rooms(world, async |world| _ = world.stall(1).await).await;
-        assert_eq!(missing(flush(world, 0).await.0), [("s1".into(), MissingReason::Unreachable)]);
-        world.resume(0).await;
-        assert_eq!(flush(world, 0).await.0, Ok(()));
-    });
-}
-
-#[test]
 fn a_flush_outlasts_the_crash_of_its_replica() {
-    crash_replica(false);
-}
-
-#[test]
-fn a_flush_outlasts_the_crash_of_its_replica_among_servers_of_0_4_0() {
-    crash_replica(true);
-}
-
-fn crash_replica(has_older_peers: bool) {
     directed(async |world| {
-        if has_older_peers {
-            world.assume_older_peers();
-        }
         say_to_empty_rooms(world, async |world| world.kill(1).await).await;
         assert_eq!(flush(world, 0).await.0, Ok(()));
         world.run(20 * SECOND).await;

@@ -49,8 +49,6 @@ pub(super) enum Command {
     },
     /// Counts the clients of the cluster, and reports whether all servers have responded.
     Ask(oneshot::Sender<bool>),
-    /// Makes the server flush as in a cluster of 0.4.0.
-    AssumeOlderPeers,
     /// `socketsJoin` for the sockets of a user.
     Add {
         user: u64,
@@ -176,7 +174,6 @@ pub(super) async fn serve(
                         async move { result.send(plain.all().count().await.unwrap().is_complete()) },
                     );
                 }
-                Command::AssumeOlderPeers => node.flush_without_substitutes(),
                 Command::Add { user, room } => io.to(format!("user {user}")).join(room).await.unwrap(),
                 Command::Remove { user, room } => io.to(format!("user {user}")).leave(room).await.unwrap(),
                 Command::Connect(connection) => {

@@ -50,8 +50,6 @@ pub(super) struct World<'c> {
     pub(super) flush_rate: u64,
     /// The flushes that have ended.
     pub(super) flushes: Vec<Result<(), FlushError>>,
-    /// Whether new servers flush as in a cluster of 0.4.0.
-    pub(super) has_older_peers: bool,
     /// Whether [`BUSY`] gets more messages than the log holds.
     pub(super) is_busy: bool,
     /// The running emitters, by host.
@@ -193,7 +191,6 @@ impl<'c> World<'c> {
             rate: 0,
             flush_rate: 0,
             flushes: Vec::new(),
-            has_older_peers: false,
             is_busy: false,
             jobs: BTreeMap::new(),
             job_rate: 0,
@@ -544,12 +541,6 @@ impl<'c> World<'c> {
         self.command(server, Command::Flush { until: self.history.said.len(), results });
     }
 
-    /// From now on, all servers flush as in a cluster of 0.4.0.
-    pub(super) fn assume_older_peers(&mut self) {
-        self.has_older_peers = true;
-        self.serving().into_iter().for_each(|server| self.command(server, Command::AssumeOlderPeers));
-    }
-
     fn collect_flushes(&mut self) {
         let now = self.now();
         for server in self.servers.iter().flatten() {
@@ -600,9 +591,6 @@ impl<'c> World<'c> {
             is_stalled: false,
             draining: None,
         });
-        if self.has_older_peers {
-            self.command(server, Command::AssumeOlderPeers);
-        }
     }
 
     pub(super) fn next_process(&mut self) -> usize {
