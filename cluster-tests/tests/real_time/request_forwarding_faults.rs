@@ -57,8 +57,7 @@ async fn servers_of_the_newest_release_and_today_forward_to_each_other_in_both_l
     let old_rust = &*released.chat;
     let old_js = released.package.join("tests/roaming-server.mjs");
     reconnect_during_faults([old_rust, &old_js, processes::chat()], "mostly released").await;
-    reconnect_during_faults([processes::chat(), Path::new(NODE_JS), old_rust], "one released")
-        .await;
+    reconnect_during_faults([processes::chat(), Path::new(NODE_JS), old_rust], "one released").await;
 }
 
 /// One server is killed, and another is frozen and then updated. Their clients reconnect, and the clients of other servers are unaffected.

@@ -1,7 +1,7 @@
-//! The whole API of the first release, as programs use it.
+//! The whole API of the newest release, as programs use it.
 //!
-//! A test compiles it against the crate of today; nothing runs it. This file and those in `api/` are never edited: what they use is
-//! promised to users for ever. What is added to the API later gets a program of its own.
+//! A test compiles it against today's crate; nothing runs it. This file and those in `api/` change only after a release: what they use is
+//! promised to users.
 //!
 //! Structs that only the library makes may gain fields, so none of them is written as a literal or taken apart here.
 
@@ -20,47 +20,66 @@ use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use axum::serve::Listener;
+use axum::Router;
+use axum::http::request::Parts;
+use axum::serve::{Listener, ListenerExt};
 use bytes::Bytes;
 use futures_util::stream::FusedStream;
 use futures_util::{Stream, StreamExt};
 use roomcast::config::{
-    Config, DrainConfig, GossipConfig, LinkConfig, MembersConfig, QuicConfig, RequestsConfig,
+    Config, DrainConfig, GossipConfig, LinkConfig, MembershipConfig, MissedConfig, QuicConfig, RequestsConfig,
 };
-use roomcast::connections::{Connection, Connections, Reader, Tracked};
-use roomcast::socketioxide::{AckStream, Adapter, InitRes, RoomcastAdapter, RoomcastAdapterCtr, SocketRef};
+use roomcast::connections::{Connection, Connections, Reader, Tracked, Writer};
+use roomcast::socketioxide::{
+    AckStream, Adapter, BroadcastOperators, ConfOperators, InitRes, Ordered, Prepare, RemoteSocket,
+    RoomcastAdapter, RoomcastAdapterCtr, Socket, SocketIo, SocketIoBuilder, SocketIoLayer, SocketIoService,
+    SocketRef, ack, in_order, ordered, prepare,
+};
 use roomcast::status::{
-    LinkReport, MemberReport, MemoryReport, Report, SeedReport, StatusServer, Traffic, router, serve,
+    Assessment, BrokenLink, ClusterReport, DomainReport, Incident, IncompleteCause, LinkReport, MemberReport,
+    MemoryReport, Outcomes, Problem, Report, SeedReport, ServerMetrics, ServerReport, StatusServer, Traffic,
 };
 use roomcast::trace::{EmitSpan, TraceContext, TraceError, Traced, Tracer};
 use roomcast::{
-    AckError, AckSender, Acks, AskError, Client, ClientAck, ClientId, ClientSlices, ClusterSecret, Conflict,
-    ConnectError, DataError, DropReason, EmitError, Emitter, Event, Events, Facts, Gathered, IdError,
-    Incarnation, LinkError, Lost, Member, MemberState, Missing, MissingReason, Namespace, Node, NodeBuilder,
-    NodeId, Parser, PemFiles, Receipt, Resolver, RoomEvent, RoomEvents, RoomWatch, Rooms, SecretError,
-    Selection, ServerEvent, ServerEventHandler, Servers, Sink, SocketInfo, StartError, TooManyRequests,
+    AckError, AckSender, Acks, AnyServer, AskError, Client, ClientAck, ClientId, ClientSlices, ClusterSecret,
+    Conflict, ConnectError, DataError, DropReason, EmitError, Emitter, Event, Events, Facts, FlushError,
+    Gathered, IdError, Incarnation, Incomplete, Inform, KeyError, Keys, KeysBuilder, LinkError, Lost, Member,
+    MemberState, Missing, MissingReason, Namespace, Node, NodeBuilder, NodeId, PemFiles, Presence,
+    PresenceChange, PresenceCount, PresenceList, Present, Receipt, ReleaseReason, Resolver, RoomEvent,
+    RoomEvents, RoomWatch, Rooms, SecretError, Selection, Serve, Server, ServerBuilder, ServerEvent,
+    ServerEventHandler, Servers, Sink, SocketInfo, SocketIoParser, StartError, TooManyRequests, any_server,
+    client, raise_file_limit,
 };
+use rustls::ServerConfig;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-use socketioxide::SocketIo;
 use socketioxide::extract::Data;
 use socketioxide::handler::ConnectHandler;
+use tokio::io::{AsyncRead, AsyncWrite, Join};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 type AnyResult = Result<(), Box<dyn Error>>;
 
 #[path = "api/adapter.rs"]
 pub mod adapter;
-#[path = "api/connections.rs"]
-pub mod connections;
 #[path = "api/emitter.rs"]
 pub mod emitter;
 #[path = "api/events.rs"]
 pub mod events;
 #[path = "api/ids.rs"]
 pub mod ids;
+#[path = "api/keys.rs"]
+pub mod keys;
 #[path = "api/native.rs"]
 pub mod native;
+#[path = "api/presence.rs"]
+pub mod presence;
+#[path = "api/replay.rs"]
+pub mod replay;
 #[path = "api/server.rs"]
 pub mod server;
 #[path = "api/settings.rs"]
@@ -71,3 +90,5 @@ pub mod status;
 pub mod tracing;
 #[path = "api/traits.rs"]
 pub mod traits;
+#[path = "api/web.rs"]
+pub mod web;

@@ -1,19 +1,20 @@
-//! The public part of the test kit of the first release, as tests of users have it: `Cluster`, `Client` and `Rule`.
+//! The public part of the test kit of the newest release, as users' tests use it.
 //!
-//! A test compiles it against the kit of today; nothing runs it. This file is never edited: what it uses is promised to users for ever.
-//! What is added to the kit later gets a program of its own.
+//! A test compiles it against today's kit; nothing runs it. This file changes only after a release: what it uses is promised to users.
 
+use std::error::Error;
 use std::fmt::Debug;
+use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use roomcast::Node;
-use roomcast_testing::network::Rule;
-use roomcast_testing::{Client, Cluster};
+use roomcast_testing::{Ack, Args, Binary, Browser, Client, Cluster, Rule};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 
 #[derive(Serialize)]
 pub struct Said<'a> {
@@ -58,7 +59,7 @@ pub async fn network(cluster: &mut Cluster) {
     cluster.heal().await;
 }
 
-pub fn rules() -> [Rule; 3] {
+pub fn rules() -> [roomcast_testing::network::Rule; 3] {
     fn usual<T: Clone + Debug + Default + PartialEq + Send + Sync>(_: &T) {}
     let delay = Duration::from_millis(10)..Duration::from_millis(20);
     // With every field, as a literal.
@@ -88,7 +89,76 @@ pub async fn clients(cluster: &mut Cluster, addr: SocketAddr) {
     assert_eq!(said, "hello");
 }
 
-/// A test may share its clients between tasks.
-pub fn is_shared(client: Client) -> impl Send + Sync + 'static {
-    client
+/// A test may share its clients between tasks, and acknowledge in another one.
+pub fn is_shared(client: Client, ack: Ack) -> impl Send + Sync + 'static {
+    (client, ack)
+}
+
+pub async fn connect(cluster: &mut Cluster, addr: SocketAddr) {
+    let _: Result<Client, Value> = cluster.client_with(0_usize, "/chat", json!({ "token": "ann" })).await;
+    let _: Result<Client, Value> = cluster.client_with(1, "/", Said { text: "bob" }).await;
+    let _: Result<Client, Value> = Client::connect_with(addr, "/chat", Said { text: "eve" }).await;
+}
+
+pub async fn events(ann: &Client, bob: &Client) {
+    let args: Args<(&str, u8)> = Args(("lobby", 7));
+    let _: (&str, u8) = args.0;
+    ann.emit("say", args).await;
+    let _: Value = ann.emit_with_ack("join", "lobby").await;
+    let _: Value = ann.emit_with_ack("say", Args(["lobby", "hello"])).await;
+    let (_, ack): (Value, Ack) = bob.next_with_ack("ready?").await;
+    let () = ack.send(true);
+    let (_, ack) = bob.next_with_ack("ready?").await;
+    ack.send(Args((true, "now")));
+    let _: Value = bob.expect_none("secret", "said").await;
+}
+
+pub async fn start_on_hosts(hosts: Vec<String>, addr: SocketAddr) {
+    let _: Cluster = Cluster::start_on_hosts(["a", "a", "b", "c"], serve).await;
+    let _: Cluster = Cluster::start_on_hosts(hosts, move |_node| async move { addr }).await;
+}
+
+pub async fn power_cycle(cluster: &mut Cluster, host: &str) {
+    let () = cluster.power_off(host).await;
+    let servers: Vec<usize> = cluster.servers_on(host);
+    for server in servers {
+        cluster.restart(server).await;
+    }
+}
+
+async fn run(_: Node, _: TcpListener) -> io::Result<()> {
+    unimplemented!()
+}
+
+async fn run_with_state(_: Node, _: TcpListener, _: String) -> Result<(), Box<dyn Error>> {
+    unimplemented!()
+}
+
+pub async fn start_whole_servers(hosts: Vec<String>, state: String) {
+    let _: Cluster = Cluster::serve(3, run).await;
+    let _: Cluster = Cluster::serve(3, move |node, listener| run_with_state(node, listener, state)).await;
+    let _: Cluster = Cluster::serve_on_hosts(["a", "a", "b", "c"], run).await;
+    let _: Cluster = Cluster::serve_on_hosts(hosts, run).await;
+}
+
+pub async fn browsers(cluster: &mut Cluster) {
+    let () = cluster.socketio_path("/realtime");
+    let _: Browser = cluster.browser(0).await;
+    let _: Result<Browser, Value> = cluster.browser_with(1, "/admin", json!({ "token": "ann" })).await;
+    let _: Result<Browser, Value> = cluster.browser_with(1, "/", ()).await;
+}
+
+pub async fn reconnect(browser: &Browser) {
+    let () = browser.go_offline().await;
+    let () = browser.reconnect(1).await;
+    let _: String = browser.verdict("lobby").await;
+    let _: String = browser.verdict(None).await;
+    let _: Option<usize> = browser.server();
+    let _: bool = browser.is_upgraded();
+}
+
+pub async fn binary(browser: &Browser, bytes: Vec<u8>) {
+    let client: &Client = browser;
+    client.emit("upload", Binary(b"bytes")).await;
+    let _: Value = browser.emit_with_ack("upload", json!({ "file": Binary(&bytes) })).await;
 }

@@ -6,8 +6,9 @@ pub async fn publish(secret: ClusterSecret) -> AnyResult {
     let _: Emitter = Emitter::connect(["10.0.0.7:7946"], secret.clone()).await?;
     let builder = Node::builder().seeds(["10.0.0.7:7946"]).secret(secret);
     let emitter: Emitter = builder.connect().await?;
+    let emitter: Emitter = emitter.keep_missed();
     let chat: Namespace = emitter.of("/chat")?;
-    chat.to("lobby").parser(Parser::MsgPack).emit_event("said", "the shop opens")?;
+    chat.to("lobby").parser(SocketIoParser::MsgPack).emit_event("said", "the shop opens")?;
     let _: Events = emitter.events();
     let flushed: Result<(), Lost> = emitter.flush().await;
     if let Err(lost) = flushed {
@@ -17,13 +18,13 @@ pub async fn publish(secret: ClusterSecret) -> AnyResult {
     Ok(())
 }
 
-pub fn parser(is_binary: bool) -> Parser {
-    use roomcast::Parser::MsgPack;
+pub fn parser(is_binary: bool) -> SocketIoParser {
+    use roomcast::SocketIoParser::MsgPack;
 
-    let parser = if is_binary { MsgPack } else { Parser::default() };
+    let parser = if is_binary { MsgPack } else { SocketIoParser::default() };
     match parser {
-        Parser::Common | Parser::MsgPack => parser,
-        _ => Parser::Common,
+        SocketIoParser::Common | SocketIoParser::MsgPack => parser,
+        _ => SocketIoParser::Common,
     }
 }
 

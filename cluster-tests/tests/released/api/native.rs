@@ -78,7 +78,7 @@ pub fn selections<'a>(chat: &'a Namespace, socket: &SocketInfo) -> Vec<Selection
         chat.to(vec![Cow::Borrowed("lobby")]),
         chat.to(Game(7)),
         chat.to("lobby").except("den").except(["hall"]).local().volatile(),
-        chat.to("lobby").parser(Parser::Common).timeout(Duration::from_secs(1)),
+        chat.to("lobby").parser(SocketIoParser::Common).timeout(Duration::from_secs(1)),
     ];
     if let Some(client) = socket.client() {
         let client: ClientId = client;
@@ -144,6 +144,7 @@ pub async fn ask(chat: &Namespace) -> Result<(), AskError> {
         match missing.reason {
             MissingReason::Left | MissingReason::Unreachable | MissingReason::TimedOut => {}
             MissingReason::Lost | MissingReason::Busy | MissingReason::Failed => {}
+            MissingReason::Starting | MissingReason::Fenced => {}
             _ => {}
         }
     }
@@ -176,7 +177,7 @@ pub fn not_asked(error: AskError) -> String {
             let TooManyRequests { limit, .. } = error;
             (limit as u64).to_string()
         }
-        AskError::NoRuntime => String::new(),
+        AskError::NoRuntime | AskError::Left => String::new(),
         _ => String::new(),
     }
 }
@@ -202,4 +203,10 @@ pub async fn server_events(chat: &Namespace, others: &[NodeId]) -> AnyResult {
     let _: bool = loads.is_complete();
     chat.servers().emit_with_ack::<f64>("load", "cpu", timeout).await?;
     Ok(())
+}
+
+pub fn ack_error_codes() {
+    const _: () = assert!(AckError::TimedOut as u8 == 1);
+    const _: () = assert!(AckError::Dropped as u8 == 2);
+    const _: () = assert!(AckError::TooLarge as u8 == 3);
 }

@@ -45,6 +45,10 @@ pub fn builder(secret: ClusterSecret, addr: SocketAddr) -> Result<NodeBuilder, S
         .certificates(settings::files())
         .emit_token("open sesame")
         .emit_token(String::from("open sesame"))
+        .failure_domain("node-1")
+        .failure_domain(String::from("node-1"))
+        .rebalance("web")
+        .rebalance(String::from("web"))
         .config(settings::all())
         .tracer(tracing::Printer)
         .resolver(resolver);
@@ -144,7 +148,17 @@ pub fn link_error(error: LinkError) -> String {
             format!("{time:?}")
         }
         LinkError::TooManyEmitters { limit } => (limit as u64).to_string(),
+        LinkError::Deserted | LinkError::Neighbour => String::new(),
         LinkError::Own | LinkError::Duplicate | LinkError::Left | LinkError::Stopping => String::new(),
         _ => String::new(),
     }
+}
+
+pub fn all_clusters(builder: NodeBuilder, names: Vec<String>) -> NodeBuilder {
+    let builder = builder.all_clusters(["chat", "game"]).all_clusters("chat,game".split(','));
+    builder.all_clusters(&names).all_clusters(names)
+}
+
+pub fn borrowed_names(builder: NodeBuilder, name: &String) -> NodeBuilder {
+    builder.failure_domain(name).rebalance(name)
 }

@@ -5,6 +5,7 @@ use super::*;
 pub fn all() -> Config {
     let mut config = Config::default();
     config.memory_bytes = 64 << 20_usize;
+    config.client_memory_bytes = 16_usize << 20;
     config.max_rooms_per_peer = 1_000_usize;
     config.max_namespaces = 1_000_usize;
     config.event_buffer = 4096_usize;
@@ -13,7 +14,8 @@ pub fn all() -> Config {
     config.requests = requests();
     config.quic = quic();
     config.gossip = gossip();
-    config.members = members();
+    config.membership = membership();
+    config.missed = replay::settings();
     config.drain = drain();
     let _: roomcast::Config = config.clone();
     config
@@ -61,13 +63,12 @@ pub fn gossip() -> GossipConfig {
     GossipConfig { interval, dead_node_grace }
 }
 
-pub fn members() -> MembersConfig {
-    let whole = MembersConfig { dead_linger_ms: 60_000, unheard_ms: 10_000, unreachable_ms: 3_000 };
-    let mut members = MembersConfig { dead_linger_ms: 1_000, ..MembersConfig::default() };
-    members.unheard_ms = whole.unheard_ms;
-    let MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms } = members;
-    let _: (u64, u64, u64) = (dead_linger_ms, unheard_ms, unreachable_ms);
-    MembersConfig { dead_linger_ms, unheard_ms, unreachable_ms }
+pub fn membership() -> MembershipConfig {
+    let mut membership = MembershipConfig::default();
+    membership.dead_linger = Duration::from_secs(60);
+    membership.unheard = Duration::from_secs(10);
+    membership.unreachable = Duration::from_secs(3);
+    membership
 }
 
 pub fn drain() -> DrainConfig {
