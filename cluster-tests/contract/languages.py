@@ -3,6 +3,8 @@
 - `returns` emits numbered messages by itself, and ends in various ways.
 - `scenes` does what a client orders: see `stage.py`.
 - `documents`, only in Rust and Node.js, has keys: see `test_keys_scenes.py`.
+
+A name like `released Rust` selects the newest release's own `scenes` or `documents`.
 """
 
 import itertools
@@ -11,10 +13,11 @@ import re
 import socket
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
 from features import WEB_SERVERS
-from harness import APPS, CONTRACT, DEADLINE_SECONDS, REPOSITORY, Process, free_port, serve, until
+from harness import APPS, DEADLINE_SECONDS, REPOSITORY, Process, free_port, serve, until
 from pinned_ports import pinned_ports, shared_listener
 
 # The id and the command of `returns`.
@@ -25,8 +28,7 @@ SERVERS = {
     "threads": ("b", [sys.executable, APPS / "returns.py"]),
     "gevent": ("c", [sys.executable, APPS / "returns.py"]),
 }
-SCENES = {"Rust": [os.environ.get("SELECTS")], "Node.js": ["node", CONTRACT / "servers/scenes.mjs"]}
-DOCUMENTS = {"Rust": [os.environ.get("DOCUMENTS")], "Node.js": ["node", CONTRACT / "servers/documents.mjs"]}
+RUST_VARIABLES = {"scenes": "SELECTS", "documents": "DOCUMENTS"}
 PYTHON_MODES = {"asyncio": "asgi", "threads": "threading", "gevent": "gevent"}
 # Each server is an owner and a forwarder once.
 PAIRS = [("Rust", "Node.js"), ("Node.js", "asyncio"), ("asyncio", "threads"), ("threads", "Rust")]
@@ -58,15 +60,23 @@ def start_servers(*names, program="returns", others=0, **variables):
 
 
 def _launch(name, program, env):
+    is_released = name.startswith("released ")
+    name = name.removeprefix("released ")
+    tree = Path(os.environ["RELEASED"]) if is_released else REPOSITORY
+    programs = tree / "cluster-tests/contract/servers"
     env = {"ROOMCAST_ID": SERVERS[name][0] if program == "returns" else f"s{next(_numbers)}", **env}
-    if program == "documents":
-        server = Process(*DOCUMENTS[name], env=env)
-    elif program == "returns" or name in SCENES:
-        server = Process(*(SERVERS[name][1] if program == "returns" else SCENES[name]), env=env)
+    if program == "returns":
+        assert not is_released
+        server = Process(*SERVERS[name][1], env=env)
+    elif name == "Rust":
+        server = Process(os.environ["RELEASED_" * is_released + RUST_VARIABLES[program]], env=env)
+    elif name == "Node.js":
+        server = Process("node", programs / f"{program}.mjs", env=env)
     else:
         kind, *args = WEB_SERVERS[PYTHON_MODES[name]]
         env |= {"MODE": PYTHON_MODES[name], "SERIALIZER": env.get("PARSER", "default"), "ROOMCAST_STATUS": f"127.0.0.1:{free_port()}"}
-        server = serve(kind, "scenes:app", *args, env={**env, "PYTHONPATH": f"{CONTRACT / 'servers'}{os.pathsep}{APPS}"}, wait=False)
+        paths = [programs, tree / "src/python/tests/apps", *[tree / "src/python"] * is_released]
+        server = serve(kind, "scenes:app", *args, env={**env, "PYTHONPATH": os.pathsep.join(map(str, paths))}, wait=False)
         server.address, server.admin = f"127.0.0.1:{server.port}", env["ROOMCAST_STATUS"]
     server.language, server.id, server.listen = name, env["ROOMCAST_ID"], env["ROOMCAST_LISTEN"]
     return server

@@ -214,7 +214,12 @@ def test_a_slow_request_outlasts_the_shutdown_of_its_holder_or_forwarder(languag
 
 @pytest.mark.parametrize("languages", setups())
 def test_a_rolling_restart_splits_no_room_and_loses_no_edit(languages: list[str], tmp_path: Path) -> None:
-    site, port, is_done = Site(languages, tmp_path), free_port(), threading.Event()
+    check_rolling_restart(Site(languages, tmp_path), languages)
+
+
+def check_rolling_restart(site: Site, successors: list[str]) -> None:
+    """Replaces each server in turn with one in the next of these languages, while all keys are edited."""
+    port, is_done = free_port(), threading.Event()
     names = [f"of{server.id}" for server in site.servers]
     for server, name in zip(site.servers, names, strict=True):
         assert ask(server, f"/state?doc={name}")["holder"] == server.id
@@ -244,7 +249,7 @@ def test_a_rolling_restart_splits_no_room_and_loses_no_edit(languages: list[str]
     with ThreadPoolExecutor(len(acknowledged)) as pool:
         writers = [pool.submit(write, *writer) for writer in acknowledged]
         try:
-            for old in site.servers:
+            for old, successor in zip(site.servers, successors, strict=True):
                 let_all_write()
                 site.remove(old)
                 site.driver.balance(port, site.servers)
@@ -253,7 +258,7 @@ def test_a_rolling_restart_splits_no_room_and_loses_no_edit(languages: list[str]
                         pass
                 old.signal()
                 assert old.wait() == 0
-                site.add(old.language)
+                site.add(successor)
                 site.driver.balance(port, site.servers)
             let_all_write()
         finally:

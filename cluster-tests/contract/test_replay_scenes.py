@@ -180,7 +180,7 @@ def test_arguments_arrive_unchanged_and_a_client_without_keep_up_sees_no_additio
 
 def test_a_malformed_handshake_field_gets_the_verdict_invalid(cluster, room):
     server = cluster.servers[0]
-    for field in [1, "x", {"tickets": 5}, {"v": 2, "groups": "x"}, {"v": 2, "tickets": "none"}]:
+    for field in [{"v": 2, "tickets": 5}, {"v": 2, "groups": "x"}, {"v": 2, "tickets": "none"}]:
         before = metric(server, "replay_malformed_total")
         client = cluster.client(server, auth={"calls": [[room]], "roomcast": field})
         assert until(lambda client=client: server.step("results", sid=client.sid)) == ["invalid"], field

@@ -16,7 +16,6 @@ export const OLDER = [
   "src/nodejs/tests/{asked-server,child,cluster,rolling-server}.mjs",
   "src/nodejs/tests/{adapter,arrives,copies,costs,crash,ends,log,namespaces,pack,process}.test.mjs",
   "src/nodejs/tests/{recovery,rolling,rust,several,start}.test.mjs",
-  "src/nodejs/tests/released/api.ts",
   "src/status/page/{page,picture,tables,words}.js",
 ];
 

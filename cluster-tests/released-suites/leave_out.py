@@ -1,7 +1,6 @@
 """A pytest plugin that keeps the tests in the file `LEFT_OUT` from running, for `test-released-suites.sh`."""
 
 import os
-import sys
 from collections.abc import Generator
 from pathlib import Path
 
@@ -27,16 +26,6 @@ def pytest_make_collect_report(collector: pytest.Collector) -> pytest.CollectRep
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items[:] = [item for item in items if not _leaves_out(item.path, item.nodeid.partition("::")[2])]
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _replace_killed_workers(request: pytest.FixtureRequest) -> Generator[None, None, None]:
-    """uvicorn may notice a killed worker only when its health check times out, which these tests set to twice their deadline."""
-    with pytest.MonkeyPatch.context() as patch:
-        if request.path.name in ("test_shutdown.py", "test_status.py"):
-            commands = sys.modules["harness"].WEB_SERVERS
-            patch.setitem(commands, "uvicorn", commands["uvicorn"].replace("healthcheck 120", "healthcheck 20"))
-        yield
 
 
 @pytest.hookimpl(wrapper=True)

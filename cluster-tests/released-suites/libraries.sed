@@ -1,5 +1,5 @@
-# Calls of other libraries that have changed since a release. `test-released-suites.sh` applies these rules, with `sed -E`, to its copy of
-# the release's tests.
+# Calls of other libraries that have changed since the newest release. `test-released-suites.sh` applies these rules, with `sed -E`, to its
+# copy of the release's tests.
 
 # OpenTelemetry's `sdk-trace` replaces `sdk-trace-node`.
 s#^  ("@opentelemetry/)sdk-trace-node",#  \1sdk-trace", \1context-async-hooks",#

@@ -1,4 +1,4 @@
-"""Starts the programs in `released`, with today's package or with a released one."""
+"""Starts the programs in `released`, with today's package or with the released one."""
 
 import os
 from pathlib import Path
@@ -7,8 +7,6 @@ import roomcast
 from harness import TESTS, js_clients, python, serve, until
 
 RELEASED = TESTS / "released"
-# A release's folder has programs for what it added, which may import those of earlier ones.
-PROGRAMS = sorted(RELEASED.glob("v*"))
 TODAY = Path(roomcast.__file__).resolve().parents[1]
 CHAT_SERVERS = {
     "asyncio": ["uvicorn", "chat_asgi:app"],
@@ -19,7 +17,7 @@ CHAT_SERVERS = {
 
 def environment(package=TODAY, **variables):
     """`package` is the folder from which a process imports roomcast."""
-    return {"PYTHONPATH": os.pathsep.join(map(str, [package, *PROGRAMS])), **variables}
+    return {"PYTHONPATH": os.pathsep.join(map(str, [package, RELEASED])), **variables}
 
 
 def start_chat(*servers):

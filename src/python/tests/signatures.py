@@ -1,6 +1,6 @@
-"""Describes the public API, one line for each name, and compares it with that of a release.
+"""Describes the public API, one line for each name, and compares it with that of the newest release.
 
-To record a release: `python signatures.py > released/v0_0_0/api.txt`.
+To record a release: `python signatures.py > released/api.txt`.
 """
 
 import dataclasses
@@ -104,6 +104,6 @@ def _compare(old, new):
 
 
 if __name__ == "__main__":
-    print(f"# The public API of {pkgutil.resolve_name('roomcast.__version__')}, written by `signatures.py`. This file is never edited.")
+    print(f"# The public API of {pkgutil.resolve_name('roomcast.__version__')}, written by `signatures.py`.")
     for path, (kind, details) in describe().items():
         print(f"{kind} {path}{details}")

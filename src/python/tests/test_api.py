@@ -136,11 +136,11 @@ def mypy(cache, *args):
 
 @pytest.mark.slow
 def test_typed_programs_get_the_exact_types(tmp_path):
-    mypy(tmp_path, "--strict", APPS / "typed.py", *RELEASED.glob("*/*annotated.py"))
+    mypy(tmp_path, "--strict", APPS / "typed.py", RELEASED / "annotated.py")
 
 
 @pytest.mark.slow
 def test_released_programs_pass_mypy(tmp_path):
     # They have no annotations, so only their calls and comparisons are checked.
     ignored = [f"--disable-error-code={code}" for code in ["attr-defined", "misc", "var-annotated"]]
-    mypy(tmp_path, "--check-untyped-defs", "--strict-equality", *ignored, *RELEASED.glob("*/*.py"))
+    mypy(tmp_path, "--check-untyped-defs", "--strict-equality", *ignored, *RELEASED.glob("*.py"))

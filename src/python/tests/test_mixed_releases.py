@@ -1,45 +1,36 @@
-"""Servers and jobs of a release form one cluster with today's. Both run the programs in `released`."""
+"""Servers and jobs of the newest release form one cluster with today's. Both run the programs in `released`."""
 
 import contextlib
 import http.client
 import itertools
 import json
 import os
-import re
 import signal
 import urllib.request
 from pathlib import Path
 
 import pytest
 from features import verdicts
-from harness import DEADLINE_SECONDS, TESTS, scope, serve, until
+from harness import DEADLINE_SECONDS, serve, until
 from released_programs import CHAT_SERVERS, TODAY, check_client, check_job, connect, environment, start_chat
 from shared_port import check_reload
 
 pytestmark = pytest.mark.slow
 
-RELEASES = (TESTS.parents[2] / "cluster-tests/scripts/releases.txt").read_text()
-ALL_VERSIONS = [version.replace(".", "_") for version in reversed(re.findall(r"^\d\S+", RELEASES, re.MULTILINE))]
-# Earlier releases have no Python package.
-VERSIONS = ALL_VERSIONS[ALL_VERSIONS.index("0_4_0") :]
 
-
-@pytest.fixture(scope="module", params=VERSIONS)
-def released(request):
+@pytest.fixture(scope="module")
+def released():
     """The folder that has the release's package."""
-    variable = f"RELEASED_PYTHON_{request.param}"
-    if not os.environ.get(variable):
-        pytest.skip(f"the release {request.param.replace('_', '.')} in {variable}")
-    folder = Path(os.environ[variable]).resolve()
+    if "RELEASED" not in os.environ:
+        pytest.skip("the newest release in RELEASED")
+    folder = Path(os.environ["RELEASED"], "src/python").resolve()
     assert folder != TODAY
     return folder
 
 
 @pytest.fixture(scope="module")
 def servers(released):
-    # They have to end before those for the next release start.
-    with scope():
-        yield start_chat(*itertools.product(["asyncio", "threads"], [released, TODAY]))
+    return start_chat(*itertools.product(["asyncio", "threads"], [released, TODAY]))
 
 
 @pytest.fixture
@@ -132,8 +123,7 @@ def test_a_client_misses_nothing_while_it_moves_between_the_versions(servers):
 def test_a_python_client_moves_to_a_server_of_the_other_version(servers, released, program):
     older, newer = servers[:2]
     check_client(program, TODAY, newer, older)
-    # 0.4.0 has no Python client.
-    check_client(program, released if (released / "roomcast/_client").exists() else TODAY, older, newer)
+    check_client(program, released, older, newer)
 
 
 @pytest.mark.parametrize("program", ["job_threads", "job_asyncio"])
@@ -145,7 +135,7 @@ def test_a_job_reaches_the_servers_of_both_versions(servers, released, version, 
 
 @pytest.mark.parametrize("kind", ["threads", "uvicorn-worker"])
 def test_a_reload_of_workers_without_settings_to_today_loses_nothing_and_a_rollback_tells_the_clients(released, kind, tmp_path):
-    """Up to 0.10.0, servers cannot read today's tickets, and a reload leaves no time to renew them."""
+    """Servers of 0.10.0 cannot read today's tickets, and a reload leaves no time to renew them."""
     numbers = map(str, itertools.count())
     confirmed = []
 
@@ -195,7 +185,6 @@ def test_a_reload_of_workers_without_settings_to_today_loses_nothing_and_a_rollb
     assert server.tracebacks == []
 
 
-@pytest.mark.parametrize("released", VERSIONS[VERSIONS.index("0_7_0") :], indirect=True)
 @pytest.mark.parametrize("kind", ["threads", "uvicorn-worker"])
 def test_a_reload_of_workers_that_forward_or_pass_websockets_loses_no_message(released, kind, tmp_path):
     check_reload(kind, released, tmp_path)

@@ -1,4 +1,4 @@
-"""Programs for a release keep working. The files in `released` are never edited: a later release adds a folder of its own."""
+"""Programs for the newest release keep working. The files in `released` change only after a release: what they use is promised to users."""
 
 import asyncio
 import json
@@ -20,9 +20,8 @@ def chat():
     return start_chat(("asyncio", TODAY))
 
 
-@pytest.mark.parametrize("recorded", sorted(RELEASED.glob("*/api.txt")), ids=lambda path: path.parent.name)
-def test_the_api_is_compatible(recorded):
-    assert list(signatures.incompatibilities(recorded.read_text(), signatures.describe())) == []
+def test_the_api_is_compatible():
+    assert list(signatures.incompatibilities((RELEASED / "api.txt").read_text(), signatures.describe())) == []
 
 
 @pytest.mark.parametrize(
@@ -53,17 +52,17 @@ def test_a_removed_name_or_base_is_incompatible(api):
 
 
 @pytest.mark.parametrize(
-    ("file", "selected"),
+    "selected",
     [
-        ("v0_4_0/kit.py", "features"),
-        pytest.param("v0_4_0/kit.py", "faults", marks=pytest.mark.slow),
-        pytest.param("v0_5_0/posts_kit.py", "posts", marks=pytest.mark.slow),
-        pytest.param("v0_6_0/hosts_kit.py", "host", marks=[pytest.mark.slow, needs_hosts]),
+        "features",
+        pytest.param("faults", marks=pytest.mark.slow),
+        pytest.param("posts", marks=pytest.mark.slow),
+        pytest.param("host", marks=[pytest.mark.slow, needs_hosts]),
     ],
 )
-def test_servers_and_their_tests_pass(file, selected):
+def test_servers_and_their_tests_pass(selected):
     options = ["-p", "roomcast.testing.plugin", "-p", "no:cacheprovider", "--noconftest", "--tb=short", "-k", selected]
-    tests = python("-m", "pytest", RELEASED / file, *options, env=environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD=1))
+    tests = python("-m", "pytest", RELEASED / "kit.py", *options, env=environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD=1))
     until(lambda: not tests.is_running(), "the end of pytest", timeout=300)
     assert tests.wait() == 0
     assert "2 passed" in tests.output
@@ -76,7 +75,7 @@ def test_a_program_with_all_settings_starts_and_stops_its_managers_and_runs_the_
 
 @pytest.mark.slow
 def test_a_program_runs_two_clusters_with_failure_domains():
-    assert python("-m", "domains_settings", env=environment(PORT=free_port(4))).wait() == 0
+    assert python("-m", "domains", env=environment(PORT=free_port(4))).wait() == 0
 
 
 @pytest.mark.parametrize("program", ["job_threads", "job_asyncio"])
@@ -97,9 +96,9 @@ def test_a_server_joins_the_cluster_at_its_first_emit(chat, program):
     until(lambda: program in chat[0].client.received("said"), lambda: chat[0].client.events)
 
 
-def test_a_passed_websocket_is_described_as_in_0_8_0(monkeypatch):
+def test_a_passed_websocket_is_described_as_released(monkeypatch):
     """During a reload, a worker of another version reads this description."""
-    recorded = json.loads((RELEASED / "v0_8_0/passed.json").read_text())
+    recorded = json.loads((RELEASED / "passed.json").read_text())
     protocol = mock.Mock(**{"transport.is_closing.return_value": False})
     protocol.transport.get_extra_info = {"socket": mock.Mock(getsockname=lambda: ("10.0.0.7", 80))}.get
     protocol.request_headers.raw_items.return_value = [("sec-websocket-version", "13")]

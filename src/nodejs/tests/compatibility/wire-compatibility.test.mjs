@@ -1,8 +1,9 @@
 // Compatibility of the JSON messages between servers: the current version reads those of the released version, and sends the same
 // messages, at most with additional fields.
 //
-// `released/messages.json` was recorded between two servers of that version, and is never edited. Ann is a client of the second server and
-// reconnects to the first one. Bob is a client of the second server, which closes. The files with a version have that release's additions.
+// `released/messages.json` has an exchange between two servers, without optional fields. Ann is a client of the second server and reconnects
+// to the first one. Bob is a client of the second server, which closes. `released/formats.json` has the other formats. Both change only
+// after a release.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -19,11 +20,8 @@ import { startServer } from "../cluster.mjs";
 import { PARSERS } from "../fixtures/parsers.mjs";
 
 const RECORDED = JSON.parse(readFileSync(new URL("../released/messages.json", import.meta.url)));
-const ADDED = JSON.parse(readFileSync(new URL("../released/messages-0.4.0.json", import.meta.url)));
-const ADDED_0_6_0 = JSON.parse(readFileSync(new URL("../released/messages-0.6.0.json", import.meta.url)));
-const ADDED_0_8_0 = JSON.parse(readFileSync(new URL("../released/messages-0.8.0.json", import.meta.url)));
-const ADDED_0_9_0 = JSON.parse(readFileSync(new URL("../released/messages-0.9.0.json", import.meta.url)));
-/** The rooms of the only client in the responses of 0.6.0. */
+const FORMATS = JSON.parse(readFileSync(new URL("../released/formats.json", import.meta.url)));
+/** The rooms of the only client in the recorded responses. */
 const TYPED_ROOMS = ["ann", 7, "8", "\x02x"];
 const RECOVERY = "\0";
 const shown = JSON.parse(RECORDED.find(({ ask }) => ask === "Sockets").answer.slice(1));
@@ -161,6 +159,8 @@ test("requests from the released version get the same responses", async (t) => {
       [{ data: answer }] = JSON.parse(answer);
     } else if (names[0] === `${RECOVERY}heir`) {
       answer = answer.replace(adapter.node.serverId(io), JSON.parse(recorded.answer));
+    } else if (names[0] === `${RECOVERY}find`) {
+      answer = answer.replace(adapter.node.serverId(io), JSON.parse(recorded.answer).server);
     }
     assertSame(answer, recorded.answer, names, names[0] === `${RECOVERY}take` && offsets[0]);
   }
@@ -229,8 +229,8 @@ test("a closing server hands its sessions over to the released version", async (
   assert.deepEqual([...matched], ["heir", "hold", "inherit"].map(find));
 });
 
-test("the packets of custom parsers travel in the envelopes of 0.4.0", () => {
-  for (const { parser: name, data, kind, attachments, body } of ADDED.envelopes) {
+test("the packets of custom parsers travel in the released envelopes", () => {
+  for (const { parser: name, data, kind, attachments, body } of FORMATS.envelopes) {
     const { parser } = PARSERS[name];
     const packets = new ParserPackets(parser, new parser.Encoder(), "/chat");
     const written = packets.encode(data);
@@ -242,7 +242,7 @@ test("the packets of custom parsers travel in the envelopes of 0.4.0", () => {
   }
 });
 
-test("a session is handed over with the offsets of emitters, as in 0.4.0", async (t) => {
+test("a session is handed over with the offsets of emitters, as released", async (t) => {
   const batches = [];
   const { io, adapter, deliver } = await start(t, ({ ask }, payload) => {
     const names = ask?.[3] ?? [];
@@ -251,26 +251,26 @@ test("a session is handed over with the offsets of emitters, as in 0.4.0", async
     }
     return RECORDED.find((recorded) => recorded.names?.[0] === names[0])?.answer;
   });
-  deliver(ADDED.emitted);
+  deliver(FORMATS.emitted);
   adapter.persistSession(bob);
   await io.close();
   const offsetsOf = ({ entries, sessions }) => [
     entries.map(({ offset }) => offset),
     sessions.map(({ emitters }) => emitters),
   ];
-  assert.deepEqual(batches.map(offsetsOf), [offsetsOf(ADDED.inherit)]);
+  assert.deepEqual(batches.map(offsetsOf), [offsetsOf(FORMATS.inherit)]);
 });
 
-test("a session from 0.4.0 does not get a message that an emitter sends again", async (t) => {
+test("a session from the released version does not get a message that an emitter sends again", async (t) => {
   const { adapter } = await start(t, () => {});
   const { sessions } = adapter.recovery;
   // The log of the previous server no longer has the message.
-  sessions.unpack({ ...ADDED.inherit, entries: [] });
-  assert.deepEqual(sessions.clientsWith(ADDED.emitted.emit.except[0].slice(RECOVERY.length)), [bob.sid]);
+  sessions.unpack({ ...FORMATS.inherit, entries: [] });
+  assert.deepEqual(sessions.clientsWith(FORMATS.emitted.emit.except[0].slice(RECOVERY.length)), [bob.sid]);
 });
 
-test("the types of rooms are sent and requested as in 0.6.0", async (t) => {
-  const { leave, queries } = ADDED_0_6_0;
+test("the types of rooms are sent and requested as released", async (t) => {
+  const { leave, queries } = FORMATS;
   const sent = [];
   const { io, adapter } = await start(t, ({ ask }) => {
     const [, , op, names, { flags, rooms, except }] = ask;
@@ -284,7 +284,7 @@ test("the types of rooms are sent and requested as in 0.6.0", async (t) => {
   assert.deepEqual(sent, [leave, ...queries]);
 });
 
-test("requests of 0.6.0 list and select rooms by their types", async (t) => {
+test("released requests list and select rooms by their types", async (t) => {
   let answer;
   let end;
   const take = (head, payload) => {
@@ -318,12 +318,12 @@ test("requests of 0.6.0 list and select rooms by their types", async (t) => {
   };
   try {
     add(...TYPED_ROOMS);
-    for (const query of ADDED_0_6_0.queries) {
+    for (const query of FORMATS.queries) {
       assertReadable(await serve(query), query.answer);
     }
     add("excepted", 7, "7", 9, "9");
     add("unselected", 8, 9, "9");
-    await serve(ADDED_0_6_0.leave);
+    await serve(FORMATS.leave);
     assert.deepEqual(left, [["ann", 9]]);
   } finally {
     // The server cannot close these stand-ins.
@@ -331,15 +331,15 @@ test("requests of 0.6.0 list and select rooms by their types", async (t) => {
   }
 });
 
-test("named workers meet under the key of 0.6.0", () => {
-  assert.equal(keyOfName("chat"), ADDED_0_6_0.namedWorkerKey);
+test("named workers meet under the released key", () => {
+  assert.equal(keyOfName("chat"), FORMATS.namedWorkerKey);
 });
 
-test("a standby is requested as in 0.8.0", async (t) => {
+test("a standby is requested as released", async (t) => {
   const sent = [];
   const { adapter } = await start(t, ({ ask }, payload) => {
     const [, , op, names] = ask;
-    const { answer } = ADDED_0_8_0.standby[sent.length] ?? {};
+    const { answer } = FORMATS.standby[sent.length] ?? {};
     sent.push({ op, names, payload, answer });
     return answer;
   });
@@ -351,11 +351,11 @@ test("a standby is requested as in 0.8.0", async (t) => {
     performance.now() + 5000,
   );
   isLeaving.mock.restore();
-  assert.deepEqual(sent, ADDED_0_8_0.standby);
+  assert.deepEqual(sent, FORMATS.standby);
   assert.equal(standby, JSON.parse(sent[1].answer));
 });
 
-test("requests of 0.8.0 open a standby", async (t) => {
+test("released requests open a standby", async (t) => {
   let answer;
   let end;
   const { io, adapter } = await start(t, (head, payload) => {
@@ -372,7 +372,7 @@ test("requests of 0.8.0 open a standby", async (t) => {
       const request = { op, names, timeout_ms: 5000, to };
       adapter.serve({ reply: 1, request, beforeUs: Infinity, wanted: true }, Buffer.from(payload));
     });
-  const [search, open] = ADDED_0_8_0.standby;
+  const [search, open] = FORMATS.standby;
   assert.equal(await serve(search), adapter.node.serverId(io));
   assert.equal(
     await serve(open),
@@ -393,8 +393,8 @@ const ATTACHED = {
   log: console.log,
 };
 
-test("the state of a forwarded request is written as in 0.8.0", () => {
-  const { header, socket, state } = ADDED_0_8_0.requestState;
+test("the state of a forwarded request is written as released", () => {
+  const { header, socket, state } = FORMATS.requestState;
   const req = Object.assign(new IncomingMessage(new Socket()), ATTACHED, {
     rawHeaders: ["Cookie", "a=1"],
     headers: { "x-user": "Ann" },
@@ -410,8 +410,8 @@ test("the state of a forwarded request is written as in 0.8.0", () => {
   assertReadable(JSON.parse(Buffer.from(text, "base64")), { ...state, socket });
 });
 
-test("the state of a request from 0.8.0 is restored", () => {
-  const { header, socket, state } = ADDED_0_8_0.requestState;
+test("the state of a request from the released version is restored", () => {
+  const { header, socket, state } = FORMATS.requestState;
   const req = new IncomingMessage(new Socket());
   req.headers = {
     cookie: "a=1",
@@ -428,7 +428,7 @@ test("the state of a request from 0.8.0 is restored", () => {
   );
 });
 
-test("a passed WebSocket is described as in 0.8.0", { skip: process.platform !== "linux" }, async (t) => {
+test("a passed WebSocket is described as released", { skip: process.platform !== "linux" }, async (t) => {
   const server = createServer().listen(0, "127.0.0.1");
   await once(server, "listening");
   const client = connect(server.address().port, "127.0.0.1");
@@ -443,14 +443,14 @@ test("a passed WebSocket is described as in 0.8.0", { skip: process.platform !==
   new Passing({ pass }).pass(req, socket, Buffer.from("early"), "ann");
   const [, port, , text] = pass.mock.calls[0].arguments;
   const request = JSON.parse(text);
-  const { passed } = ADDED_0_8_0;
+  const { passed } = FORMATS;
   assert.equal(port, passed.port.replace("PORT", server.address().port));
   // The tests above check the value of the last header, which is the request's state.
   request.rawHeaders.pop();
   assertReadable(request, { ...passed, port, remotePort: client.localPort });
 });
 
-test("an interrupted session is handed over as in 0.9.0", async (t) => {
+test("an interrupted session is handed over as released", async (t) => {
   const batches = [];
   const { io, adapter } = await start(t, ({ ask }, payload) => {
     const names = ask?.[3] ?? [];
@@ -462,12 +462,12 @@ test("an interrupted session is handed over as in 0.9.0", async (t) => {
   t.mock.method(adapter.recovery.sessions.host, "isInterrupted", () => true);
   adapter.persistSession(bob);
   await io.close();
-  assertReadable(batches, [ADDED_0_9_0.interrupted]);
+  assertReadable(batches, [FORMATS.interrupted]);
 });
 
-test("an interrupted session from 0.9.0 is stored as interrupted", async (t) => {
+test("an interrupted session from the released version is stored as interrupted", async (t) => {
   const { adapter } = await start(t, () => {});
   const { sessions } = adapter.recovery;
-  sessions.unpack(ADDED_0_9_0.interrupted);
+  sessions.unpack(FORMATS.interrupted);
   assert.equal(sessions.find(bob.pid).isInterrupted, true);
 });

@@ -23,8 +23,8 @@ const CROWD = 200;
 const PROBE = new URL("probe.mjs", import.meta.url);
 
 /** The files of a section, by the path in their first line, its start command, and its workload. */
-export function readRecipe(heading, page = join(REPOSITORY, "docs/frameworks.md")) {
-  const sections = readFileSync(page, "utf8").split(/^## /m);
+export function readRecipe(heading) {
+  const sections = readFileSync(join(REPOSITORY, "docs/frameworks.md"), "utf8").split(/^## /m);
   const recipe = { files: {}, workload: WORKLOADS[heading] };
   for (const [, language, code] of sections
     .find((text) => text.startsWith(`${heading}\n`))
@@ -36,10 +36,10 @@ export function readRecipe(heading, page = join(REPOSITORY, "docs/frameworks.md"
 }
 
 /**
- * Checks delivery, upgrades and shutdown. `exit` is the expected code or signal, and `check` gets both servers, each with a `client`.
+ * Checks delivery, upgrades and shutdown. `check` gets both servers, each with a `client`.
  * With a `workload`, which the application must contain, the shutdown happens under load. Returns the output of the server that got several signals.
  */
-export async function checkRecipe(t, folder, command, { event = "message", exit = 0, check, workload } = {}) {
+export async function checkRecipe(t, folder, command, { event = "message", check, workload } = {}) {
   const one = await startServer(t, folder, command);
   const two = await startServer(t, folder, command, one.address);
   const servers = [one, two];
@@ -82,7 +82,7 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
   assert.equal(one.child.exitCode ?? one.child.signalCode, null, "a second signal has ended the server");
   await running.finish({ text: "late" });
   await checkLoad?.();
-  assert.equal(await one.exited, exit);
+  assert.equal(await one.exited, 0);
   await until("the emit of the running request has arrived", () => haveText([two.client], "late"));
   assert.deepEqual(
     two.client.texts.filter((text) => ["first", "second", "late"].includes(text)),
@@ -94,7 +94,7 @@ export async function checkRecipe(t, folder, command, { event = "message", exit 
     return haveText(balanced, "moved");
   });
   two.child.kill("SIGTERM");
-  assert.equal(await two.exited, exit);
+  assert.equal(await two.exited, 0);
   assert.doesNotMatch(one.output + two.output, /needs? sticky|Error\b|each gets the other's/);
   return one.output;
 }

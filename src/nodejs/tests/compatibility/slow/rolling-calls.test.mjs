@@ -52,7 +52,7 @@ class Deployment {
     });
     this.t.after(() => child.kill("SIGKILL"));
     const { events } = settings;
-    const server = { id, child, folder, events, signalled: Infinity, exited: Infinity };
+    const server = { id, child, events, signalled: Infinity, exited: Infinity };
     createInterface(child.stdout).on("line", (line) => {
       const { type, ...fields } = JSON.parse(line);
       if (type === "ready") Object.assign(server, fields);
@@ -126,10 +126,7 @@ class Deployment {
       servers: handling.filter((it) => it.ready < began && ended < it.signalled).map(({ id }) => id),
       list: steady.map(({ id }) => id),
     }[way];
-    // A stopping server of 0.9.0 ends its open calls like one without a selected client or a listener.
-    const begun = (this.handlers.get(id) ?? []).filter(
-      ({ server }) => server.folder === PACKAGE || !isStopping(server),
-    );
+    const begun = this.handlers.get(id) ?? [];
     const lacking = [...owed, ...begun.map(({ name }) => name)].filter((it) => !answers.includes(it));
     return lacking.length > 0 ? `succeeded without ${[...new Set(lacking)]}` : undefined;
   }

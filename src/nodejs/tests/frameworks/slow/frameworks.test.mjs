@@ -14,8 +14,6 @@ import { checkRecipe, poll, post, probe, readRecipe, startLoad, startServer } fr
 import { edit } from "../workloads.mjs";
 import { PACKAGE, run } from "../../support/project.mjs";
 
-const OLD_RECIPES = new URL("../recipes-0.8.0.md", import.meta.url);
-
 const SAILS_FILES = {
   "package.json": JSON.stringify({ dependencies: { sails: "*", "sails-hook-sockets": "*" } }),
   "config/globals.js": "module.exports.globals = { sails: true, _: false, async: false, models: false };",
@@ -77,12 +75,6 @@ test(
   },
 );
 
-test("the NestJS recipe of 0.8.0 still works", needsFrameworks, async (t) => {
-  const { files, command } = readRecipe("NestJS", OLD_RECIPES);
-  // Nest raises the signal again after its shutdown.
-  await checkRecipe(t, await buildNest(files, "module"), command, { exit: "SIGTERM" });
-});
-
 test("the Fastify recipe works", needsFrameworks, async (t) => {
   const { files, command, workload } = readRecipe("Fastify");
   workload.add(files);
@@ -100,11 +92,6 @@ test("the Sails recipe works, and room commands reach the other server", needsFr
   const { files, command, workload } = readRecipe("Sails");
   workload.add(Object.assign(files, SAILS_FILES));
   await checkSails(t, files, command, workload);
-});
-
-test("the Sails recipe of 0.8.0 still works", needsFrameworks, async (t) => {
-  const { files, command } = readRecipe("Sails", OLD_RECIPES);
-  await checkSails(t, { ...files, ...SAILS_FILES }, command);
 });
 
 test(

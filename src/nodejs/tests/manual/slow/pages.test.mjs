@@ -1,4 +1,4 @@
-// The Node.js code in the documentation compiles unchanged in a user's project, as do programs written for released versions.
+// The Node.js code in the documentation compiles unchanged in a user's project, as do programs written for the newest release.
 
 import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
@@ -63,7 +63,7 @@ function codeOf(page) {
 }
 
 test(
-  "the documentation's code and programs for released versions compile in an ordinary project",
+  "the documentation's code and programs for the newest release compile in an ordinary project",
   { timeout: 250_000 },
   () => {
     const project = makeProject();

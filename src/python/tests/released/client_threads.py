@@ -1,4 +1,4 @@
-"""A client for 0.5.0 with threads, which moves from the chat server in its first argument to the second. This file is never edited."""
+"""A client with threads, which moves from the chat server in its first argument to the second."""
 
 import os
 import queue

@@ -1,4 +1,4 @@
-"""A program for 0.4.0 that passes every setting, starts and stops its managers itself, and runs the command. This file is never edited."""
+"""A program that passes every setting, starts and stops its managers itself, and runs the command."""
 
 import asyncio
 import json

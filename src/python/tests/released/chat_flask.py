@@ -1,7 +1,8 @@
-"""A server for 0.4.0 with Flask-SocketIO and threads. This file is never edited: everything it uses is promised to users."""
+"""A server with Flask-SocketIO and threads."""
 
 import dataclasses
 import os
+from decimal import Decimal
 from pathlib import Path
 
 import roomcast
@@ -114,6 +115,27 @@ def ask_servers(numbers):
         return manager.call_servers("divide", numbers, timeout=60)
     except roomcast.IncompleteError as error:
         return {"missing": error.missing, "partial": error.partial}
+
+
+@sio.event
+def post(text, timeout):
+    sio.emit("said", text, to="lobby")
+    try:
+        manager.flush(timeout=timeout)
+    except roomcast.LostError as error:
+        return {"missing": error.missing}
+    return "stored"
+
+
+@sio.event
+def rejoin_several(rooms):
+    return bool(manager.rejoin(request.sid, tuple(rooms)))
+
+
+@sio.event
+def say_to_numbers(number):
+    sio.emit("said", "decimal", to=Decimal(number))
+    sio.emit("said", "range", to=range(number, number + 2))
 
 
 @manager.on_cluster_event

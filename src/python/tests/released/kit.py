@@ -1,4 +1,4 @@
-"""Tests for 0.4.0 with `roomcast.testing` and its pytest plugin. They also check the two chat servers. This file is never edited."""
+"""Tests with `roomcast.testing` and its pytest plugin. They also check the two chat servers."""
 
 import asyncio
 import time
@@ -54,6 +54,23 @@ def test_the_features_work_across_servers(roomcast_cluster, kind):
     for name, text in [("client.mjs", roomcast.client.MODULE), ("client.global.js", roomcast.client.SCRIPT)]:
         with urllib.request.urlopen(f"{cluster.url(0)}/socket.io/roomcast/{name}", timeout=60) as response:
             assert response.read().decode() == text
+
+
+@pytest.mark.parametrize("app", ["chat_asgi:app", "chat_flask:app"])
+def test_posts_are_flushed_and_rooms_take_more_types(roomcast_cluster, app):
+    cluster = roomcast_cluster(2, app, cwd=HERE, timeout=60)
+    ann = cluster.client(0, auth={"user": "Ann"})
+    bob = cluster.client(1, auth={"user": "Bob"})
+
+    assert bob.emit_with_ack("rejoin_several", ["attic", 7]) is True
+    cluster.eventually(lambda: [ann.emit_with_ack("count", room) for room in ["attic", 7]] == [1, 1], "both rooms")
+    ann.emit_with_ack("say_to_numbers", 7)
+    assert [bob.next("said"), bob.next("said")] == ["decimal", "range"]
+
+    assert ann.emit_with_ack("post", ("first", 60)) == "stored"
+    assert bob.next("said") == "first"
+    cluster.partition([0], [1])
+    assert ann.emit_with_ack("post", ("second", 0.2)) == {"missing": ["s1"]}
 
 
 def test_faults_with_the_blocking_kit():
@@ -116,5 +133,34 @@ def test_faults_with_the_asynchronous_kit(roomcast_async_cluster):
             assert (await ann.emit_with_ack("about"))["members"][0]["id"] == "s1"
             assert cluster.url(1) in cluster.trace()
             await cluster.close()
+
+    asyncio.run(play())
+
+
+def test_a_host_is_replaced_with_the_blocking_kit(roomcast_cluster):
+    cluster = roomcast_cluster(2, "chat_flask:app", cwd=HERE, timeout=60, hosts=["a", "b"])
+    ann = cluster.client(0, auth={"user": "Ann"})
+    assert cluster.add("c") == 2
+    bob = cluster.client(2, auth={"user": "Bob"})
+    cluster.power_off("a")
+    assert ann.emit_with_ack("about")["members"][0]["id"] != "s0"
+    ann.emit("say", "after the failure")
+    assert bob.next("said") == "after the failure"
+    cluster.restart(0)
+    cluster.converged()
+
+
+def test_a_host_is_replaced_with_the_asynchronous_kit(roomcast_async_cluster):
+    async def play():
+        async with await roomcast_async_cluster(2, "chat_asgi:app", cwd=HERE, timeout=60, hosts=("a", "b")) as cluster:
+            ann = await cluster.client(0, auth={"user": "Ann"})
+            assert await cluster.add("c") == 2
+            bob = await cluster.client(2, auth={"user": "Bob"})
+            await cluster.power_off("a")
+            assert (await ann.emit_with_ack("about"))["members"][0]["id"] != "s0"
+            await ann.emit("say", "after the failure")
+            assert await bob.next("said") == "after the failure"
+            await cluster.restart(0)
+            await cluster.converged()
 
     asyncio.run(play())

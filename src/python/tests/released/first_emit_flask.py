@@ -1,4 +1,4 @@
-"""A server for 0.4.0 that never calls `start`, and joins the cluster at its first emit. This file is never edited."""
+"""A server that never calls `start`, and joins the cluster at its first emit."""
 
 import os
 

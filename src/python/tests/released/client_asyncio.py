@@ -1,4 +1,4 @@
-"""A client for 0.5.0 with asyncio, which moves from the chat server in its first argument to the second. This file is never edited."""
+"""A client with asyncio, which moves from the chat server in its first argument to the second."""
 
 import asyncio
 import os

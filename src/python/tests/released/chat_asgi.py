@@ -1,7 +1,8 @@
-"""A server for 0.4.0 with asyncio. This file is never edited: everything it uses is promised to users."""
+"""A server with asyncio."""
 
 import dataclasses
 import os
+from decimal import Decimal
 from pathlib import Path
 
 import roomcast
@@ -116,6 +117,27 @@ async def ask_servers(sid, numbers):
         return await manager.call_servers("divide", numbers, timeout=60)
     except roomcast.IncompleteError as error:
         return {"missing": error.missing, "partial": error.partial}
+
+
+@sio.event
+async def post(sid, text, timeout):
+    await sio.emit("said", text, to="lobby")
+    try:
+        await manager.flush(timeout=timeout)
+    except roomcast.LostError as error:
+        return {"missing": error.missing}
+    return "stored"
+
+
+@sio.event
+async def rejoin_several(sid, rooms):
+    return bool(await manager.rejoin(sid, tuple(rooms)))
+
+
+@sio.event
+async def say_to_numbers(sid, number):
+    await sio.emit("said", "decimal", to=Decimal(number))
+    await sio.emit("said", "range", to=range(number, number + 2))
 
 
 @manager.on_cluster_event

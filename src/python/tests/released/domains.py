@@ -1,4 +1,4 @@
-"""A program for 0.6.0 that passes the settings that it added, and reads them in the status. This file is never edited."""
+"""A program that passes the settings for failure domains, and reads them in the status."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A job for 0.4.0, which emits 0 to 9 as its argument's event in the cluster `chat`. This file is never edited."""
+"""A job, which emits 0 to 9 as its argument's event in the cluster `chat`."""
 
 import os
 import sys
