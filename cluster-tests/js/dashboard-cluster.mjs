@@ -48,7 +48,7 @@ async function aLinkBetweenOtherServersIsShownAsBroken(page) {
   await serve(page, [
     cluster(IDS, { n4: { links } }, [problem("link_down", ["n4", "n2"], "n4 has no link to n2")]),
   ]);
-  await banner(page, "bad", "Partial partition: 1 link down");
+  await shows(page, "#banner-title", "Not healthy: link_down");
   await banner(page, "bad", "n4 has no link to n2");
   await drawn(page.locator(".link.down[data-from=n2][data-to=n4]"));
   await drawn(page.locator(".link.up[data-from=n2][data-to=n3]"));
@@ -65,7 +65,7 @@ async function aSplitHasTwoSides(page) {
       problem("unreachable", ["n2", "n5"], "n2 and n5 are unreachable"),
     ]),
   ]);
-  await banner(page, "bad", "2 of 5 servers unreachable");
+  await banner(page, "bad", "Not healthy: unreachable");
   for (const id of ["n1", "n3", "n4"])
     await drawn(page.getByTestId("reachable").locator(`[data-node=${id}][data-state=ready]`));
   for (const id of ["n2", "n5"]) await drawn(page.getByTestId("unreachable").locator(`[data-node=${id}]`));
@@ -76,10 +76,11 @@ async function aSplitHasTwoSides(page) {
 
 /** @param {Page} page */
 async function aRolloutIsHealthy(page) {
-  const old = { state: "too_old", version: "0.2.0", metrics: null };
+  // A server without the feature `status` cannot report.
+  const mute = { state: "too_old", version: "0.11.0", metrics: null };
   const starting = { state: "starting", links: [{ peer: "n3", state: "connecting", error: null }] };
-  await serve(page, [cluster(IDS, { n2: starting, n4: old, n5: old })]);
-  await banner(page, "good", "0.10.0 on 3 servers, 0.2.0 on 2 servers");
+  await serve(page, [cluster(IDS, { n2: starting, n4: mute, n5: mute })]);
+  await banner(page, "good", "0.10.0 on 3 servers, 0.11.0 on 2 servers");
   await drawn(page.locator(".link.connecting[data-from=n2][data-to=n3]"));
   await drawn(page.locator(".link.unknown[data-from=n4][data-to=n5]"));
   await page.getByTestId("unreachable").waitFor({ state: "hidden" });
@@ -223,9 +224,6 @@ async function lossesCountOnceBesideVerdicts(page) {
     { ...report, outcomes: outcomesWith({ lost: 10, replays: { complete: 4, pending: 2 } }) },
   ]);
   await shows(page, "#replays.good", "4 complete, none incomplete");
-  // An older server reports no total.
-  await serve(page, [report]);
-  await shows(page, "#tiles > div", "Lost in gaps\u2013not known");
 }
 
 /** @param {Page} page */
@@ -250,8 +248,8 @@ async function onlyRecentTroubleIsRed(page) {
     outcomes,
     ownLinks: { n2: { lost_sent: 10 } },
   };
-  await serve(page, [{ ...report, healthy: false, problems: [problem("crashed", ["n2"], "n2 crashed")] }]);
-  await banner(page, "bad", "1 server crashed");
+  await serve(page, [{ ...report, ...health([problem("crashed", ["n2"], "n2 crashed")]) }]);
+  await banner(page, "bad", "Not healthy: crashed");
   await shows(page, "#incidents .bad", "n2 crashed");
   await shows(page, "#incidents .warn", `Replays can be incomplete: ${MARKUP}`);
   await shows(page, "#members [data-row=n2] .state.bad", "crashed");
@@ -284,7 +282,7 @@ async function problemsFitAPhone(page) {
     const fits =
       part.getBoundingClientRect().bottom + scrollY <= innerHeight &&
       document.documentElement.scrollWidth <= innerWidth;
-    return fits && part.textContent.includes("2 more problems");
+    return fits && part.textContent.includes("5 problems in detail");
   });
 }
 
@@ -357,7 +355,24 @@ function cluster(ids, changes = {}, problems = []) {
     links: [],
     ...changes[id],
   }));
-  return { node: ids[0], healthy: !problems.length, problems, servers };
+  const lists = { incidents: [], incomplete_causes: [], domains: [], notes: [] };
+  return { node: ids[0], servers, outcomes: outcomesWith({}), ...lists, ...health(problems) };
+}
+
+/**
+ * The fields of a report that follow from its problems.
+ * @param {Problem[]} problems
+ */
+function health(problems) {
+  const [first] = problems;
+  const assessment = {
+    headline: first ? `Not healthy: ${first.kind}` : "Healthy",
+    failures: first ? [first.message] : [],
+    clients: [],
+    actions: [],
+    queued_for_absent: 0,
+  };
+  return { healthy: !first, problems, assessment };
 }
 
 /**

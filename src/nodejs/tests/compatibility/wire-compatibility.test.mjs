@@ -83,7 +83,7 @@ function assertReadable(value, recorded) {
   }
   assert.equal(value.length, recorded.length);
   for (const name of Object.keys(recorded)) {
-    if (["age", "left", "from"].includes(name)) {
+    if (["age", "at", "start", "left", "from"].includes(name)) {
       assert.equal(typeof value[name], typeof recorded[name]);
     } else {
       assertReadable(value[name], recorded[name]);

@@ -1,4 +1,4 @@
-// Servers with keys share a cluster with servers that have none. With `KEYS_BESIDE`, those run the package in that folder, which is too old for keys.
+// Servers with keys share a cluster with servers that have none. With `KEYS_BESIDE`, those run the released package in that folder.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -30,7 +30,7 @@ async function startWithoutKeys(t, id, seed) {
   return { id, program, status, url: `http://127.0.0.1:${port}` };
 }
 
-test("servers without keys come to no harm, and too old ones cause one warning", async (t) => {
+test("servers without keys come to no harm", async (t) => {
   const a = await startKeyed("a", []);
   const b = await startKeyed("b", [a.node.address]);
   t.after(() => closeAll([a, b]));
@@ -55,8 +55,8 @@ test("servers without keys come to no harm, and too old ones cause one warning",
     assert.match(page, /^roomcast_violations_total 0$/m);
     assert.doesNotMatch(other.program.stderr, /key|Error/i);
   }
-  const warned = b.logged
-    .filter((line) => line.includes("too old for keys"))
-    .map((line) => /node=(\w+)/.exec(line)[1]);
-  assert.deepEqual(warned.sort(), KEYS_BESIDE ? ["a", "b"] : []);
+  assert.deepEqual(
+    b.logged.filter((line) => line.includes("too old")),
+    [],
+  );
 });
