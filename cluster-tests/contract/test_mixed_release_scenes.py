@@ -85,7 +85,9 @@ def test_a_rolling_update_loses_nothing_and_reloads_nobody() -> None:
         assert [args for name, args in page.client.events if name == "rejoined" and not args[2]] == []
 
 
-@pytest.mark.parametrize("languages", [["Rust", "released Node.js", "released Rust"], ["released Rust", "Node.js", "released Node.js"]], ids=str)
+@pytest.mark.parametrize(
+    "languages", [["Rust", "released Node.js", "released Rust"], ["released Rust", "Node.js", "released Node.js"]], ids=str
+)
 def test_a_key_has_one_holder_among_both_versions(languages: list[str], tmp_path: Path) -> None:
     site = keys.Site(languages, tmp_path)
     keys.test_all_clients_of_a_key_reach_one_holder(site)

@@ -4,9 +4,9 @@
 import { Emitter } from "roomcast";
 import type { BroadcastOperator, DefaultEventsMap, LostMessages, RoomcastOptions } from "roomcast";
 
-export async function publish(options: RoomcastOptions): Promise<void> {
+export async function publish(options: RoomcastOptions, parser: any): Promise<void> {
   const emitter: Emitter = new Emitter(options);
-  new Emitter({ ...options, parser: require("socket.io-msgpack-parser") });
+  new Emitter({ ...options, parser });
   const shop: Emitter = emitter.of("/shop");
   const namespace: string = shop.nsp;
   const operators: BroadcastOperator[] = [
@@ -65,7 +65,13 @@ export const lost: LostMessages = { id: "chat-1", messages: 2 };
 
 export function listen(emitter: Emitter<{ said: (text: string) => void }>): Promise<void> {
   const listener = ({ id, messages }: LostMessages) => console.log(id.toUpperCase(), messages.toFixed());
-  const same: typeof emitter = emitter.on("lost", listener).off("lost", listener).once("lost", listener).removeListener("lost", listener);
-  same.on("lost", ({ id, messages }) => console.log(id.toUpperCase(), messages.toFixed())).emit("said", "hello");
+  const same: typeof emitter = emitter
+    .on("lost", listener)
+    .off("lost", listener)
+    .once("lost", listener)
+    .removeListener("lost", listener);
+  same
+    .on("lost", ({ id, messages }) => console.log(id.toUpperCase(), messages.toFixed()))
+    .emit("said", "hello");
   return same.of("/chat").flush();
 }

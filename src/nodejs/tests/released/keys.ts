@@ -18,7 +18,11 @@ export function route(io: Server, save: (key: string) => Promise<number>): Keys[
     },
     idleMs: 60_000,
   };
-  const all: KeyOptions[] = [routing, { keyOf: ({ headers }) => headers.host, onRelease: save }, { onRelease: (key, reason) => reasons.push(reason) + key }];
+  const all: KeyOptions[] = [
+    routing,
+    { keyOf: ({ headers }) => headers.host, onRelease: save },
+    { onRelease: (key, reason) => reasons.push(reason) + key },
+  ];
   return all.map((options) => serveByKey(io, options));
 }
 

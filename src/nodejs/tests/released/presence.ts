@@ -3,7 +3,17 @@
 
 import type { EventEmitter } from "node:events";
 import { informPresence, watchPresence, watchPresenceCount } from "roomcast";
-import type { InformOptions, NamespaceOrServer, PresenceChange, PresenceCount, PresenceKey, PresenceList, PresenceOptions, Present, PresentClient } from "roomcast";
+import type {
+  InformOptions,
+  NamespaceOrServer,
+  PresenceChange,
+  PresenceCount,
+  PresenceKey,
+  PresenceList,
+  PresenceOptions,
+  Present,
+  PresentClient,
+} from "roomcast";
 import { type ClientSocket, listPresence } from "roomcast/client";
 import type { Server } from "socket.io";
 import type { Socket as PageSocket } from "socket.io-client";
@@ -19,7 +29,11 @@ export async function presence(io: Server): Promise<void> {
   const keys: PresenceKey[] = [key, () => 7, () => null, () => undefined];
   const places: NamespaceOrServer[] = [io, io.of("/shop"), { adapter: io.of("/").adapter }];
   const byUser: PresenceOptions = { key: keys[0] };
-  const watched: Promise<PresenceList>[] = [watchPresence(io, "lobby"), watchPresence(io, "lobby", {}), watchPresence(places[1], "lobby", byUser)];
+  const watched: Promise<PresenceList>[] = [
+    watchPresence(io, "lobby"),
+    watchPresence(io, "lobby", {}),
+    watchPresence(places[1], "lobby", byUser),
+  ];
 
   const people: PresenceList = await watched[0];
   const list: Present[] = people.list();
@@ -36,7 +50,9 @@ export async function presence(io: Server): Promise<void> {
   const counted: Promise<PresenceCount> = watchPresenceCount(io.of("/shop"), "lobby");
   const players = await counted;
   const count: number = players.count;
-  const sameCount: PresenceCount = players.on("change", (now) => now.toFixed()).on("close", () => console.log("closed"));
+  const sameCount: PresenceCount = players
+    .on("change", (now) => now.toFixed())
+    .on("close", () => console.log("closed"));
 
   for (const watch of [sameList, sameCount]) {
     const missing: string[] = watch.missing;
@@ -70,7 +86,9 @@ export function inform(io: Server): void {
 }
 
 export function page(socket: PageSocket, minimal: ClientSocket): void {
-  const end: () => void = listPresence<number>(socket, "people", (people, room) => console.log(room.length, people.get("ann")?.toFixed()));
+  const end: () => void = listPresence<number>(socket, "people", (people, room) =>
+    console.log(room.length, people.get("ann")?.toFixed()),
+  );
   end();
   listPresence(minimal, "people", (people: Map<string, { name: string }>) => console.log(people));
 }

@@ -3,7 +3,13 @@
 
 import { rejoin } from "roomcast";
 import type { RejoinOptions, RejoinReason } from "roomcast";
-import { type ClientSocket, type IncompleteReason, type RejoinedEvents, type RejoinedListener, keepUp } from "roomcast/client";
+import {
+  type ClientSocket,
+  type IncompleteReason,
+  type RejoinedEvents,
+  type RejoinedListener,
+  keepUp,
+} from "roomcast/client";
 import type { Socket } from "socket.io";
 import { type Socket as PageSocket, io as connect } from "socket.io-client";
 
@@ -11,12 +17,21 @@ import { type Socket as PageSocket, io as connect } from "socket.io-client";
 export const unset: RejoinOptions = { since: undefined, onIncomplete: undefined };
 
 export function rooms(socket: Socket): Promise<boolean>[] {
-  return [rejoin(socket, "lobby"), rejoin(socket, 7), rejoin(socket, ["den", 8]), rejoin({ join: () => {} }, "lobby")];
+  return [
+    rejoin(socket, "lobby"),
+    rejoin(socket, 7),
+    rejoin(socket, ["den", 8]),
+    rejoin({ join: () => {} }, "lobby"),
+  ];
 }
 
 export function replay(socket: Socket): Promise<boolean>[] {
   const reasons: RejoinReason[] = ["expired", "evicted", "lost", "unkept", "invalid", "pending"];
-  const all: RejoinOptions[] = [{}, { since: new Date() }, { since: Date.now(), onIncomplete: (reason) => reasons.push(reason) }];
+  const all: RejoinOptions[] = [
+    {},
+    { since: new Date() },
+    { since: Date.now(), onIncomplete: (reason) => reasons.push(reason) },
+  ];
   return all.map((options) => rejoin(socket, ["lobby", 7], options));
 }
 
@@ -26,13 +41,20 @@ interface Events {
 
 export function page(typed: PageSocket<Events>): RejoinedEvents {
   const reasons: IncompleteReason[] = ["expired", "evicted", "lost", "unkept", "invalid", "a later reason"];
-  const listener: RejoinedListener = (room: string | null, ticket: string | null, isComplete: boolean, reason?: string) => {
+  const listener: RejoinedListener = (
+    room: string | null,
+    ticket: string | null,
+    isComplete: boolean,
+    reason?: string,
+  ) => {
     console.log(room, ticket, isComplete, reason);
   };
   listener(null, null, true);
   const socket = keepUp(typed);
   socket.on("rejoined", listener).once("rejoined", listener).off("rejoined", listener).off("rejoined");
-  socket.on("rejoined", (room, ticket, isComplete, reason) => console.log(room?.length, ticket?.length, isComplete, reason && reasons.push(reason)));
+  socket.on("rejoined", (room, ticket, isComplete, reason) =>
+    console.log(room?.length, ticket?.length, isComplete, reason && reasons.push(reason)),
+  );
   socket.on("news", (text) => text.toUpperCase());
   const plain: typeof socket = typed;
   console.log(plain);
@@ -41,7 +63,11 @@ export function page(typed: PageSocket<Events>): RejoinedEvents {
 
 export function untypedPage(): void {
   const socket: PageSocket = keepUp(connect("http://localhost:3000"));
-  socket.on("rejoined", (room: string | null, ticket: string | null, isComplete: boolean) => console.log(room, ticket, isComplete));
-  const minimal: ClientSocket = { on: (event: string, listener: (...data: any[]) => void) => [event, listener] };
+  socket.on("rejoined", (room: string | null, ticket: string | null, isComplete: boolean) =>
+    console.log(room, ticket, isComplete),
+  );
+  const minimal: ClientSocket = {
+    on: (event: string, listener: (...data: any[]) => void) => [event, listener],
+  };
   keepUp<ClientSocket>(minimal);
 }

@@ -3,8 +3,27 @@
 
 import type { EventEmitter } from "node:events";
 import { createServer } from "node:http";
-import { Emitter, Node, alongside, countSockets, createAdapter, exemptFromRebalancing, flush } from "roomcast";
-import type { AdapterConstructor, FlushError, FlushOptions, Logger, Member, NodeOptions, RoomcastAdapter, RoomcastOptions, SeedFunction, Selection } from "roomcast";
+import {
+  Emitter,
+  Node,
+  alongside,
+  countSockets,
+  createAdapter,
+  exemptFromRebalancing,
+  flush,
+} from "roomcast";
+import type {
+  AdapterConstructor,
+  FlushError,
+  FlushOptions,
+  Logger,
+  Member,
+  NodeOptions,
+  RoomcastAdapter,
+  RoomcastOptions,
+  SeedFunction,
+  Selection,
+} from "roomcast";
 import { Server, type Socket } from "socket.io";
 import type { Adapter } from "socket.io-adapter";
 
@@ -39,15 +58,52 @@ const none: RoomcastOptions = {};
 
 /** Every option accepts `undefined`, also with `exactOptionalPropertyTypes`. */
 export const unset: [NodeOptions, RoomcastOptions, FlushOptions] = [
-{ seeds: undefined, clientMemoryBytes: undefined, maxFrameBytes: undefined, findWorkers: undefined, logger: undefined, allClusters: undefined, failureDomain: undefined, batchWrites: undefined, rebalance: undefined },
-{ cluster: undefined, id: undefined, listen: undefined, advertise: undefined, secret: undefined, alsoAccept: undefined, memoryBytes: undefined, queueBytes: undefined, requestsTimeout: undefined, partialSockets: undefined, keepMissed: undefined, recoveryBytes: undefined, maxDataBytes: undefined, presenceData: undefined, maxNamespaces: undefined, anyServer: undefined },
-{ timeout: undefined }];
+  {
+    seeds: undefined,
+    clientMemoryBytes: undefined,
+    maxFrameBytes: undefined,
+    findWorkers: undefined,
+    logger: undefined,
+    allClusters: undefined,
+    failureDomain: undefined,
+    batchWrites: undefined,
+    rebalance: undefined,
+  },
+  {
+    cluster: undefined,
+    id: undefined,
+    listen: undefined,
+    advertise: undefined,
+    secret: undefined,
+    alsoAccept: undefined,
+    memoryBytes: undefined,
+    queueBytes: undefined,
+    requestsTimeout: undefined,
+    partialSockets: undefined,
+    keepMissed: undefined,
+    recoveryBytes: undefined,
+    maxDataBytes: undefined,
+    presenceData: undefined,
+    maxNamespaces: undefined,
+    anyServer: undefined,
+  },
+  { timeout: undefined },
+];
 
 export function start(lines: string[]): Promise<void> {
   const least: Logger = { error: (message) => lines.push(message), warn: (message) => lines.push(message) };
-  const loggers: Logger[] = [least, { ...least, info: (message) => lines.push(message), debug: (message) => lines.push(message) }, console];
+  const loggers: Logger[] = [
+    least,
+    { ...least, info: (message) => lines.push(message), debug: (message) => lines.push(message) },
+    console,
+  ];
   const functions: SeedFunction[] = [() => ["chat:7946"] as const, async () => ["chat:7946"]];
-  const all: NodeOptions[] = [options, { findWorkers: "name", rebalance: false }, ...loggers.map((logger) => ({ logger })), ...functions.map((seeds) => ({ seeds }))];
+  const all: NodeOptions[] = [
+    options,
+    { findWorkers: "name", rebalance: false },
+    ...loggers.map((logger) => ({ logger })),
+    ...functions.map((seeds) => ({ seeds })),
+  ];
   for (const each of all) {
     console.log(createAdapter(each), new Emitter(each), new Node(each));
   }
@@ -71,7 +127,11 @@ export async function serve(): Promise<void> {
   node.on("lost", (lost: { id: string; messages: number; outgoing: boolean }) => console.log(lost));
 
   const io = new Server(createServer(), { adapter: createAdapter(node) as any });
-  const adapters: (new (nsp: any) => RoomcastAdapter)[] = [createAdapter(), createAdapter(none), createAdapter(options)];
+  const adapters: (new (nsp: any) => RoomcastAdapter)[] = [
+    createAdapter(),
+    createAdapter(none),
+    createAdapter(options),
+  ];
   io.adapter(adapters[0] as any);
   await useAdapter(io.of("/").adapter as unknown as RoomcastAdapter);
   console.log(events, names, reason);
@@ -91,7 +151,12 @@ async function useAdapter(adapter: RoomcastAdapter): Promise<void> {
   const selected = { rooms: new Set(["lobby"]), except: new Set(["den"]), flags: { local: true } };
   const remote: any[] = await adapter.fetchSockets(selected);
   adapter.broadcast({ type: 2, data: ["said", "text"] }, selected);
-  adapter.broadcastWithAck({ type: 2, data: ["said"] }, selected, (clients: number) => console.log(clients), (...args: any[]) => console.log(args));
+  adapter.broadcastWithAck(
+    { type: 2, data: ["said"] },
+    selected,
+    (clients: number) => console.log(clients),
+    (...args: any[]) => console.log(args),
+  );
   adapter.addSockets(selected, ["hall"]);
   adapter.delSockets(selected, ["hall"]);
   adapter.disconnectSockets(selected, true);
@@ -116,14 +181,24 @@ export function migrate(redisAdapter: (nsp: any) => any): Server {
 }
 
 export async function clients(io: Server): Promise<void> {
-  const selections: Selection[] = [io, io.of("/shop"), io.to("lobby").except("den"), { in: (rooms: string[]) => rooms }];
+  const selections: Selection[] = [
+    io,
+    io.of("/shop"),
+    io.to("lobby").except("den"),
+    { in: (rooms: string[]) => rooms },
+  ];
   const counts: Promise<number>[] = selections.map((selection) => countSockets(selection));
   console.log(await Promise.all(counts));
 }
 
 export async function post(io: Server<{ say: (text: string) => void }>, node: Node): Promise<string[]> {
   const options: FlushOptions = { timeout: 1000 };
-  const flushes: Promise<void>[] = [flush(io), flush(io.of("/chat"), options), node.flush(), node.flush(options)];
+  const flushes: Promise<void>[] = [
+    flush(io),
+    flush(io.of("/chat"), options),
+    node.flush(),
+    node.flush(options),
+  ];
   try {
     await Promise.all(flushes);
     return [];

@@ -10,7 +10,19 @@ import type { ShutdownOptions, Slices } from "roomcast";
 import type { Server } from "socket.io";
 
 /** Every option accepts `undefined`, also with `exactOptionalPropertyTypes`. */
-export const unset: [Slices, ShutdownOptions] = [{ clientsPerSlice: undefined, intervalMs: undefined, timeoutMs: undefined }, { beforeClose: undefined, beforeDisconnect: undefined, afterClose: undefined, deadlineMs: undefined, handlerMs: undefined, clientsPerSlice: undefined, intervalMs: undefined, timeoutMs: undefined }];
+export const unset: [Slices, ShutdownOptions] = [
+  { clientsPerSlice: undefined, intervalMs: undefined, timeoutMs: undefined },
+  {
+    beforeClose: undefined,
+    beforeDisconnect: undefined,
+    afterClose: undefined,
+    deadlineMs: undefined,
+    handlerMs: undefined,
+    clientsPerSlice: undefined,
+    intervalMs: undefined,
+    timeoutMs: undefined,
+  },
+];
 
 export async function close(io: Server): Promise<void> {
   const slices: Slices = { clientsPerSlice: 50, intervalMs: 200, timeoutMs: 15_000 };
@@ -39,7 +51,10 @@ export function notify(io: Server): void {
   closeOnSignal(io, { beforeDisconnect: async () => console.log(await io.local.fetchSockets()) });
 }
 
-export function closeWithoutSocketIo(https: ReturnType<typeof createHttpsServer>, http2: ReturnType<typeof createSecureServer>): void {
+export function closeWithoutSocketIo(
+  https: ReturnType<typeof createHttpsServer>,
+  http2: ReturnType<typeof createSecureServer>,
+): void {
   closeOnSignal(createServer());
   closeOnSignal(https, { deadlineMs: 10_000 });
   closeOnSignal(http2, { afterClose: () => console.log("closed") });

@@ -5,11 +5,24 @@ import { createAdapter } from "roomcast";
 import type { RoomcastOptions } from "roomcast";
 import { keepUp } from "roomcast/client";
 import { Cluster } from "roomcast/testing";
-import type { ClientOptions, ClientSocket, ClusterOptions, Rule, Serve, Served, SocketIoServer, TestClient } from "roomcast/testing";
+import type {
+  ClientOptions,
+  ClientSocket,
+  ClusterOptions,
+  Rule,
+  Serve,
+  Served,
+  SocketIoServer,
+  TestClient,
+} from "roomcast/testing";
 import { Server } from "socket.io";
 
 /** Every option accepts `undefined`, also with `exactOptionalPropertyTypes`. */
-export const unset: [ClusterOptions, ClientOptions, Rule] = [{ timeoutMs: undefined, hosts: undefined }, { namespace: undefined, prepare: undefined }, { cut: undefined, loss: undefined, delayMs: undefined }];
+export const unset: [ClusterOptions, ClientOptions, Rule] = [
+  { timeoutMs: undefined, hosts: undefined },
+  { namespace: undefined, prepare: undefined },
+  { cut: undefined, loss: undefined, delayMs: undefined },
+];
 
 const serve: Serve<Server> = (options: RoomcastOptions) => new Server(0, { adapter: createAdapter(options) });
 
@@ -22,7 +35,10 @@ export async function clusters(): Promise<void> {
   const served: Served[] = [io, { io }, minimal];
   const texts: string[] = [app.server(0).name, cluster.url(0), cluster.trace()];
   console.log(served, texts);
-  const runs: Promise<void>[] = [Cluster.run(3, serve, faults), Cluster.run(3, serve, (running) => running.server(0).emit("news"), options)];
+  const runs: Promise<void>[] = [
+    Cluster.run(3, serve, faults),
+    Cluster.run(3, serve, (running) => running.server(0).emit("news"), options),
+  ];
   await Promise.all(runs);
 }
 
