@@ -88,8 +88,8 @@ pub async fn prepared(io: &SocketIo) -> Result<(), StartError> {
         socket.on_connect(async |socket: SocketRef| _ = socket.to("lobby").emit("came", &()).await);
     };
     io.ns("/", prepare(set_up)).await?;
-    let admit = async |_: SocketRef, Data(token): Data<String>| token.parse::<u64>().map(drop);
-    io.ns("/admin", prepare(admit)).await
+    let greet = async |socket: SocketRef, Data(name): Data<String>| _ = socket.emit("welcome", &name);
+    io.ns("/greeted", prepare(greet)).await
 }
 
 pub fn wrapped<F>(handler: F, _: Prepare<F>) -> Ordered<F> {
