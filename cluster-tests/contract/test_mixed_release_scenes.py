@@ -21,12 +21,13 @@ KEYS_TODAY = ["Rust", "Node.js", "Rust"]
 KEYS_RELEASED = ["released Node.js", "released Rust", "released Rust"]
 
 
-class TestOneCluster:
-    @pytest.fixture(scope="class")
-    def cluster(self) -> Iterator[Cluster]:
-        with scope():
-            yield Cluster(*TODAY, *RELEASED, KEEP=1)
+@pytest.fixture(scope="class")
+def cluster() -> Iterator[Cluster]:
+    with scope():
+        yield Cluster(*TODAY, *RELEASED, KEEP=1)
 
+
+class TestOneCluster:
     @pytest.fixture(params=itertools.product(range(3), range(3, 6)), ids=lambda pair: " and ".join((TODAY + RELEASED)[it] for it in pair))
     def pair(self, request: pytest.FixtureRequest, cluster: Cluster) -> list:
         """One server of each version."""

@@ -80,7 +80,7 @@ async function aRolloutIsHealthy(page) {
   const mute = { state: "too_old", version: "0.11.0", metrics: null };
   const starting = { state: "starting", links: [{ peer: "n3", state: "connecting", error: null }] };
   await serve(page, [cluster(IDS, { n2: starting, n4: mute, n5: mute })]);
-  await banner(page, "good", "0.10.0 on 3 servers, 0.11.0 on 2 servers");
+  await banner(page, "good", "0.11.0 on 2 servers, 0.10.0 on 3 servers");
   await drawn(page.locator(".link.connecting[data-from=n2][data-to=n3]"));
   await drawn(page.locator(".link.unknown[data-from=n4][data-to=n5]"));
   await page.getByTestId("unreachable").waitFor({ state: "hidden" });

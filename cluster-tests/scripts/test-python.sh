@@ -29,7 +29,7 @@ for argument; do
 done
 [ ${#files[@]} -gt 0 ] || files=("${folders[@]}")
 # pytest still collects an ignored file that is named.
-options+=("--ignore-glob=*/test_mixed_release*.py")
+options+=("--ignore-glob=/*/test_mixed_release*.py")
 
 # The official JavaScript client, and servers in the other languages for mixed clusters.
 "$SCRIPTS/prepare.sh" packages cluster-tests/js
