@@ -1,4 +1,4 @@
-//! Recovery offsets for the events that no Node.js adapter emits: those of socketioxide, the native API, emitters and external publishers.
+//! Recovery offsets for the events that no Node.js adapter emits: those of Python, socketioxide, the native API, emitters and external publishers.
 //!
 //! When a client with connection state recovery moves between Node.js servers, their logs overlap. They recognize a message that both have
 //! by its offset, so the sender has to assign it.

@@ -159,7 +159,7 @@ fn the_layer_test_sees_groups_and_reexports() {
     let code = "use crate::{\n    Node,\n    engine::{rpc, keys},\n};\nlet id = crate::base::ids::NodeId::new(a, b);";
     assert_eq!(used_names(code), ["Node", "engine", "base"]);
     let reexports = reexports();
-    assert_eq!(["Node", "Parser", "config"].map(|name| &reexports[name]), ["node", "quic", "node"]);
+    assert_eq!(["Node", "SocketIoParser", "config"].map(|name| &reexports[name]), ["node", "quic", "node"]);
 }
 
 #[test]

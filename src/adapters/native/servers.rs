@@ -133,7 +133,8 @@ impl Namespace {
     /// ```
     ///
     /// # Errors
-    /// [`IdError::Event`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
+    /// [`IdError::Event`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes), and
+    /// [`IdError::ReservedEvent`] if it is reserved.
     pub fn on_server_event<T, R, F, Fut>(&self, name: &str, handler: F) -> Result<ServerEventHandler, IdError>
     where
         T: DeserializeOwned + 'static,

@@ -52,16 +52,19 @@ impl Clients {
         let engine = self.table.engine();
         engine.router.check(&header, &[], payload.len()).map_err(EmitError::from)?;
         let route = engine.router.event_rooms(self.table.ns(), &header.rooms);
-        let publication = Publication {
-            source: Source::Adapter,
-            ns: self.table.ns(),
-            route: &route,
-            header: &header,
-            payload,
-            // Local delivery only queues one message for the binding, which writes to its clients after this call.
-            fan_out: FanOut::LocalFirst,
-        };
-        engine.replay.publish(publication, |gate| self.deliver(&header, payload, None, gate));
+        let payload_len = payload.len() + engine.replay.offset_bytes();
+        engine.recovery_offsets.attach(&engine.router, &header, payload_len, |marked| {
+            let publication = Publication {
+                source: Source::Adapter,
+                ns: self.table.ns(),
+                route: &route,
+                header: marked,
+                payload,
+                // Local delivery only queues one message for the binding, which writes to its clients after this call.
+                fan_out: FanOut::LocalFirst,
+            };
+            engine.replay.publish(publication, |gate| self.deliver(&header, payload, None, gate));
+        });
         Ok(())
     }
 

@@ -11,7 +11,7 @@ import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
 import { closeRecovery, restoreSession, startRecovery } from "./recovery/adapter-host";
-import { dropsEvent, guardSocket, guardSockets } from "./reserved-events";
+import { dropsEvent, dropsServerEvent, guardSocket, guardSockets } from "./reserved-events";
 import { Replay } from "./replay";
 import type { LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
@@ -156,6 +156,7 @@ export class RoomcastAdapter extends ServingAdapter {
     if (!this.sids.has(id)) {
       this.recovery?.sessions.leaveLate(id, room);
     }
+    this.recovery?.leave(id, room);
     if (room !== id) {
       this.joins.remove(id, room);
     }
@@ -492,7 +493,14 @@ export class RoomcastAdapter extends ServingAdapter {
     return rooms;
   }
 
-  override serverSideEmit(packet: any[], except?: Set<string>): void {
+  override serverSideEmit(packet: any[]): void {
+    if (!dropsServerEvent(packet)) {
+      this.emitToServers(packet);
+    }
+  }
+
+  /** Sends a server event of the application, or one of roomcast's own. */
+  protected emitToServers(packet: any[], except?: Set<string>): void {
     const [event, ...args] = packet;
     const ack = typeof args.at(-1) === "function" ? args.pop() : undefined;
     // Handlers of Rust servers take one value.

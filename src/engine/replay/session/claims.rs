@@ -30,7 +30,7 @@ pub(super) struct Claim {
     /// Whether the client was in the room shortly before its gap. Then the room excludes it from the messages of the gap.
     pub(super) is_recent: bool,
     /// Whether the client has had a later connection on which the ticket was not renewed.
-    is_superseded: bool,
+    pub(super) is_superseded: bool,
     /// Whether a removal has ended it.
     pub(super) has_ended: bool,
 }

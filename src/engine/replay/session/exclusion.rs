@@ -56,8 +56,10 @@ impl SessionState {
             .filter(|(id, claim)| claim.is_recent && (is_from_gap || self.rooms.contains_key(id)))
             .map(|(_, claim)| as_member(claim.member_since() <= stamp));
         let left = self.past.left.iter().filter(|it| stamp <= it.until && except.contains(it.room));
-        let is_unproven =
-            stamp < self.past.ids_from || (stamp < self.past.left_from && !message.except.is_empty());
+        let may_have_been_in = |room| self.possibly_left.get(room).is_some_and(|until| stamp <= *until);
+        let is_unproven = stamp < self.past.ids_from
+            || (stamp < self.past.left_from && !message.except.is_empty())
+            || except.digests.is_some_and(|rooms| rooms.iter().any(may_have_been_in));
         let known = joined.chain(claimed).chain(left.map(|it| as_member(it.since <= stamp)));
         known.fold(if is_unproven { Exclusion::Possible } else { Exclusion::None }, Exclusion::max)
     }

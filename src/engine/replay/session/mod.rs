@@ -47,7 +47,7 @@ use super::removals::Removal;
 use super::room_id::{ByRoom, Digest, RoomId};
 use super::verdict::{Finding, Incomplete, Missing, Review, Verdict};
 use super::{Context, client_hash};
-use crate::base::hash::HashSet;
+use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::quic::wire::PayloadKind;
 
@@ -203,6 +203,10 @@ pub(crate) struct SessionState {
     is_rejected: bool,
     /// The client's new removals, for the server's table.
     pub(crate) removals: Vec<Removal>,
+    /// The rooms whose tickets a command has ended, and for which this session has recorded a removal of its own.
+    ended_by_command: HashSet<Digest>,
+    /// The rooms without a ticket that a command has made the client leave, and when. An earlier command may have made it join them.
+    possibly_left: HashMap<Digest, Stamp>,
     /// Messages that the client got as plain events before its session began.
     early: Vec<Offset>,
     /// When the session began. Later messages are live for the client, and earlier ones missed.
@@ -314,6 +318,8 @@ impl SessionState {
             is_admitted: false,
             is_rejected: false,
             removals: Vec::new(),
+            ended_by_command: HashSet::default(),
+            possibly_left: HashMap::default(),
             early: Vec::new(),
             began_ms: cx.now_ms,
             began: cx.now,

@@ -7,10 +7,11 @@ use smallvec::SmallVec;
 
 use super::ticket::Standing;
 use super::{REDEEM_MS, SessionState};
+use crate::base::hash::HashSet;
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::removals::Removal;
-use crate::engine::replay::room_id::{Digest, RoomId};
+use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
 use crate::engine::replay::verdict::{Finding, Incomplete};
 
 /// A client counts as admitted this long after it has connected, even if a connection handler is still running.
@@ -90,27 +91,46 @@ impl SessionState {
         let (mut forgotten, mut found) = (Stamp::ZERO, Vec::new());
         for subject in self.subjects() {
             forgotten = forgotten.max(cx.removals.forgotten(subject));
-            let applies = |it: &&Removal| it.stamp <= self.began && !self.is_spared(it);
-            found.extend(cx.removals.of(subject).iter().filter(applies));
+            found.extend(cx.removals.of(subject).iter().filter(|it| it.stamp <= self.began));
         }
-        let ends = |removal: &Removal, Standing { generation, issued, .. }: Standing| {
-            issued < removal.stamp && removal.generation.is_none_or(|last| generation <= last)
-        };
-        let standing = |room: &Digest| {
-            let redeemed = self.rooms.get_key_value(room).filter(|(_, it)| it.redeemed.is_some());
-            let claimed = self.claims.get_key_value(room).map(|(id, claim)| (*id, claim.standing));
-            redeemed.map(|(id, it)| (*id, it.standing)).or(claimed)
-        };
-        let all = self.rooms.keys().chain(self.claims.keys()).filter_map(|room| standing(&room.digest));
-        let disconnects: Vec<_> = found.iter().filter(|removal| removal.rooms.is_empty()).collect();
-        let is_disconnected = |it: Standing| disconnects.iter().any(|removal| ends(removal, it));
-        let mut ended: Vec<_> = all.filter(|(_, it)| it.issued < forgotten || is_disconnected(*it)).collect();
-        for removal in &found {
-            ended.extend(removal.rooms.iter().filter_map(standing).filter(|(_, it)| ends(removal, *it)));
+        found.sort_by_key(|removal| removal.stamp);
+        let tickets: ByRoom<Standing> = self.checked_tickets().collect();
+        let mut ended = HashSet::default();
+        let mut unlasting = SmallVec::new();
+        for removal in found {
+            if self.is_spared(removal, &ended) {
+                continue;
+            }
+            let named = removal.rooms.iter().filter_map(|room| tickets.get_key_value(room));
+            let all = removal.rooms.is_empty().then_some(&tickets).into_iter().flatten();
+            for (room, _) in named.chain(all).filter(|(_, standing)| removal.ends(standing)) {
+                let is_lasting =
+                    [self.standing.subject(), self.everyone.digest, room.digest].contains(&removal.subject);
+                if ended.insert(*room) && !is_lasting && self.ended_by_command.insert(room.digest) {
+                    unlasting.push(room.digest);
+                }
+            }
+            if removal.generation.is_none() {
+                for room in removal.rooms.iter().filter(|room| !tickets.contains_key(*room)) {
+                    self.possibly_left.insert(*room, removal.stamp);
+                }
+            }
         }
-        for (room, _) in ended {
-            self.end_ticket(room);
+        // On its next connection, the client has another previous id, and may no longer be in the room by which the command has selected it.
+        if !unlasting.is_empty() && !self.is_prefetch {
+            let generation = Some(self.standing.generation - 1);
+            let (subject, except) = (self.standing.subject(), SmallVec::new());
+            self.removals.push(Removal { subject, stamp: self.began, generation, rooms: unlasting, except });
         }
+        ended.extend(tickets.iter().filter(|(_, it)| it.issued < forgotten).map(|(room, _)| *room));
+        ended.into_iter().for_each(|room| self.end_ticket(room));
+    }
+
+    /// The tickets that a removal can still end.
+    fn checked_tickets(&self) -> impl Iterator<Item = (RoomId, Standing)> {
+        let claimed = self.claims.iter().map(|(id, claim)| (*id, claim.standing));
+        let redeemed = self.rooms.iter().filter(|(_, room)| room.redeemed.is_some());
+        claimed.chain(redeemed.map(|(id, room)| (*id, room.standing)))
     }
 
     pub(super) fn end_ticket(&mut self, id: RoomId) {
@@ -135,12 +155,18 @@ impl SessionState {
         rooms.chain(self.previous_id).chain([self.standing.subject()])
     }
 
-    /// Whether a command has excepted the client, according to its tickets.
-    fn is_spared(&self, removal: &Removal) -> bool {
-        removal.except.iter().any(|room| {
-            let ranges =
-                [self.rooms.get(room).map(|it| &it.range), self.claims.get(room).map(|it| &it.range)];
+    /// Whether a command has excepted the client, according to its tickets. Earlier removals have ended those for the rooms in `ended`.
+    fn is_spared(&self, removal: &Removal, ended: &HashSet<RoomId>) -> bool {
+        removal.except.iter().filter(|room| !ended.contains(*room)).any(|room| {
+            let claim = self.claims.get(room).filter(|claim| !claim.is_superseded);
+            let ranges = [self.rooms.get(room).map(|it| &it.range), claim.map(|it| &it.range)];
             self.past.ids.contains(room) || ranges.into_iter().flatten().any(|it| it.since <= removal.stamp)
         })
+    }
+}
+
+impl Removal {
+    fn ends(&self, ticket: &Standing) -> bool {
+        ticket.issued < self.stamp && self.generation.is_none_or(|last| ticket.generation <= last)
     }
 }

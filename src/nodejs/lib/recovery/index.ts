@@ -24,6 +24,7 @@
 import type { Socket } from "../internals/types";
 import { wrapNextCall } from "../internals/wrap";
 import type { Payload } from "../packets";
+import { nameOf } from "../rooms";
 import { type Command, affects } from "./commands";
 import { Handover } from "./handover";
 import { type Host, type Session, catchUp } from "./host";
@@ -43,9 +44,10 @@ const EVENT = 2;
 /** A client whose session is restored, but which is not connected yet. */
 interface Returning {
   names: string[];
-  /** The arrival time of the last logged message when the session was restored. */
+  /** The arrival time of the last logged message when the session was restored, or when the client last left a room. */
   lastAt: number;
-  missed(): unknown[][];
+  /** The messages that it has missed up to `lastAt`. */
+  missed: unknown[][];
   /** Whether a command or a loss has affected the client since then. */
   isStale: boolean;
 }
@@ -118,12 +120,23 @@ export class Recovery {
       return null;
     }
     const { session, names } = resumed.stored;
-    const { lastAt } = this.log;
-    const decode = ({ payload, offset }: Message) => this.host.decode(payload!, offset);
-    const decoded = resumed.missed.map(decode);
-    const missed = () => [...decoded, ...this.log.after(names, lastAt).map(decode)];
-    this.returning.set(session.sid, { names, lastAt, missed, isStale: false });
-    return { ...session, missed };
+    const missed = resumed.missed.map((message) => this.decode(message));
+    const client = { names, lastAt: this.log.lastAt, missed, isStale: false };
+    this.returning.set(session.sid, client);
+    return { ...session, missed: () => this.missedBy(client) };
+  }
+
+  /** A client leaves a room. If it is still in a middleware, it gets only the earlier messages of that room. */
+  leave(sid: string, room: unknown): void {
+    const client = this.returning.get(sid);
+    if (client) {
+      this.returning.set(sid, {
+        names: client.names.filter((name) => name !== nameOf(room)),
+        lastAt: this.log.lastAt,
+        missed: this.missedBy(client),
+        isStale: this.isOutdated(sid),
+      });
+    }
   }
 
   /** Whether a restored session has become stale, or has lost a message, before its client is connected. */
@@ -152,7 +165,7 @@ export class Recovery {
     const client = this.returning.get(socket.id);
     if (client) {
       this.returning.delete(socket.id);
-      sendMissed(socket, () => convert(client.missed()));
+      sendMissed(socket, () => convert(this.missedBy(client)));
     }
   }
 
@@ -188,6 +201,14 @@ export class Recovery {
       await this.shared?.succession.finish();
       this.isClosing = false;
     }
+  }
+
+  private missedBy({ names, lastAt, missed }: Returning): unknown[][] {
+    return missed.concat(this.log.after(names, lastAt).map((message) => this.decode(message)));
+  }
+
+  private decode({ payload, offset }: Message): unknown[] {
+    return this.host.decode(payload!, offset);
   }
 
   private expire(): void {

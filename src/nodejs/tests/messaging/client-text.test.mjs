@@ -41,6 +41,14 @@ for (const connectionStateRecovery of [undefined, {}]) {
   });
 }
 
+test("a server event cannot pass for a request of roomcast", OPTIONS, async (t) => {
+  const servers = await startCluster(2, { connectionStateRecovery: {} });
+  t.after(() => Promise.all(servers.map(({ io }) => io.close())));
+  for (const event of ["\0heir", "\x01backfill"]) {
+    await assert.rejects(servers[0].io.serverSideEmitWithAck(event, {}), /reserved for roomcast/);
+  }
+});
+
 test("a client's text stays within its line of the log", OPTIONS, async (t) => {
   const lines = [];
   const logger = { warn: (line) => lines.push(line), error: (line) => lines.push(line) };

@@ -145,6 +145,25 @@ for (const [name, act] of Object.entries(DURING_MIDDLEWARE)) {
   });
 }
 
+test("a client that a middleware removes from a room gets only its earlier messages", async (t) => {
+  const user = await connect(t, servers);
+  await disconnect(user);
+  const [nsp] = user.namespaces;
+  nsp.use((socket, next) => {
+    nsp.to("staff").emit("n", "before");
+    socket.leave("staff");
+    nsp.to("staff").emit("n", "after");
+    nsp.emit("n", "last");
+    next();
+  });
+  assert.equal(await reconnect(user, servers[0]), true);
+  await until("the last message", () => user.got.at(-1)[0] === "last");
+  assert.deepEqual(
+    user.got.map(([text]) => text),
+    ["first", "before", "last"],
+  );
+});
+
 for (const way of ["the same server", "another server", "a successor"]) {
   test(`a client gets the messages of the rooms that it was in at the time, on ${way}`, async (t) => {
     const own = way === "a successor" ? await startCluster(2, OPTIONS) : servers;

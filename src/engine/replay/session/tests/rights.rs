@@ -276,6 +276,38 @@ fn a_client_cannot_hide_the_room_by_which_a_command_has_selected_it() {
 }
 
 #[test]
+fn a_short_connection_does_not_undo_a_command() {
+    for selected in ["id1", "staff"] {
+        let (mut server, mut client, _) = member(&["user", "team", "staff"]);
+        server.command(&[selected], &[], &["team", "staff"]);
+        server.visit(&mut client, "id2", &["user"]);
+        client.tickets.remove(&Some("staff".into()));
+        server.say("said", &["team"], &[], None);
+        assert_eq!(server.visit(&mut client, "id3", &["user", "team"]).1, json!(["team expired"]));
+        server.say("readmitted", &["team"], &[], None);
+        assert_eq!(server.visit(&mut client, "id4", &["user", "team"]).1, json!(["readmitted"]));
+    }
+}
+
+#[test]
+fn a_room_that_a_client_has_had_to_leave_does_not_spare_it() {
+    let (mut server, mut client, _) = member(&["user", "team", "staff"]);
+    server.command(&["user"], &[], &["staff"]);
+    server.command(&["team"], &["staff"], &["team"]);
+    server.say("said", &["team"], &[], None);
+    assert_eq!(server.visit(&mut client, "id2", &["user", "team"]).1, json!(["team expired"]));
+}
+
+#[test]
+fn an_excepted_room_holds_until_a_command_ends_a_membership_that_began_in_the_gap() {
+    let (mut server, mut client, _) = member(&["user", "team"]);
+    server.say("while muted", &["team"], &["muted"], None);
+    server.command(&["user"], &[], &["muted"]);
+    server.say("afterwards", &["team"], &["muted"], None);
+    assert_eq!(server.visit(&mut client, "id2", &["user", "team"]).1, json!(["team expired", "afterwards"]));
+}
+
+#[test]
 fn a_disconnect_ends_the_tickets_of_earlier_connections_but_not_of_later_ones() {
     let (mut server, mut client, mut first) = member(&["team"]);
     let mut with_first_tickets = client.clone();

@@ -154,7 +154,7 @@ describe("a WebSocket that cannot confirm anything is closed with its session", 
           transport.parser.encodePacket(packet, true, (data) => transport.socket.send(data)),
         );
     });
-    const { socket } = await startClient(server, "/", { auth: { roomcast: "" } });
+    const { socket } = await startClient(server, "/", { auth: { roomcast: { v: 2 } } });
     await rejoin(socket, "talk");
     await assertClosesWithSession(socket.conn, webSocket, () => server.io.to("talk").emit("said", "dropped"));
   });
