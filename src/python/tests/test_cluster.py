@@ -6,7 +6,7 @@ import pytest
 import roomcast
 import socketio
 from features import Cluster
-from harness import js_clients, until
+from harness import APPS, WebServer, free_port, js_clients, until
 
 
 @pytest.fixture(
@@ -153,6 +153,24 @@ def test_a_short_lived_room_gets_its_result_before_a_server_event(cluster, tmp_p
             until(lambda client=client, job=job: client.received("result").count("end") > job, lambda client=client: client.events)
             expected += [room, "end"]
         assert client.received("result") == expected
+
+
+def test_a_server_event_cannot_pass_for_a_request_of_roomcast(cluster):
+    assert "reserved for roomcast" in cluster.servers[0].do("call_servers", "\0heir")
+
+
+def test_a_broadcast_has_one_recovery_offset_on_all_nodejs_servers():
+    """Otherwise a client that moves between them gets it twice."""
+    cluster = Cluster("asgi")
+    [sender] = cluster.servers
+    envs = [cluster.env | {"ROOMCAST_LISTEN": f"127.0.0.1:{cluster.first_port + number}"} for number in [1, 2]]
+    servers = [WebServer("node", APPS / "recovering.mjs", port=free_port(), env=env) for env in envs]
+    clients = [cluster.client(server.wait_until_listening()) for server in servers]
+    until(lambda: sender.do("count", "lobby") == 2)
+    sender.do("say", "lobby", ["hello"])
+    [(_, first)], [(_, second)] = [until(client.events.copy) for client in clients]
+    assert first == second
+    assert "@" in first[-1]
 
 
 def test_a_cancelled_handler_does_not_stop_later_ones(cluster):
