@@ -201,9 +201,6 @@ pub enum IdError {
         /// [`crate::node::config::LinkConfig::max_room_bytes`].
         limit: usize,
     },
-    /// The server event name is reserved for roomcast. Nothing was registered or emitted.
-    #[error("invalid server event {0:?}: names that begin with U+0000 or U+0001 are reserved for roomcast")]
-    ReservedEvent(String),
     /// The server has reached its namespace limit. This namespace was not opened, and the others are not affected.
     #[error("{limit} namespaces are open, which is the limit")]
     TooManyNamespaces {

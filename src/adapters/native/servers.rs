@@ -56,7 +56,7 @@ impl<'a> Servers<'a> {
     /// the bare value for one, and an array for several.
     #[cfg(all(feature = "events", feature = "status"))]
     pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
-        self.inner.engine().rpc.check_event(name)?;
+        self.check_name(name)?;
         let digits = count.to_string();
         let mut event = OutgoingRequest { here: true, ..self.event(name) };
         if count != 1 {
@@ -91,9 +91,19 @@ impl<'a> Servers<'a> {
     }
 
     pub(crate) fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {
-        self.inner.engine().rpc.check_event(name)?;
+        self.check_name(name)?;
         let payload = serde_json::to_vec(data).map_err(|error| EmitError::Data(error.to_string()))?;
         Ok(payload.into())
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), EmitError> {
+        self.inner.engine().rpc.check_event(name)?;
+        if Op::ServerEvent.is_application_event(&[name]) {
+            return Ok(());
+        }
+        Err(EmitError::Data(
+            "server event names that begin with U+0000 or U+0001 are reserved for roomcast".into(),
+        ))
     }
 }
 
@@ -133,8 +143,7 @@ impl Namespace {
     /// ```
     ///
     /// # Errors
-    /// [`IdError::Event`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes), and
-    /// [`IdError::ReservedEvent`] if it is reserved.
+    /// [`IdError::Event`] if the name is longer than [`LinkConfig::max_room_bytes`](crate::config::LinkConfig::max_room_bytes).
     pub fn on_server_event<T, R, F, Fut>(&self, name: &str, handler: F) -> Result<ServerEventHandler, IdError>
     where
         T: DeserializeOwned + 'static,

@@ -16,6 +16,7 @@ use super::workarounds::overflow::{Recipient, payload_bytes};
 use super::workarounds::unguarded::{Decision, Unguarded};
 use crate::base::hash::HashSet;
 use crate::base::tasks;
+use crate::engine::replay::ResumeRequest;
 use crate::engine::replay::{Admission, Gate, LogEntry, ReplayTarget, RoomName, Session};
 use crate::quic::wire::PayloadKind;
 use crate::rooms::late_join::JOIN_GRACE_US;
@@ -238,12 +239,16 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
-    /// The `roomcast` field of a handshake. A value that is not valid as JSON becomes `false`, which gets no replay.
+    /// The `roomcast` field of a handshake.
     fn read_field(&self, auth: Option<&Value>) -> Option<serde_json::Value> {
         let parser = self.local.parser();
         match parser.decode_default::<Auth<serde_json::Value>>(auth) {
             Ok(auth) => auth.roomcast,
-            Err(_) => parser.decode_default::<Auth<IgnoredAny>>(auth).ok()?.roomcast.map(|_| false.into()),
+            Err(_) => parser
+                .decode_default::<Auth<IgnoredAny>>(auth)
+                .ok()?
+                .roomcast
+                .map(|_| ResumeRequest::unreadable_field()),
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::base::hash::HashMap;
 use crate::base::ids::{Incarnation, InstanceId, NodeId, RoomKey};
 use crate::bridge::messages::{Broadcast, Message};
 use crate::bridge::queue::{Queue, encode};
+use crate::engine::replay::ResumeRequest;
 use crate::engine::replay::offset::origin_name;
 use crate::engine::replay::{LogEntry, Overflow, ReplayTarget, RoomName, Session, SessionId, Unread};
 use crate::engine::{Gate, Incomplete};
@@ -106,7 +107,7 @@ impl Namespace {
 
     /// Begins the session of a socket. `field` is `auth.roomcast` in JSON. `None` if the client is served without replay.
     pub fn session(&self, id: &str, field: &str) -> Option<ReplaySession> {
-        let field = serde_json::from_str(field).unwrap_or_default();
+        let field = serde_json::from_str(field).unwrap_or_else(|_| ResumeRequest::unreadable_field());
         let (queue, receiver) = (Arc::clone(&self.queue), self.receiver);
         let target = Target {
             queue,

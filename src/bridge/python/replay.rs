@@ -10,6 +10,7 @@ use super::writer::{Recipient, Writer};
 use super::{Client, Clients, Room};
 use crate::bridge::Queue;
 use crate::bridge::messages::Message;
+use crate::engine::replay::ResumeRequest;
 use crate::engine::replay::{Admission, ReplayTarget, Session};
 use crate::engine::{Gate, Incomplete};
 use crate::quic::wire::PayloadKind;
@@ -63,7 +64,7 @@ impl Clients {
         if !replay.is_enabled() {
             return;
         }
-        let field = serde_json::from_str(field).unwrap_or_default();
+        let field = serde_json::from_str(field).unwrap_or_else(|_| ResumeRequest::unreadable_field());
         let target = Target {
             writer: Arc::clone(&self.writer),
             recipient: client.sink.recipient.clone(),

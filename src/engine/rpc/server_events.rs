@@ -23,7 +23,7 @@ use crate::base::tasks;
 use crate::engine::router::SILENT_US;
 use crate::engine::rpc::{Reply, Request, Rpc};
 use crate::peers::peer::count;
-use crate::quic::wire::{EndStatus, Op};
+use crate::quic::wire::EndStatus;
 
 /// The memory for the events whose handlers have not finished, unless a binding sets it.
 const MEMORY_BYTES: usize = 64 << 20;
@@ -236,7 +236,7 @@ impl Drop for ServerEventHandler {
 }
 
 impl Rpc {
-    /// Adds a handler for the events with a name in a namespace. Fails if the name is too long, or reserved.
+    /// Adds a handler for the events with a name in a namespace. Fails if the name is too long.
     pub(crate) fn on_event(
         self: &Arc<Self>,
         ns: &NamespaceId,
@@ -250,16 +250,10 @@ impl Rpc {
         Ok(ServerEventHandler { rpc: Arc::downgrade(self), id })
     }
 
-    /// Checks the name of an application's event. Its length limit is that of room names, because frames have the same field for both.
+    /// Checks the length of an event name. The limit is that of room names, because frames have the same field for both.
     pub(crate) fn check_event(&self, name: &str) -> Result<(), IdError> {
         let (len, limit) = (name.len(), self.router.config.limits.max_room_bytes);
-        if len > limit {
-            Err(IdError::Event { len, limit })
-        } else if Op::ServerEvent.is_application_event(&[name]) {
-            Ok(())
-        } else {
-            Err(IdError::ReservedEvent(name.into()))
-        }
+        if len > limit { Err(IdError::Event { len, limit }) } else { Ok(()) }
     }
 
     /// Runs the handlers for an event from another server. Only the first handler responds.

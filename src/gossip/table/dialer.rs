@@ -36,6 +36,8 @@ const BUSY_YOUNG_MS: u64 = 3_000;
 const MAX_HALVINGS: u32 = 3;
 /// How long to wait before dialling an address again that led to this server itself.
 const OWN_PAUSE_MS: u64 = 30_000;
+/// The pause after a server was too old. It accepts each dial before this server refuses it, and its requests then wait for this server.
+const TOO_OLD_PAUSE_MS: u64 = 300_000;
 /// The same for a seed that led to another cluster. Each dial costs both sides a TLS handshake, and a successor there dials by itself.
 const FOREIGN_PAUSE_MS: u64 = 30_000;
 /// After a link has lived for this long, its address may be dialled again at once.
@@ -251,6 +253,8 @@ impl Dialer {
                 if error == LinkError::Own {
                     // Dialled again later: a load balancer may lead to another server then.
                     address.backoff.next_ms = now_ms + OWN_PAUSE_MS;
+                } else if matches!(error, LinkError::TooOld { .. }) {
+                    address.backoff.next_ms = now_ms + TOO_OLD_PAUSE_MS;
                 }
                 if address.failed.is_none() {
                     address.failing_ms = now_ms;
@@ -379,7 +383,7 @@ impl Dialer {
                 // A spare port of a range. A host without any open port may be restarting, or behind a firewall.
                 Some(LinkError::Deserted) if open_hosts.contains(&addr.ip()) => {}
                 Some(LinkError::Own | LinkError::Neighbour) => {}
-                Some(error @ LinkError::Cluster { .. }) => reason = Some(error),
+                Some(error @ (LinkError::Cluster { .. } | LinkError::TooOld { .. })) => reason = Some(error),
                 Some(error @ LinkError::Tls(text)) if text != OTHER_PROTOCOL => reason = Some(error),
                 _ => return None,
             }
@@ -641,6 +645,8 @@ mod tests {
         assert_eq!(found(2, stranger(), &seeds), Some(stranger()));
         assert_eq!(found(2, LinkError::Tls(OTHER_PROTOCOL.into()), &seeds), None);
         assert_eq!(found(2, LinkError::Lost("no answer".into()), &seeds), None);
+        let too_old = || LinkError::TooOld { version: "old".into() };
+        assert_eq!(found(2, too_old(), &seeds), Some(too_old()));
         assert_eq!(found(2, LinkError::Own, &seeds), Some(stranger()));
         assert_eq!(found(2, LinkError::Deserted, &seeds), Some(stranger()), "a spare port");
         seeds[1].answer = Answer::None;

@@ -63,6 +63,12 @@ struct FieldGroup {
 }
 
 impl ResumeRequest {
+    /// Stands for a field that is not valid as JSON, such as one with half a surrogate pair. Its client may have tickets.
+    #[cfg(any(feature = "bridge", feature = "socketioxide", test))]
+    pub(crate) fn unreadable_field() -> serde_json::Value {
+        serde_json::json!({ "v": VERSION, "tickets": false })
+    }
+
     /// Reads an object, or its JSON in a string: the `auth` of some clients holds only strings. A malformed field makes a request without
     /// tickets, whose replays are all [`Invalid`](Incomplete::Invalid). `None` if it does not announce [`VERSION`] or a later one.
     pub(crate) fn read(field: &serde_json::Value) -> Option<Self> {
@@ -210,6 +216,11 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    #[test]
+    fn an_unreadable_field_is_malformed_and_not_that_of_an_older_page() {
+        assert!(ResumeRequest::read(&ResumeRequest::unreadable_field()).unwrap().is_malformed);
+    }
 
     use super::*;
 

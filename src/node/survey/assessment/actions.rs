@@ -19,7 +19,10 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
     let advice = [
         (!findings.early_crashes().is_empty(), "If the release or its settings are new, roll back."),
         (has_incident("stopped"), "Make the application drain before it exits."),
-        (has_incident("refused"), "Check the secret, the cluster name and the clock of the refused process."),
+        (
+            has_incident("refused"),
+            "Check the version, the secret, the cluster name and the clock of the refused process.",
+        ),
         (
             findings.root_problems().any(|it| it.kind == "losses")
                 || findings.summaries().any(has_live_losses),
