@@ -227,6 +227,8 @@ pub(crate) struct SessionState {
     pub(crate) unreported: usize,
     /// Set when a room has become [`Due`](Stage::Due).
     pub(crate) need: Option<Need>,
+    /// Set when a room has become [`Unredeemed`](Stage::Unredeemed). Without a step at that time, the room would never get a position.
+    new_deadline: Option<u64>,
     /// Set when the client is told "lost" for a cause that only its session sees.
     pub(crate) cause: Option<Cause>,
     /// When `rejoin` last gated a room.
@@ -332,6 +334,7 @@ impl SessionState {
             wants_checkpoint: false,
             unreported: 0,
             need: None,
+            new_deadline: None,
             last_rejoin_ms: None,
             is_prefetch: false,
             has_sent_last: false,
@@ -383,6 +386,7 @@ impl SessionState {
         let mut room = Room { joined: cx.now, ..first };
         if self.claims.contains_key(&key) || self.refused.contains_key(&key) || self.is_partial {
             room.stage = Stage::Unredeemed(cx.now_ms + REDEEM_MS);
+            self.new_deadline = Some(cx.now_ms + REDEEM_MS);
         } else {
             room.has_ticket = true;
             self.control.set_ticket(name, Some(cx.ticket(&self.ns, &room, &self.past)));

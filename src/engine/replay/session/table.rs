@@ -127,6 +127,10 @@ impl Sessions {
         if has_new_retry {
             self.retries.insert(id, Retry { at_ms: now_ms + RETRY_MS, pause_ms: RETRY_MS });
         }
+        let deadline = session.new_deadline.take().map(|at_ms| (at_ms, id));
+        self.deadlines.extend(deadline);
+        let has_new_retry =
+            has_new_retry || (deadline.is_some() && self.deadlines.first() == deadline.as_ref());
         let (cause, removals) = (session.cause.take(), std::mem::take(&mut session.removals));
         Some((result, FollowUp { need, cause, has_new_retry, removals }))
     }

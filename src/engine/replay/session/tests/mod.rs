@@ -170,6 +170,16 @@ fn a_fetched_message_is_repeated_only_for_a_join_command_that_it_has_overtaken()
 }
 
 #[test]
+fn a_room_that_waits_for_rejoin_in_vain_gets_a_step() {
+    let (server, mut sessions) = (Server::new(), super::table::Sessions::default());
+    let (cx, id) = (server.cx(), sessions.insert(server.reconnect(json!({}))));
+    sessions.update(id, cx.now_ms, |session| session.join(&Some("forged".into()), cx.now, &cx));
+    sessions.take_ready(cx.now_ms + REDEEM_MS - 1);
+    sessions.stepped(id, Next::Idle, true, cx.now_ms);
+    assert_eq!(sessions.take_ready(cx.now_ms + REDEEM_MS), [id].into());
+}
+
+#[test]
 fn a_replay_skips_what_the_position_or_the_cursor_covers() {
     let mut server = Server::new();
     let [_, seen, _, missed] =
