@@ -140,7 +140,8 @@ fn links_down(servers: &Servers<'_>, found: &mut Found) {
     let mut broken: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
     let needs_links = |server: &Server<'_>| server.state.is_serving() && !server.evidence.has_just_changed();
     for (id, server) in servers.iter().filter(|(_, server)| needs_links(server)) {
-        for link in server.links.iter().filter(|link| link.state != "connecting") {
+        // A silent link is still up, as just after a stall. If packets are dropped, it goes down within seconds.
+        for link in server.links.iter().filter(|link| !matches!(&*link.state, "connecting" | "silent")) {
             if servers.get(link.peer.as_str()).is_some_and(needs_links) {
                 for (one, other) in [(*id, link.peer.as_str()), (link.peer.as_str(), *id)] {
                     let age_ms = broken.entry(one).or_default().entry(other).or_default();

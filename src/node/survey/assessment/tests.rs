@@ -92,6 +92,32 @@ fn a_fence_explains_the_other_causes_of_its_event() {
     }
 }
 
+#[test]
+fn only_a_link_that_is_down_suggests_a_firewall() {
+    for (absence, is_suggested) in [("silent", false), ("down", true)] {
+        let response = |own: u8, other: u8| {
+            let summary = json!({
+                "address": format!("10.0.0.{own}:1"), "version": "1.0.0", "phase": "running", "clients": 0, "rooms": 0,
+                "linked": [{
+                    "id": format!("s{own}"), "address": format!("10.0.0.{own}:1"), "version": "1.0.0", "can_answer": true, "is_leaving": false,
+                    "age_ms": 0, "silence_ms": 0, "clients": 0, "rooms": 0,
+                }],
+                "metrics": { "uptime_ms": 600_000 },
+                "unlinked": [{ "id": format!("s{other}"), "address": format!("10.0.0.{other}:1"), "absence": absence, "age_ms": 3_000 }],
+            });
+            (
+                format!("s{own}"),
+                Response { summary: serde_json::from_value(summary).unwrap(), relayed_by: None },
+            )
+        };
+        let by_server = [response(1, 2), response(2, 1)].into();
+        let responses =
+            Responses { requester: "s1".into(), by_server, gossiped: [].into(), domains: [].into() };
+        let actions = assemble("chat", &responses, NOW_MS).assessment.unwrap().actions;
+        assert_eq!(actions.concat().contains("Allow UDP"), is_suggested, "{actions:?}");
+    }
+}
+
 fn silent(host: u8, domain: Option<&str>) -> Value {
     json!({ "id": format!("s{host}"), "address": format!("10.0.0.{host}:1"), "absence": "down", "age_ms": 20_000, "failure_domain": domain })
 }
