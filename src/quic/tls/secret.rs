@@ -102,12 +102,27 @@ impl ClusterSecret {
     }
 
     /// Parses a list of secrets separated by commas, semicolons or whitespace. A single secret may be wrapped across lines: words are
-    /// concatenated if all of them are too short to be a secret.
+    /// concatenated if all of them are too short to be a secret. A word that begins with `#` begins a comment, up to the end of its line.
     #[doc(hidden)]
     pub fn parse_all(text: &str, origin: &str) -> Result<Vec<Self>, SecretError> {
         // UTF-16 read as UTF-8 has a zero byte beside each digit, and two replacement characters for its byte-order mark.
         let text = text.replace('\0', "");
         let is_separator = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}' | '\u{fffd}');
+        // Each character keeps its position, for the error.
+        let (mut is_comment, mut previous) = (false, '\n');
+        let blank_comment = |c: char| {
+            is_comment = c != '\n' && (is_comment || (c == '#' && is_separator(previous)));
+            previous = c;
+            if is_comment { ' ' } else { c }
+        };
+        let text: String = text.chars().map(blank_comment).collect();
+        let is_wrong = |c: char| !c.is_ascii_hexdigit() && !is_separator(c) && !matches!(c, ',' | ';');
+        if let Some(before) = text.replace("0x", "00").replace("0X", "00").chars().position(is_wrong) {
+            let (position, length) = (before + 1, text.chars().count());
+            let origin =
+                format!("{origin} has a non-hexadecimal character at position {position} of {length}");
+            return Err(SecretError::Unusable { origin });
+        }
         let mut secrets = Vec::new();
         for part in text.split([',', ';']) {
             let words =
@@ -279,6 +294,8 @@ mod tests {
         for text in [
             format!("0x{}", digits.to_uppercase()),
             format!("0X{digits},"),
+            format!("{digits}   # the same on all servers, since 2027"),
+            format!("\u{feff}# production\r\n{digits}\r\n"),
             format!("{first}\r\n{second}\n"),
             format!("\"{first} {second}\""),
         ] {
@@ -301,7 +318,8 @@ mod tests {
             ("abcd", "4 digits"),
             (&"a".repeat(65), "65 digits"),
             (&"ab".repeat(1025), "2050 digits"),
-            (&format!("\"{}", "Zm9v".repeat(16)), "a non-hexadecimal character at position 1 of 64"),
+            (&format!("\"{}", "Zm9v".repeat(16)), "a non-hexadecimal character at position 2 of 65"),
+            (&format!("{} production", "5f".repeat(32)), "a non-hexadecimal character at position 66 of 75"),
             (&"5f:5f".repeat(16), "a non-hexadecimal character at position 3 of 80"),
             ("\"\"", "0 digits"),
             // These are not lines of one wrapped secret, because a line is long enough to be a secret by itself.
