@@ -15,12 +15,17 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time a link is no longer new.
 const WARM_UP: Duration = Duration::from_secs(1);
+/// Two heartbeats follow a server event after these times: one acknowledges it, and the next reports the joins of its handlers. Then the
+/// sender's next event need not follow all its broadcasts since this one.
+const EVENT_REPORT_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(150)];
 
 pub(super) struct HeartbeatSchedule {
     interval: Duration,
     idle_interval: Duration,
     begun: Instant,
     last: Instant,
+    /// When the last server event arrived. Each one postpones the reports, so a stream of events costs no heartbeat.
+    event_at: Option<Instant>,
 }
 
 impl HeartbeatSchedule {
@@ -29,7 +34,7 @@ impl HeartbeatSchedule {
         let longest = config.silence_limit / 2;
         let interval = config.heartbeat.min(MAX_INTERVAL).min(longest).max(Duration::from_millis(1));
         let idle_interval = Duration::from_millis(IDLE_HEARTBEAT_MS).min(longest).max(interval);
-        Self { interval, idle_interval, begun: now, last: now }
+        Self { interval, idle_interval, begun: now, last: now, event_at: None }
     }
 
     /// Whether to respond to the peer's heartbeat now. The response shares a packet with the QUIC acknowledgement.
@@ -44,7 +49,13 @@ impl HeartbeatSchedule {
             return self.last + FIRST_INTERVAL.max(age).min(self.interval);
         }
         let interval = if is_idle { self.idle_interval } else { self.interval };
-        clock.next_tick(interval, self.last + self.interval / 2)
+        let regular = clock.next_tick(interval, self.last + self.interval / 2);
+        let reports = self.event_at.into_iter().flat_map(|at| EVENT_REPORT_DELAYS.map(|delay| at + delay));
+        reports.filter(|report| *report > self.last).fold(regular, Instant::min)
+    }
+
+    pub(super) fn got_event(&mut self, now: Instant) {
+        self.event_at = Some(now);
     }
 
     pub(super) fn sent(&mut self, now: Instant) {

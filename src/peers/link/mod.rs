@@ -116,6 +116,8 @@ struct Signals {
     /// The peer has sent a heartbeat. If this server's next heartbeat is due soon, it is sent now, in one packet with the QUIC
     /// acknowledgement.
     got_heartbeat: AtomicBool,
+    /// The peer has sent a server event, and waits for the report of the joins in its handlers.
+    got_event: AtomicBool,
     /// There are frames to acknowledge, so the next heartbeat must not use the idle interval.
     has_unacked: AtomicBool,
     /// The peer has acknowledged a frame over this link.

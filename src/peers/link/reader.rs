@@ -141,6 +141,9 @@ impl Reader {
                     biased;
                     more = self.reader.fill() => {
                         if self.reader.is_finished {
+                            // No barrier is acknowledged any more, and the peer's goodbye must not overtake the ends of its calls.
+                            self.held.forget();
+                            self.release().await?;
                             self.peer.note(Evidence::StreamEnd);
                         }
                         more?;
@@ -300,6 +303,9 @@ impl Reader {
                     self.send_barrier();
                 }
             } else {
+                if matches!(&header, Header::Request(request) if request.is_application_event()) {
+                    self.signal(&self.signals.got_event);
+                }
                 let late_us = self.late_us(&header);
                 if self.must_wait(&header) {
                     self.hold(backdated, block.slice(range), late_us, self.host.rooms().opened_us());

@@ -104,6 +104,9 @@ impl Writer {
             let now = Instant::now();
             let is_idle = !self.signals.has_unacked.load(Ordering::Acquire)
                 && !self.host.rooms().routes.is_buffer_filling();
+            if self.signals.got_event.swap(false, Ordering::AcqRel) && !is_emitter {
+                schedule.got_event(now);
+            }
             let next_heartbeat = schedule.next(is_idle, self.host.clock());
             let is_response =
                 self.signals.got_heartbeat.swap(false, Ordering::AcqRel) && schedule.may_respond(now);
