@@ -4,7 +4,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use crate::base::ids::NodeId;
-use crate::base::parse::{bytes, closest, duration, list, plain};
+use crate::base::parse::{bytes, closest, distance, duration, list, plain};
 use crate::base::redact::redact;
 use crate::base::variables::Variables;
 use crate::node::application::probe::AppProbe;
@@ -30,6 +30,7 @@ impl Node {
     }
 }
 
+const PREFIX: &str = "ROOMCAST_";
 /// How many characters of `ROOMCAST_POD_UID` go into the id.
 const POD_UID_CHARS: usize = 6;
 
@@ -51,9 +52,13 @@ impl Variables {
     fn warnings(&self) -> Vec<String> {
         let warning = |name: String| {
             let value = setting(&name, |name| self.get(name))?;
-            unknown(&name, &value).or_else(|| unexpanded(&name, &value))
+            if name.starts_with(PREFIX) {
+                unknown(&name, &value).or_else(|| unexpanded(&name, &value))
+            } else {
+                damaged(&name)
+            }
         };
-        self.names().into_iter().filter(|name| name.starts_with("ROOMCAST_")).filter_map(warning).collect()
+        self.names().into_iter().filter_map(warning).collect()
     }
 
     /// The limit of a binding's queue, which exists before its builder does.
@@ -135,6 +140,7 @@ impl NodeBuilder {
         }
         read_config(&mut builder.config, &get)?;
         builder.has_memory_limit = get("ROOMCAST_MEMORY_BYTES").is_some();
+        builder.has_client_memory_limit = get("ROOMCAST_CLIENT_MEMORY_BYTES").is_some();
         let origin = |name: &str| format!("environment variable {name}");
         builder.secret = match (get("ROOMCAST_SECRET"), get("ROOMCAST_SECRET_FILE")) {
             (Some(text), _) => Some(ClusterSecret::parse_from(&text, origin("ROOMCAST_SECRET"))?),
@@ -277,10 +283,7 @@ fn unexpanded(name: &str, value: &str) -> Option<String> {
 
 /// The warning for a variable, if it is unknown.
 fn unknown(name: &str, value: &str) -> Option<String> {
-    let short = name.strip_prefix("ROOMCAST_")?;
-    // The documentation table lists every variable that roomcast reads.
-    let words = include_str!("env.md").split(|c: char| !c.is_ascii_uppercase() && c != '_');
-    let known = words.filter_map(|word| word.strip_prefix("ROOMCAST_"));
+    let (short, known) = (name.strip_prefix(PREFIX)?, known_names());
     if READ_ELSEWHERE.contains(&name)
         || known.clone().any(|known| known == short)
         || is_injected_by_kubernetes(name, value)
@@ -288,7 +291,37 @@ fn unknown(name: &str, value: &str) -> Option<String> {
         return None;
     }
     let meant = closest(short, known).map(|meant| format!(": did you mean ROOMCAST_{meant}?"));
-    Some(format!("nothing reads the environment variable {name}{}", meant.unwrap_or_default()))
+    Some(format!("nothing reads the environment variable {}{}", shown(name), meant.unwrap_or_default()))
+}
+
+/// The warning for a variable without the prefix, if it was meant to have it: it is in lower case, misspelled, or begins with a byte-order
+/// mark or with `export`.
+fn damaged(name: &str) -> Option<String> {
+    let cleaned =
+        plain(plain(name).trim_start_matches("export ")).to_ascii_uppercase().replace(['-', '.'], "_");
+    let is_near = |prefix: &str| prefix.ends_with('_') && distance(prefix, PREFIX) <= 2;
+    let meant = known_names().find(|short| cleaned.strip_suffix(short).is_some_and(is_near))?;
+    // Windows ignores the case of names.
+    if cfg!(windows) && name.eq_ignore_ascii_case(&format!("{PREFIX}{meant}")) {
+        return None;
+    }
+    let cause = if name.starts_with('\u{feff}') { " Save its file without a byte-order mark" } else { "" };
+    Some(format!(
+        "nothing reads the environment variable {}: did you mean {PREFIX}{meant}?{cause}",
+        shown(name)
+    ))
+}
+
+/// The variables that roomcast reads, without their prefix. The documentation table lists all of them.
+fn known_names() -> impl Iterator<Item = &'static str> + Clone {
+    let words = include_str!("env.md").split(|c: char| !c.is_ascii_uppercase() && c != '_');
+    words.filter_map(|word| word.strip_prefix(PREFIX)).filter(|short| !short.is_empty())
+}
+
+/// A variable's name, in quotes and with escapes if it has any unusual character.
+fn shown(name: &str) -> String {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    if is_plain { name.to_owned() } else { format!("{:?}", redact(name)) }
 }
 
 /// Whether Kubernetes injected the variable for a service whose name begins with `roomcast`, such as `ROOMCAST_SERVICE_HOST`,
@@ -312,6 +345,59 @@ mod tests {
     }
 
     const SECRET: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+
+    #[test]
+    fn a_damaged_name_gets_a_warning() {
+        for name in [
+            "roomcast_seeds",
+            "\u{feff}ROOMCAST_SEEDS",
+            " ROOMCAST_SEEDS",
+            "export ROOMCAST_SEEDS",
+            "ROOMCAT_SEEDS",
+            "ROOM_CAST_SEEDS",
+            "roomcast.seeds",
+        ] {
+            assert!(
+                damaged(name).is_some_and(|text| text.contains("did you mean ROOMCAST_SEEDS?")),
+                "{name:?}"
+            );
+        }
+        assert!(
+            damaged("\u{feff}ROOMCAST_ID")
+                .unwrap()
+                .contains(r#""\u{feff}ROOMCAST_ID": did you mean ROOMCAST_ID? Save"#)
+        );
+        assert!(unknown("ROOMCAST_SEEDS ", "a").unwrap().contains(r#""ROOMCAST_SEEDS ": did you mean"#));
+        for name in [
+            "PATH",
+            "ROOM_ID",
+            "BROADCAST_ID",
+            "PODCAST_ID",
+            "OLD_ROOMCAST_SECRET",
+            "TEST_ROOMCAST_ID",
+            "JWT_SECRET",
+        ] {
+            assert_eq!(damaged(name), None);
+        }
+    }
+
+    #[cfg(feature = "events")]
+    #[test]
+    fn a_value_that_is_cut_or_absurdly_low_gets_a_warning() {
+        assert_eq!(Config::default().warnings(), [""; 0]);
+        for (name, value, cause) in [
+            ("ROOMCAST_MISSED_TIME", "30m", "is 1800s, but replay covers only 300s"),
+            ("ROOMCAST_MISSED_TIME", "60ms", "is only 60ms"),
+            ("ROOMCAST_MISSED_MEMORY_BYTES", "64", "is only 64 bytes"),
+            ("ROOMCAST_CLIENT_MEMORY_BYTES", "512", "is only 512 bytes"),
+        ] {
+            let warnings = from(&[(name, value)]).unwrap().config.warnings();
+            assert!(
+                matches!(&warnings[..], [text] if text.contains(name) && text.contains(cause)),
+                "{warnings:?}"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn no_error_prints_a_secret_from_the_wrong_variable() {

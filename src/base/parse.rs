@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) const MAX_PORTS: usize = 64;
 
 /// Strips whitespace, a byte-order mark and quotes around a value. `docker --env-file` keeps quotes.
-pub(crate) fn plain(text: &str) -> &str {
+pub fn plain(text: &str) -> &str {
     let trim = |text| str::trim_matches(text, |c: char| c.is_whitespace() || c == '\u{feff}');
     let text = trim(text);
     let unquoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
@@ -105,10 +105,14 @@ fn number_and_unit(text: &str) -> (&str, String) {
 
 /// The known name closest to a misspelled one, for "did you mean" suggestions.
 pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // Edit distance with insertions and deletions only.
-    let distance = |other: &str| name.len() + other.len() - 2 * common_subsequence_len(name, other);
+    let distance = |other: &str| distance(name, other);
     let near = known.into_iter().filter(|other| distance(other) <= name.len().max(other.len()) / 2);
     near.min_by_key(|other| distance(other))
+}
+
+/// The edit distance with insertions and deletions only, ignoring case.
+pub(crate) fn distance(a: &str, b: &str) -> usize {
+    a.len() + b.len() - 2 * common_subsequence_len(a, b)
 }
 
 /// The length of the longest common subsequence, ignoring case.

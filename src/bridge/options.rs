@@ -9,7 +9,7 @@ use super::{Queue, Result};
 use crate::base::variables::Variables;
 use crate::gossip::neighbours::Neighbours;
 use crate::node::NodeBuilder;
-use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT};
+use crate::node::config::{FRAME_SIZES, FRAME_SIZES_TEXT, small_size_warning};
 use crate::quic::tls::{ClusterName, ClusterSecret};
 
 /// The settings from the binding. A setting that is missing comes from its environment variable.
@@ -63,7 +63,11 @@ pub struct Options {
 impl Options {
     /// A queue with the configured limit. `wake` is called on any thread when it has messages, and must not block.
     pub fn queue(&self, wake: impl Fn() + Send + Sync + 'static) -> Result<Arc<Queue>> {
-        Ok(Queue::new(self.queue_bytes.map_or_else(|| self.variables.queue_bytes(), Ok)?, wake))
+        let bytes = self.queue_bytes.map_or_else(|| self.variables.queue_bytes(), Ok)?;
+        if let Some(warning) = small_size_warning("ROOMCAST_QUEUE_BYTES", bytes) {
+            tracing::warn!("{warning}");
+        }
+        Ok(Queue::new(bytes, wake))
     }
 
     pub(super) fn into_builder(self) -> Result<NodeBuilder> {
@@ -111,6 +115,7 @@ impl Options {
             builder = secrets.into_iter().fold(builder, NodeBuilder::also_accept);
         }
         builder.has_memory_limit |= self.memory_bytes.is_some();
+        builder.has_client_memory_limit |= self.client_memory_bytes.is_some();
         let config = &mut builder.config;
         config.memory_bytes = self.memory_bytes.unwrap_or(config.memory_bytes);
         config.client_memory_bytes = self.client_memory_bytes.unwrap_or(config.client_memory_bytes);

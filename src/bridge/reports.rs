@@ -42,6 +42,11 @@ pub fn report_slow_path(node: &Node, reason: &str, remedy: &str) {
     }
 }
 
+/// The memory limit for the backlogs of clients that keep reading.
+pub fn backlog_ceiling(node: &Node) -> usize {
+    node.engine().backlogs.ceiling.load(Ordering::Relaxed)
+}
+
 /// Records the memory of all client backlogs, and the backlog size of each client that the binding has evicted.
 pub fn report_backlog(node: &Node, bytes: usize, evicted: impl Iterator<Item = usize>) {
     let backlogs = &node.engine().backlogs;

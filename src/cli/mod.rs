@@ -296,7 +296,8 @@ impl Cluster {
             .iter()
             .for_each(|unknown| eprintln!("roomcast: {}", escape(unknown)));
         // On the command line the secret file takes precedence, for backward compatibility.
-        let has_file = std::env::var_os("ROOMCAST_SECRET_FILE").is_some_and(|file| !file.is_empty());
+        let has_file = std::env::var_os("ROOMCAST_SECRET_FILE")
+            .is_some_and(|file| !crate::base::parse::plain(&file.to_string_lossy()).is_empty());
         let mut replaced = if has_file { vec!["ROOMCAST_SECRET"] } else { Vec::new() };
         if !self.seed.is_empty() {
             replaced.push("ROOMCAST_SEEDS");

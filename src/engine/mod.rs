@@ -112,7 +112,7 @@ impl Engine {
         link: LinkConfig,
         max_namespaces: usize,
     ) -> Arc<Self> {
-        let rpc = Rpc::new(Arc::clone(&router), config);
+        let rpc = Rpc::new(Arc::clone(&router), config, link.longest_outage());
         let adapters = Arc::new(AdapterTable::new(max_namespaces));
         rpc.handlers.on_op(None, &adapters, |adapters, request, reply| {
             match &adapters.of(request.header.to.ns)[..] {

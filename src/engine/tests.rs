@@ -305,9 +305,8 @@ async fn messages_with_acknowledgements_reach_a_server_that_returns() {
             a.handle.engine.rpc.request(outgoing, None, &Bytes::new()).unwrap()
         };
         let _calls = [request(Op::Deliver, "", 0), request(Op::ServerEvent, "own", 0)];
-        for query in [request(Op::ServerEvent, "\0internal", 0), request(Op::Count, "", 0)] {
-            assert_eq!(now(collect_responses(query)), (0, vec![missing("b", reason)]));
-        }
+        let query = request(Op::ServerEvent, "\0internal", 0);
+        assert_eq!(now(collect_responses(query)), (0, vec![missing("b", reason)]));
         let volatile = now(collect_responses(request(Op::Deliver, "", VOLATILE)));
         assert_eq!(volatile, (0, vec![missing("b", MissingReason::Unreachable)]));
         wire.peers[0].pretend_link();

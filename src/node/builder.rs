@@ -103,6 +103,8 @@ pub struct NodeBuilder {
     pub(crate) has_env_listen: bool,
     /// Whether a variable or an option has set [`Config::memory_bytes`].
     pub(crate) has_memory_limit: bool,
+    /// The same for [`Config::client_memory_bytes`].
+    pub(crate) has_client_memory_limit: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) failure_domain: Option<String>,
     pub(crate) pool: Option<String>,
@@ -134,6 +136,7 @@ impl NodeBuilder {
             id_source: IdSource::Code,
             has_env_listen: false,
             has_memory_limit: false,
+            has_client_memory_limit: false,
             advertise: None,
             failure_domain: None,
             pool: None,

@@ -18,6 +18,10 @@ pub(crate) const FRAME_SIZES_TEXT: &str = "a size from 16MiB to 1GiB";
 
 /// The default `memory_bytes`.
 pub(super) const MEMORY_BYTES: usize = 64 << 20;
+/// The default of [`Config::client_memory_bytes`].
+pub(super) const CLIENT_MEMORY_BYTES: usize = 64 << 20;
+/// A lower memory limit holds hardly any message. Its unit was probably forgotten.
+const SMALLEST_BYTES: usize = 8 << 10;
 /// The maximum `event_buffer`, because tokio allocates a channel's whole capacity up front.
 const MAX_EVENT_BUFFER: usize = 1 << 20;
 /// The maximum for timeouts. Applications use `Duration::MAX` for "no limit", but no clock can represent a deadline that far ahead.
@@ -33,7 +37,8 @@ pub struct Config {
     /// room, uses up to a quarter. An emitter replaces a value of exactly 64 MiB with 512 MiB, so that a burst can wait for the servers.
     pub memory_bytes: usize,
     /// The memory limit for the backlogs of all slow clients combined, in bytes. Default is 64 MiB. At the limit, the client with the
-    /// longest backlog is disconnected, and reconnects automatically. A message to several clients counts once. In Rust, this requires the
+    /// longest backlog is disconnected, and reconnects automatically. With the default, clients that keep reading may have eight times as
+    /// much. A message to several clients counts once. In Rust, this requires the
     /// `any_server` layer, a listener from `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
     #[doc(alias = "backlog")]
     pub client_memory_bytes: usize,
@@ -71,7 +76,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             memory_bytes: MEMORY_BYTES,
-            client_memory_bytes: 64 << 20,
+            client_memory_bytes: CLIENT_MEMORY_BYTES,
             max_rooms_per_peer: 2_000_000,
             max_namespaces: 16_384,
             event_buffer: 4096,
@@ -88,11 +93,34 @@ impl Default for Config {
     }
 }
 
+/// The warning for a memory limit, if it is absurdly low.
+pub(crate) fn small_size_warning(variable: &str, bytes: usize) -> Option<String> {
+    (bytes < SMALLEST_BYTES).then(|| {
+        format!("{variable}, or its option, is only {bytes} bytes, which holds hardly any message: add a unit, as in 64MiB")
+    })
+}
+
 impl Config {
+    /// The warnings for settings that are absurdly low, or that [`limit`](Self::limit) cuts noticeably.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let clients = small_size_warning("ROOMCAST_CLIENT_MEMORY_BYTES", self.client_memory_bytes);
+        #[cfg(feature = "events")]
+        let replay = {
+            let (time, longest) = (self.missed.time, MissedConfig::LONGEST);
+            [
+                small_size_warning("ROOMCAST_MISSED_MEMORY_BYTES", self.missed.memory_bytes),
+                (time > longest).then(|| format!("ROOMCAST_MISSED_TIME is {time:?}, but replay covers only {longest:?}, which is the limit")),
+                (time < Duration::from_secs(1)).then(|| format!("ROOMCAST_MISSED_TIME is only {time:?}, in which hardly any client reconnects")),
+            ]
+        };
+        #[cfg(not(feature = "events"))]
+        let replay = [];
+        replay.into_iter().chain([clients]).flatten().collect()
+    }
+
     /// How long forwarded clients wait for a silent server: as long as the messages for that server do.
     pub(crate) fn trunk_timeout(&self) -> Duration {
-        let outage = self.link.silence_limit.saturating_add(self.link.resume_window);
-        outage.max(self.quic.idle_timeout).min(LONGEST)
+        self.link.longest_outage().max(self.quic.idle_timeout).min(LONGEST)
     }
 
     /// Clamps settings that would cause a panic or prevent servers from linking.

@@ -45,6 +45,12 @@ pub fn read_bytes(text: String) -> Option<f64> {
     parse::bytes(&text).map(|bytes| bytes as f64)
 }
 
+/// The value of a setting without quotes and whitespace. Empty if it is blank.
+#[napi]
+pub fn read_text(text: String) -> String {
+    parse::plain(&text).to_owned()
+}
+
 /// Hides the secrets in a text for an error message.
 #[napi]
 pub fn redact(text: String) -> String {
@@ -235,6 +241,12 @@ impl NativeNode {
     #[napi]
     pub fn backlog_limit(&self) -> Result<f64> {
         Ok(self.node()?.config().client_memory_bytes as f64)
+    }
+
+    /// The same for clients that keep reading.
+    #[napi]
+    pub fn backlog_ceiling(&self) -> Result<f64> {
+        Ok(bridge::backlog_ceiling(&self.node()?) as f64)
     }
 
     /// Reports the memory of all client backlogs, and the backlog size of each client that was evicted at the limit.

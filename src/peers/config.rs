@@ -31,6 +31,13 @@ pub struct LinkConfig {
     pub max_emitters: usize,
 }
 
+impl LinkConfig {
+    /// For this long after its last sign of life, messages wait for a server.
+    pub(crate) fn longest_outage(&self) -> Duration {
+        self.silence_limit.saturating_add(self.resume_window)
+    }
+}
+
 impl Default for LinkConfig {
     fn default() -> Self {
         Self {

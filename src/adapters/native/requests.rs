@@ -80,7 +80,8 @@ impl SocketInfo {
 
 impl Selection<'_> {
     /// How long [`rooms`](Self::rooms), [`sockets`](Self::sockets) and [`count`](Self::count) wait for other servers. Defaults to
-    /// [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout). They do not wait for servers that have left or are dead.
+    /// [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout), which begins anew while a server with selected clients is
+    /// silent, for as long as messages wait for that server. They do not wait for servers that have ended.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -142,13 +143,13 @@ impl Selection<'_> {
         T: for<'de> Deserialize<'de>,
     {
         let (engine, socket) = (self.inner.engine(), self.socket());
-        let timeout = self.timeout.unwrap_or(engine.rpc.config.timeout);
         let request = || self.request(op, &[], socket.as_deref());
         let remote = OutgoingRequest { here: false, ..request() };
         let local = OutgoingRequest { targets: Targets::Nobody, ..request() };
         let mut missing = Vec::new();
         for request in [remote, local] {
-            let responses = send_request(engine, request, timeout, &Bytes::new())?;
+            check_request(engine, &request, 0)?;
+            let responses = engine.rpc.list(request, self.timeout)?;
             missing.extend(responses.all(|body| decode_body(body), |node, part| take(&node, part)).await);
         }
         Ok(missing)
@@ -166,10 +167,14 @@ pub(super) fn send_request(
     timeout: Duration,
     message: &Bytes,
 ) -> Result<ResponseStream, AskError> {
+    check_request(engine, &request, message.len())?;
+    Ok(engine.rpc.request(request, Some(timeout), message)?)
+}
+
+fn check_request(engine: &Engine, request: &OutgoingRequest<'_>, message_len: usize) -> Result<(), AskError> {
     // Required for the timeout, and for the tasks that respond on this server.
     Handle::try_current().map_err(|_| AskError::NoRuntime)?;
-    engine.rpc.check(&request, message.len()).map_err(EmitError::from)?;
-    Ok(engine.rpc.request(request, Some(timeout), message)?)
+    Ok(engine.rpc.check(request, message_len).map_err(EmitError::from)?)
 }
 
 impl Namespace {

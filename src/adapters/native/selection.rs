@@ -28,7 +28,8 @@ pub enum EmitError {
         /// The limit, which applies to the selected and to the excepted rooms: 65,536.
         limit: usize,
     },
-    /// The data cannot be encoded, or the event name is reserved, such as `disconnect`. Nothing was sent.
+    /// The data cannot be encoded, the event name is reserved, such as `disconnect`, or this server has drained or stopped while there
+    /// were others. Nothing was sent.
     #[error("the event cannot be sent: {0}")]
     Data(String),
     /// The message exceeds [`max_frame_bytes`](crate::config::LinkConfig::max_frame_bytes), and there are other servers. Nothing was
@@ -40,6 +41,17 @@ pub enum EmitError {
         /// The limit, in bytes.
         limit: usize,
     },
+}
+
+/// Fails once the node has left the other servers, which a message would then miss.
+#[inline]
+pub(super) fn check_in_cluster(engine: &crate::engine::Engine) -> Result<(), EmitError> {
+    if engine.has_left_others.get() == Some(&true) {
+        return Err(EmitError::Data(
+            "this server has left the cluster: emit last messages before its drain".into(),
+        ));
+    }
+    Ok(())
 }
 
 impl From<FrameError> for EmitError {
@@ -266,6 +278,7 @@ impl<'a> Selection<'a> {
         if self.local || self.is_nobody() {
             return Ok(());
         }
+        check_in_cluster(self.inner.engine())?;
         Ok(self.inner.router().check(header, &[], payload_len)?)
     }
 
@@ -346,6 +359,9 @@ impl<'a> Selection<'a> {
     fn command(&self, op: Op, names: &[&str], message: &Bytes) -> Result<Receipt, EmitError> {
         let (engine, socket) = (self.inner.engine(), self.socket());
         let request = self.request(op, names, socket.as_deref());
+        if !matches!(request.targets, Targets::Nobody) {
+            check_in_cluster(engine)?;
+        }
         engine.rpc.check(&request, message.len())?;
         Ok(engine.rpc.command(request, message))
     }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::requests::send_request;
+use super::selection::check_in_cluster;
 use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler};
 use crate::base::ids::{IdError, NodeId};
 use crate::engine::router::Receipt;
@@ -48,6 +49,7 @@ impl<'a> Servers<'a> {
     pub fn emit<T: Serialize + ?Sized>(self, name: &str, data: &T) -> Result<Receipt, EmitError> {
         let payload = self.payload(name, data)?;
         let (engine, event) = (self.inner.engine(), self.event(name));
+        check_in_cluster(engine)?;
         engine.rpc.check(&event, payload.len())?;
         Ok(engine.rpc.command(event, &payload))
     }
@@ -62,6 +64,7 @@ impl<'a> Servers<'a> {
         if count != 1 {
             event.names.push(&digits);
         }
+        check_in_cluster(self.inner.engine())?;
         self.inner.engine().rpc.check(&event, json.len())?;
         Ok(self.inner.engine().rpc.command(event, json))
     }

@@ -196,7 +196,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     ) -> Result<(), AskError> {
         let Some(request) = self.prepare(op, opts, &[])? else { return Ok(()) };
         let engine = &self.ctr.engine;
-        let responses = engine.rpc.request(request, Some(engine.rpc.config.timeout), &Bytes::new())?;
+        let responses = engine.rpc.list(request, None)?;
         let missing =
             responses.all(|body| decode_body(body), |_, list: Vec<T>| list.into_iter().for_each(&mut each));
         let missing = missing.await;

@@ -17,6 +17,7 @@ use super::responses::{Collector, QueueSink};
 use super::{Host, Queue, Result};
 use crate::adapters::native::{AskError, EmitError, Namespace, SocketInfo};
 use crate::base::ids::NodeId;
+use crate::engine::rpc::call::Timeout;
 use crate::engine::{Engine, OutgoingRequest};
 use crate::quic::wire::events::Payload;
 use crate::quic::wire::{Op, SocketRecord, decode_body};
@@ -51,17 +52,25 @@ impl ClusterNamespace {
     }
 
     /// The number of clients in any of these rooms, or with `None` in the namespace.
-    pub fn count(&self, id: u64, rooms: Option<Vec<String>>, timeout: Duration) {
+    pub fn count(&self, id: u64, rooms: Option<Vec<String>>, timeout: Option<Duration>) {
         self.query(id, Op::Count, rooms.as_deref(), timeout, Count(0));
     }
 
     /// Like [`count`](Self::count), with a list of the clients.
-    pub fn clients(&self, id: u64, rooms: Option<Vec<String>>, timeout: Duration) {
+    pub fn clients(&self, id: u64, rooms: Option<Vec<String>>, timeout: Option<Duration>) {
         self.query(id, Op::Sockets, rooms.as_deref(), timeout, ClientList(Vec::new()));
     }
 
-    fn query(&self, id: u64, op: Op, rooms: Option<&[String]>, timeout: Duration, collector: impl Collector) {
+    fn query(
+        &self,
+        id: u64,
+        op: Op,
+        rooms: Option<&[String]>,
+        timeout: Option<Duration>,
+        collector: impl Collector,
+    ) {
         let selection = rooms.map_or_else(|| self.ns.all(), |rooms| self.ns.to(rooms));
+        let timeout = self.engine.rpc.list_timeout(timeout);
         self.request(id, Ok((selection.request(op, &[], None), Bytes::new())), timeout, collector);
     }
 
@@ -69,7 +78,7 @@ impl ClusterNamespace {
         &self,
         id: u64,
         request: std::result::Result<(OutgoingRequest<'_>, Bytes), EmitError>,
-        timeout: Duration,
+        timeout: Timeout,
         collector: impl Collector,
     ) {
         let rpc = &self.engine.rpc;

@@ -107,7 +107,7 @@ impl ClusterNamespace {
         let data = RawValue::from_string(data)?;
         let servers = self.ns.servers();
         let request = servers.payload(&name, &data).map(|payload| (servers.event(&name), payload));
-        self.request(id, request, timeout, ServerAcks(Vec::new()));
+        self.request(id, request, timeout.into(), ServerAcks(Vec::new()));
         Ok(())
     }
 }

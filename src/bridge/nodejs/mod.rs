@@ -29,6 +29,7 @@ use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::{Publication, Source};
+use crate::engine::rpc::call::Timeout;
 use crate::engine::{Adapter, AdapterHandle, OutgoingRequest, Targets, everyone};
 use crate::node::Node;
 use crate::peers::peer::count;
@@ -111,6 +112,9 @@ struct Selector {
     /// When the application issued the command, on the clock of [`Namespace::now_us`].
     #[serde(default)]
     at_us: Option<u64>,
+    /// Whether this is a list whose caller has chosen no timeout.
+    #[serde(default)]
+    is_patient: bool,
 }
 
 impl Namespace {
@@ -255,7 +259,7 @@ impl Namespace {
                 published?;
             }
             Command::OutgoingRequest(id, timeout_ms, op, names, to) => {
-                let (at_us, to) = (to.at_us, self.header(&to));
+                let (at_us, is_patient, to) = (to.at_us, to.is_patient, self.header(&to));
                 // A request has its own error.
                 self.check_header(&names, &to, payload.len()).inspect_err(|_| {
                     if id == 0 {
@@ -272,7 +276,9 @@ impl Namespace {
                     Ok(())
                 } else {
                     let sink = || QueueSink::new(engine, &self.queue, id, op);
-                    engine.rpc.request_into(sink, || (), request, Duration::from_millis(timeout_ms), payload)
+                    let time = Duration::from_millis(timeout_ms);
+                    let timeout = if is_patient { Timeout::of_list(time) } else { time.into() };
+                    engine.rpc.request_into(sink, || (), request, timeout, payload)
                 };
                 *self.requesting_thread.lock() = None;
                 sent?;

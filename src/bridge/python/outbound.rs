@@ -96,7 +96,7 @@ impl Clients {
         };
         engine.rpc.check(&request, event.payload.len()).map_err(EmitError::from)?;
         let sink = || QueueSink::new(engine, &self.writer.queue, id, Op::Deliver);
-        engine.rpc.request_into(sink, || _ = write(), request, timeout, &event.payload)?;
+        engine.rpc.request_into(sink, || _ = write(), request, timeout.into(), &event.payload)?;
         Ok(())
     }
 

@@ -54,6 +54,12 @@ const VOLATILE_TIME: Duration = Duration::from_millis(250);
 /// How long [`Backlog::send_away`] waits for a poll that has nothing left to fetch, and how often it checks.
 const LAST_POLL_TIME: Duration = Duration::from_secs(1);
 const LAST_POLL_PAUSE: Duration = Duration::from_millis(20);
+/// With the default limit, clients that keep reading may together have this many times as much.
+const BURST_FACTOR: usize = 8;
+/// A client counts as reading for this long after it has fallen behind, or its transport has written something.
+const READING_TIME: Duration = Duration::from_secs(5);
+/// Below the ceiling, the clients are searched at most this often.
+const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 /// The size of the WebSocket frame `3probe`, the only one that a server writes before the client has completed its upgrade.
 const PROBE_BYTES: usize = 8;
 
@@ -62,6 +68,10 @@ pub(crate) struct Backlogs {
     router: Weak<Router>,
     /// [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
     pub(crate) limit: AtomicUsize,
+    /// The limit for clients that keep reading.
+    pub(crate) ceiling: AtomicUsize,
+    /// When a search last spared a client.
+    spared_at: Mutex<Option<Instant>>,
     /// The bytes of all leases.
     pub(crate) bytes: AtomicUsize,
     /// The number of transports that cannot accept a message now.
@@ -100,6 +110,8 @@ struct Queue {
     bytes: usize,
     /// Since when the transport waits for messages. `None` while it is behind.
     ready_since: Option<Instant>,
+    /// When the transport last fell behind, or wrote something while it was behind.
+    moved_at: Option<Instant>,
     /// The time at which a volatile message found a backlog, and the bytes of that backlog that are still unwritten.
     lag: Option<(Instant, usize)>,
     /// Whether the transport credits what it writes. Otherwise nothing is charged.
@@ -135,6 +147,8 @@ impl Backlogs {
         Arc::new(Self {
             router,
             limit,
+            ceiling: AtomicUsize::new(0),
+            spared_at: Default::default(),
             bytes: Default::default(),
             behind: Default::default(),
             all: Default::default(),
@@ -142,6 +156,12 @@ impl Backlogs {
             has_websockets: Default::default(),
             warning: Default::default(),
         })
+    }
+
+    /// A limit that the user has chosen is hard.
+    pub(crate) fn set_limit(&self, bytes: usize, is_default: bool) {
+        self.limit.store(bytes, Ordering::Relaxed);
+        self.ceiling.store(if is_default { BURST_FACTOR * bytes } else { bytes }, Ordering::Relaxed);
     }
 
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
@@ -193,16 +213,27 @@ impl Backlogs {
         Arc::new(Lease { all: Arc::clone(self), bytes })
     }
 
-    /// Above the limit, evicts the clients that are behind, the longest backlog first, until the rest fits.
+    /// Above the limit, evicts the clients that are behind, the longest backlog first, until the rest fits. Those that keep reading follow
+    /// only above the ceiling.
     pub(crate) fn enforce(&self) {
-        let is_over = || self.bytes.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed);
-        if !is_over() {
+        let exceeds =
+            |limit: &AtomicUsize| self.bytes.load(Ordering::Relaxed) > limit.load(Ordering::Relaxed);
+        let is_paused = || self.spared_at.lock().is_some_and(|at| at.elapsed() < SEARCH_PAUSE);
+        if !exceeds(&self.limit) || (!exceeds(&self.ceiling) && is_paused()) {
             return;
         }
         let all: Vec<_> = self.all.lock().entries.values().filter_map(Weak::upgrade).collect();
-        let mut behind: Vec<_> = all.iter().filter_map(|it| Some((it.bytes_behind()?, it))).collect();
-        behind.sort_unstable_by_key(|(bytes, _)| *bytes);
-        while let Some((bytes, worst)) = behind.pop().filter(|_| is_over()) {
+        let is_soft = self.ceiling.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed);
+        let mut behind: Vec<_> = all
+            .iter()
+            .filter_map(|it| Some((!is_soft || !it.is_reading(), it.bytes_behind()?, it)))
+            .collect();
+        behind.sort_unstable_by_key(|(is_first, bytes, _)| (*is_first, *bytes));
+        while let Some((is_first, bytes, worst)) = behind.pop().filter(|_| exceeds(&self.limit)) {
+            if !is_first && !exceeds(&self.ceiling) {
+                *self.spared_at.lock() = Some(Instant::now());
+                return;
+            }
             if worst.evict() {
                 self.count_eviction(bytes);
             }
@@ -390,6 +421,7 @@ impl Backlog {
             queue.writer = Some(writer.clone());
         }
         if queue.ready_since.take().is_some() {
+            queue.moved_at = Some(Instant::now());
             self.is_behind.store(true, Ordering::Relaxed);
             self.all.behind.fetch_add(1, Ordering::Relaxed);
         }
@@ -472,6 +504,10 @@ impl Backlog {
         (queue.ready_since.is_none() && has_lease).then_some(queue.bytes)
     }
 
+    fn is_reading(&self) -> bool {
+        self.queue.lock().moved_at.is_some_and(|at| at.elapsed() < READING_TIME)
+    }
+
     /// Closes the session. An idle WebSocket ends at its next write. Returns false if another thread was first.
     pub(crate) fn evict(&self) -> bool {
         let mut queue = self.queue.lock();
@@ -493,6 +529,9 @@ impl Queue {
     fn credit(&mut self, mut bytes: usize) {
         // A poll that ends just as the upgrade begins may have taken any of them.
         self.suspended.clear();
+        if bytes > 0 && self.ready_since.is_none() {
+            self.moved_at = Some(Instant::now());
+        }
         self.bytes = self.bytes.saturating_sub(bytes);
         self.lag = self.lag.filter(|(_, rest)| *rest > bytes).map(|(since, rest)| (since, rest - bytes));
         while let Some((rest, _)) = self.messages.front_mut() {
@@ -578,7 +617,7 @@ mod tests {
     /// A server with room for ten messages.
     fn server() -> Arc<Engine> {
         let engine = crate::engine::tests::server("a", 100, 100);
-        engine.backlogs.limit.store(10 * (MESSAGE + OVERHEAD_BYTES), Ordering::Relaxed);
+        engine.backlogs.set_limit(10 * (MESSAGE + OVERHEAD_BYTES), false);
         engine
     }
 
@@ -637,6 +676,22 @@ mod tests {
         send(2, &[&newest]);
         assert_eq!([&short, &long, &newest].map(|it| it.is_evicted()), [false, true, false]);
         assert_eq!((held(all), engine.router.counters.slow_clients.load(Ordering::Relaxed)), (5, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_default_limit_spares_a_client_that_reads_up_to_the_ceiling() {
+        let all = &server().backlogs;
+        all.set_limit(10 * (MESSAGE + OVERHEAD_BYTES), true);
+        let [reading, stalled] = [(); 2].map(|()| client(all, true));
+        send(50, &[&reading]);
+        send(5, &[&stalled]);
+        assert_eq!(held(all), 55);
+        tokio::time::advance(READING_TIME).await;
+        reading.credit(MESSAGE);
+        send(31, &[&reading]);
+        assert_eq!((reading.is_evicted(), stalled.is_evicted(), held(all)), (false, true, 80));
+        send(1, &[&reading]);
+        assert!(reading.is_evicted());
     }
 
     #[tokio::test(start_paused = true)]

@@ -25,6 +25,27 @@ use crate::rooms::routes::{Members, Selector};
 /// An acknowledged emit waits this long for a silent server without selected clients, or half its timeout if that is shorter.
 const QUIET_MS: u64 = 1_000;
 
+/// How long a request waits for responses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timeout {
+    pub(super) time: Duration,
+    /// Whether it begins anew as long as the request waits for a server with an outage.
+    is_patient: bool,
+}
+
+impl Timeout {
+    /// For a list whose caller has chosen no timeout. A request timeout below the default is a choice, too.
+    pub(crate) fn of_list(request_timeout: Duration) -> Self {
+        Self { time: request_timeout, is_patient: request_timeout >= super::DEFAULT_TIMEOUT }
+    }
+}
+
+impl From<Duration> for Timeout {
+    fn from(time: Duration) -> Self {
+        Self { time, is_patient: false }
+    }
+}
+
 /// Takes the results of a request, on any thread. It must not block, nor send a request. Dropping it is the end of the request.
 pub(crate) trait ResponseSink: Send {
     /// `None` stands for this server.
@@ -36,13 +57,13 @@ pub(crate) trait ResponseSink: Send {
 pub(crate) struct Call {
     pub(super) id: u64,
     pub(super) class: Class,
-    /// The recipients of an acknowledged emit.
+    /// The recipients of an acknowledged emit, or the clients of a list.
     selector: Option<Selector>,
     /// Whether that may be one socket of a Rust server, whose id has no route. Any server with clients may have it, until one responds.
     is_to_socket: bool,
     /// Whether the call leaves [`Rpc::pending`] at its end. Otherwise a stream removes it, because unread responses count against the limit.
     is_detached: bool,
-    has_timeout: bool,
+    timeout: Option<Timeout>,
     /// When it began, in active time. Stalls of this process do not count, because responses then wait in the socket.
     began_ms: u64,
     /// How long it waits for a silent server without selected clients.
@@ -55,6 +76,8 @@ struct State {
     /// `None` before [`Call::attach`], and at the end.
     sink: Option<Box<dyn ResponseSink>>,
     has_response: bool,
+    /// When a list last found a server silent for which it waits.
+    outage_ms: Option<u64>,
     /// The arguments of [`ResponseSink::missing`] from before there was a sink.
     early: Vec<(Missing, bool)>,
     /// The servers that may still be working on responses that are no longer wanted.
@@ -82,7 +105,7 @@ pub(super) struct NewCall<'a> {
     pub(super) selector: Option<Selector>,
     pub(super) is_to_socket: bool,
     pub(super) is_detached: bool,
-    pub(super) timeout: Option<Duration>,
+    pub(super) timeout: Option<Timeout>,
     pub(super) peers: &'a [Arc<Peer>],
     pub(super) here: bool,
 }
@@ -92,7 +115,7 @@ impl Call {
         let NewCall { id, class, selector, is_to_socket, is_detached, timeout, peers, here } = call;
         let selected = selector
             .as_ref()
-            .filter(|_| !is_to_socket)
+            .filter(|_| !is_to_socket && class != Class::List)
             .map(|selector| rpc.router.rooms.routes.select(selector));
         let other = |peer: &Arc<Peer>| Awaited {
             peer: Some(Arc::clone(peer)),
@@ -104,20 +127,22 @@ impl Call {
         let own =
             Awaited { peer: None, sent: Seq(0), arrivals: 0, has_members: true, was_port_closed: false };
         let awaited = here.then_some(own).into_iter().chain(peers.iter().map(other)).collect();
-        let half_ms = timeout.map_or(u64::MAX, |it| u64::try_from(it.as_millis() / 2).unwrap_or(u64::MAX));
+        let half_ms =
+            timeout.map_or(u64::MAX, |it| u64::try_from(it.time.as_millis() / 2).unwrap_or(u64::MAX));
         Arc::new(Self {
             id,
             class,
             selector,
             is_to_socket,
             is_detached,
-            has_timeout: timeout.is_some(),
+            timeout,
             began_ms: rpc.router.clock.now_ms(),
             quiet_ms: half_ms.clamp(1, QUIET_MS),
             state: Mutex::new(State {
                 awaited,
                 sink: None,
                 has_response: false,
+                outage_ms: None,
                 early: Vec::new(),
                 cancelled: SmallVec::new(),
             }),
@@ -155,7 +180,11 @@ impl Call {
         let is_unlisted = || rpc.router.config.is_emitter && !peer.is_listed();
         match peer.state() {
             LinkState::Gone => Some(Absence::Ended),
-            state if self.class.is_call() && !state.is_linked() && (peer.has_ended() || is_unlisted()) => {
+            state
+                if self.class.outlasts_outages()
+                    && !state.is_linked()
+                    && (peer.has_ended() || is_unlisted()) =>
+            {
                 Some(Absence::Ended)
             }
             LinkState::Unreachable => Some(Absence::Unreachable),
@@ -200,24 +229,27 @@ impl Call {
     /// without a timeout always ends, because its caller retries.
     pub(super) fn on_loss(&self, rpc: &Rpc, slot: PeerSlot, until: Seq) {
         let is_affected =
-            |server: &Awaited| server.slot() == slot && (!self.has_timeout || server.sent <= until);
+            |server: &Awaited| server.slot() == slot && (self.timeout.is_none() || server.sent <= until);
         if self.state.lock().awaited.iter().any(is_affected) {
             self.on_absence(rpc, slot, Absence::Failed(MissingReason::Lost));
         }
     }
 
-    /// The time until the next [`review`](Self::review). `None` if no server can be excused for its silence.
+    /// The time until the next [`review`](Self::review). `None` if no server's silence can change anything.
     pub(super) fn until_review(&self, rpc: &Rpc) -> Option<Duration> {
         self.selector.as_ref()?;
         let first_ms = (self.began_ms + self.quiet_ms).saturating_sub(rpc.router.clock.now_ms());
-        let may_excuse = self.state.lock().awaited.iter().any(|server| !server.has_members);
-        may_excuse
-            .then(|| Duration::from_millis(if first_ms > 0 { first_ms } else { self.quiet_ms.div_ceil(2) }))
+        let is_open = |server: &Awaited| self.class == Class::List || !server.has_members;
+        let is_due = self.state.lock().awaited.iter().any(is_open);
+        is_due.then(|| Duration::from_millis(if first_ms > 0 { first_ms } else { self.quiet_ms.div_ceil(2) }))
     }
 
     /// Excuses the servers without selected clients that have not acknowledged the request. Any other may be waiting for a client that the
     /// route table does not show yet.
     pub(super) fn review(&self, rpc: &Rpc) {
+        if self.class == Class::List {
+            return self.review_list(rpc);
+        }
         let if_quiet = |server: &Awaited| {
             server.peer.as_ref().filter(|peer| peer.acked() < server.sent).map(|peer| peer.slot)
         };
@@ -225,13 +257,41 @@ impl Call {
         quiet.into_iter().for_each(|slot| self.on_absence(rpc, slot, Absence::Quiet));
     }
 
-    /// Ends the call at its timeout.
-    pub(super) fn expire(&self, rpc: &Rpc) {
-        self.review(rpc);
-        if !self.is_over() {
-            count(&rpc.router.counters.requests_timed_out, 1);
-            self.abandon(rpc);
+    /// Notes an outage of an awaited server, and stops waiting once that has lasted too long.
+    fn review_list(&self, rpc: &Rpc) {
+        let now_ms = rpc.router.clock.now_ms();
+        let peers: Vec<_> = self.state.lock().awaited.iter().filter_map(|it| it.peer.clone()).collect();
+        for peer in peers.iter().filter(|peer| !peer.state().is_linked() || peer.is_quiet(now_ms, QUIET_MS)) {
+            if self.is_outage_short(rpc, peer) {
+                self.state.lock().outage_ms = Some(now_ms);
+            } else if let Some(absence) = self.absence_of(rpc, peer) {
+                self.on_absence(rpc, peer.slot, absence);
+            }
         }
+    }
+
+    /// Whether a peer has been silent for less time than messages wait for it.
+    fn is_outage_short(&self, rpc: &Rpc, peer: &Peer) -> bool {
+        let since_ms = if peer.has_linked() { peer.heard_ms() } else { self.began_ms };
+        Duration::from_millis(rpc.router.clock.now_ms().saturating_sub(since_ms)) < rpc.longest_outage
+    }
+
+    /// Ends the call at its timeout, or returns by how much an outage extends that.
+    pub(super) fn expire(&self, rpc: &Rpc) -> Option<Duration> {
+        self.review(rpc);
+        if self.is_over() {
+            return None;
+        }
+        let outage_ms = self.state.lock().outage_ms;
+        if let (Some(Timeout { time, is_patient: true }), Some(outage_ms)) = (self.timeout, outage_ms)
+            && let waited = Duration::from_millis(rpc.router.clock.now_ms().saturating_sub(outage_ms))
+            && waited < time
+        {
+            return Some(time - waited);
+        }
+        count(&rpc.router.counters.requests_timed_out, 1);
+        self.abandon(rpc);
+        None
     }
 
     /// Stops waiting for all servers.
@@ -290,6 +350,10 @@ impl Call {
                 && !lacks_receipt,
             may_have_run: peer.has_linked() || is_listed,
             has_finished,
+            // A server that was never reached, although others reach it, is behind a firewall.
+            may_return: !peer.liveness().is_port_closed()
+                && (peer.has_linked() || absence != Absence::Unreachable)
+                && self.is_outage_short(rpc, peer),
         };
         match judge(self.class, absence, facts) {
             // While this server leaves, all others appear to have left.
@@ -297,6 +361,13 @@ impl Call {
                 if rpc.serving.is_leaving() && !has_finished && facts.members != Members::None =>
             {
                 Debt::Owed(MissingReason::Left)
+            }
+            debt @ Debt::Excused(_) if self.class == Class::List && facts.members == Members::Some => {
+                if !peer.has_ended() && !peer.liveness().is_port_closed() && !self.is_outage_short(rpc, peer)
+                {
+                    rpc.warn_of_omission(peer);
+                }
+                debt
             }
             debt => debt,
         }

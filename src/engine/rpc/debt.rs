@@ -1,10 +1,12 @@
 //! Which absent servers owe a call an answer (pure). A call succeeds only with every answer that it is owed.
 //!
-//! | the server | an acknowledged emit | an acknowledged server event | a query |
+//! | the server | an acknowledged emit | an acknowledged server event | a list |
 //! |---|---|---|---|
 //! | ended before the call | owes nothing | owes nothing | owes nothing |
 //! | ends during the call | owes, if it had selected clients | owes, if its handler may have begun | owes nothing |
-//! | is silent | is awaited, if it has selected clients | is awaited, unless it seemed dead before the call | owes, unless it seems dead |
+//! | is silent | is awaited, if it has selected clients | is awaited, unless it seemed dead before the call | is awaited, unless it seems dead and has no selected clients |
+//!
+//! Any other query waits for no server without a link.
 
 use super::missing::MissingReason;
 use super::open::Class;
@@ -38,6 +40,8 @@ pub(super) struct Facts {
     pub(super) may_have_run: bool,
     /// Whether it has left, and all its frames have arrived. Such a server has failed each call that it had begun.
     pub(super) has_finished: bool,
+    /// Whether it may answer a list yet: its port is not closed, and its outage is not longer than messages wait for it.
+    pub(super) may_return: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +80,11 @@ pub(super) fn judge(class: Class, absence: Absence, facts: Facts) -> Debt {
         (Class::Event, Absence::Dead) => awaited_if(!facts.is_before_call),
         (Class::Event, Absence::Unreachable) | (_, Absence::Quiet) => Debt::Awaited,
 
+        (Class::List, Absence::Dead) => {
+            awaited_if(facts.may_return && facts.may_have_run && facts.members != Members::None)
+        }
+        (Class::List, Absence::Unreachable) if facts.may_return => Debt::Awaited,
+
         // The clients of a dead server have gone.
         _ => owed_if(reason != MissingReason::Left),
     }
@@ -93,6 +102,7 @@ mod tests {
         may_have_begun: true,
         may_have_run: true,
         has_finished: false,
+        may_return: true,
     };
     const EMPTY: Facts = Facts { members: Members::None, ..SELECTED };
     const UNKNOWN: Facts = Facts { members: Members::Unknown, ..SELECTED };
@@ -124,6 +134,16 @@ mod tests {
             (Class::Event, Unreachable, EARLIER, "awaited"),
             (Class::Event, Quiet, EMPTY, "awaited"),
             (Class::Event, BUSY, EMPTY, "owed"),
+            (Class::List, Ended, SELECTED, "excused"),
+            (Class::List, Dead, EARLIER, "awaited"),
+            (Class::List, Dead, UNKNOWN, "awaited"),
+            (Class::List, Dead, EMPTY, "excused"),
+            (Class::List, Dead, Facts { may_return: false, ..SELECTED }, "excused"),
+            (Class::List, Dead, Facts { may_have_run: false, ..UNKNOWN }, "excused"),
+            (Class::List, Unreachable, EMPTY, "awaited"),
+            (Class::List, Unreachable, Facts { may_return: false, ..EMPTY }, "owed"),
+            (Class::List, Quiet, EMPTY, "awaited"),
+            (Class::List, BUSY, EMPTY, "owed"),
             (Class::Query, Ended, SELECTED, "excused"),
             (Class::Query, Dead, SELECTED, "excused"),
             (Class::Query, Unreachable, EMPTY, "owed"),

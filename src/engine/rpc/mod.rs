@@ -54,6 +54,8 @@ pub(super) const CREDIT: u32 = 16;
 /// The namespace in which each Socket.IO server has a room with its id. So a request to one server is routed like a message to a room.
 /// Socket.IO paths begin with `/`, so they cannot clash with it.
 const SERVERS: &str = "!server";
+/// The default of [`RequestsConfig::timeout`].
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default of `max_requests`. Flushes and replay have a separate limit, which is never below this value. Beyond it, they wait.
 const DEFAULT_MAX_REQUESTS: usize = 16_384;
 
@@ -62,20 +64,21 @@ const DEFAULT_MAX_REQUESTS: usize = 16_384;
 #[non_exhaustive]
 pub struct RequestsConfig {
     /// How long a request waits for responses if the call has no timeout of its own. Default is 5 s. After this time, servers that have not
-    /// responded count as missing.
+    /// responded count as missing. Unless it is below the default, an outage of a server extends it for lists and counts: see
+    /// [`Selection::timeout`](crate::Selection::timeout).
     pub timeout: Duration,
     /// The maximum number of concurrent outgoing requests, and of incoming ones. Default is 16,384. Further requests fail. Emits with
     /// acknowledgements count separately: at their limit, the room or client with the most stops waiting for its oldest one. A value below the
     /// default also limits the server events that are handled concurrently. Cost: about 300 bytes per request, plus the memory of queued
     /// responses and of handlers.
     pub max_requests: usize,
-    /// The maximum size of the data that can be set for a client, in bytes. Default is 1,024. Cost: the memory for this data.
+    /// The maximum size of the data that can be set for a client, in bytes. Default is 16,384. Cost: the memory for this data.
     pub max_data_bytes: usize,
 }
 
 impl Default for RequestsConfig {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(5), max_requests: DEFAULT_MAX_REQUESTS, max_data_bytes: 1024 }
+        Self { timeout: DEFAULT_TIMEOUT, max_requests: DEFAULT_MAX_REQUESTS, max_data_bytes: 16 << 10 }
     }
 }
 
@@ -130,6 +133,8 @@ pub(crate) struct Request<'a, 'h> {
 pub(crate) struct Rpc {
     pub(crate) router: Arc<Router>,
     pub(crate) config: RequestsConfig,
+    /// For this long after its last sign of life, a server gets all messages when it returns.
+    longest_outage: Duration,
     pub(crate) handlers: Handlers,
     pub(crate) server_events: ServerEvents,
     /// The id of the last outgoing request.
@@ -143,12 +148,14 @@ pub(crate) struct Rpc {
     pub(super) list_parts: Arc<Semaphore>,
     evictions: Warning,
     rejections: Warning,
+    omissions: Warning,
 }
 
 impl Rpc {
-    pub(super) fn new(router: Arc<Router>, config: RequestsConfig) -> Arc<Self> {
+    pub(super) fn new(router: Arc<Router>, config: RequestsConfig, longest_outage: Duration) -> Arc<Self> {
         Arc::new(Self {
             router,
+            longest_outage,
             handlers: Handlers::default(),
             server_events: ServerEvents::new(config.max_requests),
             last_id: AtomicU64::new(0),
@@ -158,6 +165,7 @@ impl Rpc {
             serving: Serving::new(config.max_requests),
             evictions: Warning::default(),
             rejections: Warning::default(),
+            omissions: Warning::default(),
             list_parts: Arc::new(Semaphore::new(MAX_PARTS as usize)),
             config,
         })
@@ -487,6 +495,13 @@ impl Rpc {
         if self.rejections.is_due() {
             tracing::warn!(node = %self.router.id,
                 "rejected a request, because too many are open: send fewer queries and server events with a response at a time");
+        }
+    }
+
+    fn warn_of_omission(&self, peer: &Peer) {
+        if self.omissions.is_due() {
+            tracing::warn!(node = %self.router.id, peer = %peer.id,
+                "a list leaves out the clients of a server that has been silent for too long: if it still runs, the list is incomplete");
         }
     }
 

@@ -17,6 +17,8 @@ pub(in crate::engine) enum Class {
     Acks { target: u64 },
     /// A server event of the application. It shares the capacity of the queries.
     Event,
+    /// A list or count of clients or rooms. It shares the capacity of the queries.
+    List,
     /// Any other request of the application. At the limit, it is rejected.
     Query,
     /// A request for a flush, for replay, or for the witness of a crash.
@@ -68,6 +70,7 @@ impl Class {
             Op::ServerEvent if to.ns == SERVERS || names.iter().any(|name| name.starts_with('\x01')) => {
                 Self::Internal
             }
+            Op::Sockets | Op::Count | Op::Rooms | Op::RoomSizes => Self::List,
             _ if op.is_application_event(names) => Self::Event,
             _ => Self::Query,
         }
@@ -78,10 +81,15 @@ impl Class {
         matches!(self, Self::Acks { .. } | Self::Event)
     }
 
+    /// Whether it waits for a server that seems dead, so that only the end of that process excuses the server at once.
+    pub(super) fn outlasts_outages(self) -> bool {
+        self.is_call() || self == Self::List
+    }
+
     fn index(self) -> usize {
         match self {
             Self::Acks { .. } => 0,
-            Self::Event | Self::Query => 1,
+            Self::Event | Self::List | Self::Query => 1,
             Self::Internal => 2,
             Self::Own => 3,
         }
@@ -127,7 +135,7 @@ impl<K: Ord + Copy, V> OpenRequests<K, V> {
         let evicted = match class {
             _ if self.entries.contains_key(&key) => return Err(Rejected),
             Class::Acks { .. } if count >= self.limit => Some(self.evict().ok_or(Rejected)?),
-            Class::Event | Class::Query if count >= self.limit => return Err(Rejected),
+            Class::Event | Class::List | Class::Query if count >= self.limit => return Err(Rejected),
             Class::Internal if count >= self.limit.max(DEFAULT_MAX_REQUESTS) => return Err(Rejected),
             _ => None,
         };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
-use super::call::{Call, NewCall, ResponseSink, slot_of};
+use super::call::{Call, NewCall, ResponseSink, Timeout, slot_of};
 use super::debt::Absence;
 use super::missing::{MissingReason, TooManyRequests};
 use super::open::Class;
@@ -51,8 +51,31 @@ impl Rpc {
         timeout: Option<Duration>,
         payload: &Bytes,
     ) -> Result<ResponseStream, TooManyRequests> {
+        self.stream(first, outgoing, timeout.map(Timeout::from), payload)
+    }
+
+    /// Requests a list or a count. Without the caller's own `timeout`, it also waits through an outage.
+    pub(crate) fn list(
+        self: &Arc<Self>,
+        outgoing: OutgoingRequest<'_>,
+        timeout: Option<Duration>,
+    ) -> Result<ResponseStream, TooManyRequests> {
+        self.stream(|| (), outgoing, Some(self.list_timeout(timeout)), &Bytes::new())
+    }
+
+    pub(crate) fn list_timeout(&self, own: Option<Duration>) -> Timeout {
+        own.map_or(Timeout::of_list(self.config.timeout), Timeout::from)
+    }
+
+    fn stream(
+        self: &Arc<Self>,
+        first: impl FnOnce(),
+        outgoing: OutgoingRequest<'_>,
+        timeout: Option<Timeout>,
+        payload: &Bytes,
+    ) -> Result<ResponseStream, TooManyRequests> {
         let credit = if outgoing.op == Op::Deliver { ACK_CREDIT } else { CREDIT };
-        let longest = timeout.map(|timeout| with_grace(outgoing.op, timeout));
+        let longest = timeout.map(|timeout| with_grace(outgoing.op, timeout.time));
         let names_servers = matches!(outgoing.targets, Targets::Servers(_));
         let (sender, updates) = mpsc::unbounded_channel();
         let collection = Collection { sink: || Box::new(sender) as _, credit, is_detached: false };
@@ -71,11 +94,12 @@ impl Rpc {
         sink: impl FnOnce() -> S,
         first: impl FnOnce(),
         outgoing: OutgoingRequest<'_>,
-        timeout: Duration,
+        timeout: Timeout,
         payload: &Bytes,
     ) -> Result<(), TooManyRequests> {
         use super::timers::{Timers, millis};
-        let deadline_ms = self.router.clock.now_ms().saturating_add(millis(with_grace(outgoing.op, timeout)));
+        let deadline_ms =
+            self.router.clock.now_ms().saturating_add(millis(with_grace(outgoing.op, timeout.time)));
         let credit = super::reply::MAX_CREDIT;
         let collection = Collection { sink: || Box::new(sink()) as _, credit, is_detached: true };
         let call = self.start(first, outgoing, Some(timeout), payload, collection)?;
@@ -88,9 +112,9 @@ impl Rpc {
         self.calls().iter().for_each(|call| call.on_absence(self, peer.slot, absence));
     }
 
-    /// Tells the acknowledged emits and server events that a peer's process has ended. Other requests wait until it seems dead.
+    /// Tells the acknowledged emits, server events and lists that a peer's process has ended. Other requests wait until it seems dead.
     pub(in crate::engine) fn on_peer_ended(&self, peer: &Peer) {
-        for call in self.calls().iter().filter(|call| call.class.is_call()) {
+        for call in self.calls().iter().filter(|call| call.class.outlasts_outages()) {
             call.on_absence(self, peer.slot, Absence::Ended);
         }
     }
@@ -120,7 +144,7 @@ impl Rpc {
         self: &Arc<Self>,
         first: impl FnOnce(),
         outgoing: OutgoingRequest<'_>,
-        timeout: Option<Duration>,
+        timeout: Option<Timeout>,
         payload: &Bytes,
         collection: Collection<impl FnOnce() -> Box<dyn ResponseSink>>,
     ) -> Result<Arc<Call>, TooManyRequests> {
@@ -129,11 +153,12 @@ impl Rpc {
         let (mut peers, unknown) = self.select(targets);
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let class = Class::of(op, &names, &to);
-        let selector = if op == Op::Deliver { self.selector(&to) } else { None };
+        let selector = if op == Op::Deliver || class == Class::List { self.selector(&to) } else { None };
         let is_routed_to_all = |selector: &Selector| {
             NamespaceId::new(to.ns).is_ok_and(|ns| selector.rooms[..] == [ns.everyone()])
         };
-        let is_to_socket = to.rooms.len() == 1 && selector.as_ref().is_some_and(is_routed_to_all);
+        let is_to_socket =
+            op == Op::Deliver && to.rooms.len() == 1 && selector.as_ref().is_some_and(is_routed_to_all);
         let call = Call::new(
             self,
             NewCall { id, class, selector, is_to_socket, is_detached, timeout, peers: &peers, here },
@@ -141,11 +166,11 @@ impl Rpc {
         self.register(&call)?;
         let mut sink = sink();
         unknown.into_iter().for_each(|missing| sink.missing(missing, false));
-        let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.as_millis()).unwrap_or(u32::MAX).max(1));
+        let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.time.as_millis()).unwrap_or(u32::MAX).max(1));
         let header =
             RequestHeader { id, op, timeout_ms, credit, at_us: self.router.clock.now_us(), names, to };
-        // The outage may be short, so an application's message is queued like any other.
-        let survives_outage = self.count_message(&header, targets);
+        // The outage may be short, so an application's message or list is queued like any other.
+        let survives_outage = self.count_message(&header, targets) || class == Class::List;
         let (mut absent, mut unsent) = (SmallVec::<_, 2>::new(), SmallVec::<_, 2>::new());
         // The states are checked after the request was registered, so that `on_absence` reports all later changes. A server whose link has
         // just ended receives the request over the next link.

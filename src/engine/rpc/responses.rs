@@ -159,7 +159,7 @@ impl ResponseStream {
     /// Ready if a timer has fired, and may have ended the request.
     fn poll_timers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.deadline.take_if(|deadline| deadline.as_mut().poll(cx).is_ready()).is_some() {
-            self.call.expire(&self.rpc);
+            self.deadline = self.call.expire(&self.rpc).map(|extension| timer(&self.rpc, extension));
             return Poll::Ready(());
         }
         if self.review.is_none() {

@@ -83,7 +83,9 @@ async fn run(rpc: Arc<Rpc>) {
             clock.active.timeout(Duration::from_millis(due_ms - now_ms), rpc.timers.earlier.notified()).await;
         } else if let Some((call, deadline_ms)) = rpc.timers.remove(id) {
             if deadline_ms <= now_ms {
-                call.expire(&rpc);
+                if let Some(extension) = call.expire(&rpc) {
+                    Timers::watch(&rpc, call, now_ms.saturating_add(millis(extension)));
+                }
             } else {
                 call.review(&rpc);
                 Timers::watch(&rpc, call, deadline_ms);

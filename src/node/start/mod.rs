@@ -51,6 +51,7 @@ type MemberLists = mpsc::Receiver<(NodeId, Vec<ListedMember>)>;
 impl NodeBuilder {
     /// Starts a server or an emitter. An emitter has no gossip and accepts no connections. It learns the members from the servers.
     pub(crate) async fn start_as(mut self, is_emitter: bool) -> Result<Node, StartError> {
+        self.config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         self.config.limit();
         if is_emitter && !self.has_memory_limit && self.config.memory_bytes == super::config::MEMORY_BYTES {
             self.config.memory_bytes = EMITTER_MEMORY_BYTES;
@@ -81,7 +82,9 @@ impl NodeBuilder {
         }
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
         let config = self.config;
-        engine.backlogs.limit.store(config.client_memory_bytes, std::sync::atomic::Ordering::Relaxed);
+        let is_default =
+            !self.has_client_memory_limit && config.client_memory_bytes == super::config::CLIENT_MEMORY_BYTES;
+        engine.backlogs.set_limit(config.client_memory_bytes, is_default);
         if config.memory_bytes < 1 << 20 {
             tracing::warn!(node = %identity.id, bytes = config.memory_bytes, "the memory limit for messages to other servers is very low: see ROOMCAST_MEMORY_BYTES");
         }

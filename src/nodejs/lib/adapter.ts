@@ -23,8 +23,8 @@ import { PresenceReporter } from "./presence/reporter";
 import { clearTimeout, performance, setTimeout } from "./timers";
 import { warnIfInPrimary } from "./workers";
 
-/** `server` is the id of a Socket.IO server, if only one is meant. */
-type Options = BroadcastOptions & { server?: string };
+/** `server` is the id of a Socket.IO server, if only one is meant. A list that `isPatient` waits through an outage, beyond its timeout. */
+type Options = BroadcastOptions & { server?: string; isPatient?: boolean };
 
 /** The longest time to wait for answers, in milliseconds: a timer takes no longer one. */
 export const LONGEST_MS = 2 ** 31 - 1 - GRACE_MS;
@@ -454,13 +454,14 @@ export class RoomcastAdapter extends ServingAdapter {
     const timeout = opts.flags?.timeout ?? this.requestsTimeout;
     return new Promise((resolve, reject) => {
       const others = this.native!.servers() - 1;
-      this.ask(op, names, opts, timeout, undefined, {
+      const isPatient = opts.flags?.timeout === undefined && !this.node.options.partialSockets;
+      this.ask(op, names, { ...opts, isPatient }, timeout, undefined, {
         answer: ({ failed }, body) => failed || take(JSON.parse(body.toString())),
-        end: async (late, error) => {
+        end: (late, error) => {
           if (error) {
             return this.node.hasLeft && this.node.options.partialSockets ? resolve(undefined) : reject(new Error(error));
           }
-          const missing = this.node.options.partialSockets ? [] : await this.node.withoutDead(late, timeout);
+          const missing = this.node.options.partialSockets ? [] : late;
           // Servers without the namespace are asked, too, and can be missing.
           const expected = Math.max(others, missing.length);
           resolve(missing.length > 0 ? timedOut(expected - missing.length, expected, missing) : undefined);
@@ -599,14 +600,14 @@ export class RoomcastAdapter extends ServingAdapter {
     question: Question,
   ): void {
     // Questions for sockets are answered in full to the native API only.
-    const to = this.selection(opts, payload, op === "Sockets" ? "Native" : undefined);
+    const to = { ...this.selection(opts, payload, op === "Sockets" ? "Native" : undefined), is_patient: opts.isPatient };
     if (op === "Sockets" || op === "Rooms") {
       to.except.unshift(TYPED);
     }
     // A whole number, which the user's need not be.
     const waitMs = Math.min(Math.ceil(Math.max(timeoutMs, 0) || 0), LONGEST_MS);
     // Who waits for answers wants this process to run until then.
-    const alive = setTimeout(() => {}, waitMs + GRACE_MS);
+    const alive = setTimeout(() => {}, opts.isPatient ? LONGEST_MS : waitMs + GRACE_MS);
     const end = (missing: string[], error?: string) => {
       clearTimeout(alive);
       question.end(missing, error);

@@ -146,6 +146,7 @@ export interface NativeNode {
   countDeliveries(batched: number, single: number): void;
   reportSlowPath(reason: string, remedy: string): void;
   backlogLimit(): number;
+  backlogCeiling(): number;
   drainTimeoutMs(): number;
   memoryBytes(): number;
   queueBytes(): number;
@@ -176,6 +177,7 @@ interface Native {
   closeListener?(listener: number, close: () => void): number[];
   redact(text: string): string;
   readBytes(text: string): number | null;
+  readText(text: string): string;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;
 }

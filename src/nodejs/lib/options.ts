@@ -67,7 +67,8 @@ export interface RoomcastOptions {
   maxFrameBytes?: number | undefined;
   /**
    * The memory for messages that wait for slow clients, for all clients together, in bytes. At the limit, the client with the longest backlog
-   * is disconnected, and reconnects by itself. `ROOMCAST_CLIENT_MEMORY_BYTES`
+   * is disconnected, and reconnects by itself. Unless it is set, clients that keep reading may have eight times as much.
+   * `ROOMCAST_CLIENT_MEMORY_BYTES`
    * @default 67108864
    */
   clientMemoryBytes?: number | undefined;
@@ -78,7 +79,8 @@ export interface RoomcastOptions {
    */
   queueBytes?: number | undefined;
   /**
-   * How long `fetchSockets()` and `serverSideEmit()` wait for other servers, in milliseconds.
+   * How long `fetchSockets()` and `serverSideEmit()` wait for other servers, in milliseconds. Unless it is below the default,
+   * `fetchSockets()` also waits through an outage of up to 15 s of a server with selected clients. `io.timeout(ms).fetchSockets()` does not.
    * @default 5000
    */
   requestsTimeout?: number | undefined;
@@ -104,8 +106,8 @@ export interface RoomcastOptions {
   recoveryBytes?: number | undefined;
   /**
    * The most bytes that the data of a client may have as JSON, at most 16384, where somebody watches who is in a room. A client with more is
-   * shown with an empty object, and a warning says so. `fetchSockets()` has no such limit.
-   * @default 1024
+   * shown without its largest fields, and a warning says so. `fetchSockets()` has no such limit.
+   * @default 16384
    */
   maxDataBytes?: number | undefined;
   /**

@@ -9,6 +9,7 @@ import { isAbsolute } from "node:path";
 import { threadId } from "node:worker_threads";
 import type { Server } from "socket.io";
 import { recognizes } from "./internals/recognize";
+import { readVariable } from "./environment";
 import { warn } from "./log";
 
 /** A worker's place for one of its servers. The first server of each worker joins the first of the others, and so on. */
@@ -28,7 +29,7 @@ let hasWarned = false;
 let hasWarnedOfPrimary = false;
 
 /** The key for `findWorkers: "name"`, which Python's named managers have, too. The engine adds the cluster name. */
-export function keyOfName(clusterName = process.env.ROOMCAST_CLUSTER): string {
+export function keyOfName(clusterName = readVariable("ROOMCAST_CLUSTER")): string {
   // The engine ignores quotes and spaces. With the default name, unrelated applications would join.
   if (!/\w/.test(clusterName ?? "")) {
     throw new TypeError(
@@ -54,7 +55,7 @@ export function describeScript(): { key: string; group: string } | undefined {
 
 /** The first free slot for a server of this cluster. `undefined` if the process is no worker. */
 export function findWorkerSlot(
-  clusterName = process.env.ROOMCAST_CLUSTER || "roomcast",
+  clusterName = readVariable("ROOMCAST_CLUSTER") ?? "roomcast",
 ): WorkerSlot | undefined {
   if (!isWorker()) {
     return undefined;

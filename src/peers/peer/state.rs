@@ -8,9 +8,9 @@ pub(crate) enum LinkState {
     New,
     /// The link has just ended. Frames and requests wait for the next one.
     Down,
-    /// There has been no link for some seconds, although other servers can reach the peer. Frames wait for some time. Queries do not wait.
+    /// There has been no link for some seconds, although other servers can reach the peer. Frames wait for some time.
     Unreachable,
-    /// The peer appears to be dead, but may return. Queries do not wait.
+    /// The peer appears to be dead, but may return.
     Dead,
     /// There is a link, but the peer's rooms are not known yet.
     Syncing,

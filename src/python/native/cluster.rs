@@ -18,12 +18,12 @@ pub(crate) struct ClusterNamespace {
 
 #[pymethods]
 impl ClusterNamespace {
-    fn count(&self, id: u64, rooms: Option<Vec<String>>, timeout_ms: u64) {
-        self.with(|ns| ns.count(id, rooms, Duration::from_millis(timeout_ms)));
+    fn count(&self, id: u64, rooms: Option<Vec<String>>, timeout_ms: Option<u64>) {
+        self.with(|ns| ns.count(id, rooms, timeout_ms.map(Duration::from_millis)));
     }
 
-    fn clients(&self, id: u64, rooms: Option<Vec<String>>, timeout_ms: u64) {
-        self.with(|ns| ns.clients(id, rooms, Duration::from_millis(timeout_ms)));
+    fn clients(&self, id: u64, rooms: Option<Vec<String>>, timeout_ms: Option<u64>) {
+        self.with(|ns| ns.clients(id, rooms, timeout_ms.map(Duration::from_millis)));
     }
 
     fn watch_list(&self, room: &str, key: Option<String>) -> Watch {

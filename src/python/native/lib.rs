@@ -48,6 +48,12 @@ fn read_drain_seconds(text: &str) -> f64 {
     parse::duration(text).unwrap_or_else(|| roomcast::Config::default().drain_timeout).as_secs_f64()
 }
 
+/// The value of a setting without quotes and whitespace. Empty if it is blank.
+#[pyfunction]
+fn read_text(text: &str) -> &str {
+    parse::plain(text)
+}
+
 /// Hides the secrets in a text for an error message.
 #[pyfunction]
 fn redact(text: &str) -> String {
@@ -104,6 +110,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(listeners::close_listener, module)?)?;
     #[cfg(unix)]
     module.add_function(wrap_pyfunction!(listeners::ignore_handshakes, module)?)?;
+    module.add_function(wrap_pyfunction!(read_text, module)?)?;
     module.add_function(wrap_pyfunction!(check_event, module)?)?;
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;

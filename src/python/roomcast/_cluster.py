@@ -33,20 +33,16 @@ class Cluster:
         if server and found:
             server.serving.sessions.rebalancing.set_exempt(found[1].eio_sid, is_exempt)
 
-    async def count(self, room: Rooms | None, path: str | None, timeout: float) -> int:
-        return await self._ask(
-            "count", path, timeout, lambda ns, id, ms: ns.count(id, _selected(room), ms), int
-        )
+    async def count(self, room: Rooms | None, path: str | None, timeout: float | None) -> int:
+        ms = None if timeout is None else _milliseconds(timeout)
+        return await self._ask("count", path, lambda ns, id: ns.count(id, _selected(room), ms), int)
 
     async def clients(
-        self, room: Rooms | None, path: str | None, timeout: float
+        self, room: Rooms | None, path: str | None, timeout: float | None
     ) -> list[ClientInfo]:
+        ms = None if timeout is None else _milliseconds(timeout)
         return await self._ask(
-            "clients",
-            path,
-            timeout,
-            lambda ns, id, ms: ns.clients(id, _selected(room), ms),
-            clients_of,
+            "clients", path, lambda ns, id: ns.clients(id, _selected(room), ms), clients_of
         )
 
     async def watch_list(
@@ -122,32 +118,22 @@ class Cluster:
     async def call_servers(
         self, event: str, data: object, path: str | None, timeout: float
     ) -> dict[str, Any]:
-        text = to_json(data)
+        text, ms = to_json(data), _milliseconds(timeout)
         return await self._ask(
-            "call_servers",
-            path,
-            timeout,
-            lambda ns, id, ms: ns.call_servers(id, event, text, ms),
-            dict,
+            "call_servers", path, lambda ns, id: ns.call_servers(id, event, text, ms), dict
         )
 
     async def _ask(
         self,
         method: str,
         path: str | None,
-        timeout: float,
-        send: Callable[[_native.ClusterNamespace, int, int], None],
+        send: Callable[[_native.ClusterNamespace, int], None],
         read: Callable[..., T],
     ) -> T:
         """Sends a request to all servers.
 
         `read` converts their responses, and gets no argument if no server runs.
         """
-        timeout_ms = int(_options.seconds("timeout", timeout) * 1000)
-
-        def begin(cluster: _native.ClusterNamespace, id: int) -> None:
-            send(cluster, id, timeout_ms)
-
         while True:
             running = await self._adapter.sender(needs_responses=True)
             if running is None:
@@ -158,7 +144,7 @@ class Cluster:
                 # Another thread may have stopped it meanwhile.
                 if not running.is_draining:
                     cluster = running.namespaces.open(path or "/").cluster
-                    request = running.node.request(functools.partial(begin, cluster))
+                    request = running.node.request(functools.partial(send, cluster))
                     break
         value = read(json.loads(await request.result()))
         if request.missing:
@@ -186,6 +172,10 @@ def _warn_of_no_server(method: str) -> None:
         "runs, or none has had a client or called `start()`. A job needs the servers' `cluster` "
         "name, or their secret and seeds"
     )
+
+
+def _milliseconds(timeout: float) -> int:
+    return int(_options.seconds("timeout", timeout) * 1000)
 
 
 def _selected(rooms: Rooms | None) -> list[str] | None:

@@ -111,7 +111,8 @@ class _Base:
                 messages in the longest queue are dropped and reported as lost. Default: 64 MiB,
                 and 512 MiB in a job.
             client_memory_bytes: The memory for the backlog of this worker's slow clients. At the
-                limit, the client with the longest backlog is disconnected. Default: 64 MiB.
+                limit, the client with the longest backlog is disconnected. Default: 64 MiB, and
+                eight times as much for clients that keep reading.
             max_frame_bytes: The largest message between servers, including its room names: from
                 16 MiB to 1 GiB. Use the same value on all servers. Default: 16 MiB.
             queue_bytes: The memory for messages from other servers that wait while this worker is
@@ -255,7 +256,7 @@ class _Base:
 
         Args:
             sid: The session id of a client of this worker.
-            data: A JSON value of at most 1,024 bytes, which replaces the previous one. Presence
+            data: A JSON value of at most 16,384 bytes, which replaces the previous one. Presence
                 lists read their `key` and `fields` from a dict.
             namespace: The client's namespace. By default, it is looked up.
 
@@ -669,7 +670,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         return await self._adapter.rejoin(sid, room, namespace, since)
 
     async def count(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
     ) -> int:
         """Counts clients on all servers. It also works in a job.
 
@@ -678,7 +679,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Args:
             room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
-            timeout: How many seconds to wait for the other servers.
+            timeout: How many seconds to wait for the other servers. By default, it waits 5 s, and
+                also through an outage of up to 15 s of a server with such clients.
 
         Returns:
             The number of clients.
@@ -695,7 +697,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         return await self._cluster.count(room, namespace, timeout)
 
     async def clients(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
     ) -> list[ClientInfo]:
         """Lists clients on all servers, with their data and rooms. It also works in a job.
 
@@ -704,7 +706,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Args:
             room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
-            timeout: How many seconds to wait for the other servers.
+            timeout: How many seconds to wait for the other servers. By default, it waits 5 s, and
+                also through an outage of up to 15 s of a server with such clients.
 
         Returns:
             One entry for each client.
@@ -1149,7 +1152,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         return run(self._adapter.rejoin(sid, room, namespace, since))
 
     def count(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
     ) -> int:
         """Counts clients on all servers. It also works in a job.
 
@@ -1158,7 +1161,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Args:
             room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
-            timeout: How many seconds to wait for the other servers.
+            timeout: How many seconds to wait for the other servers. By default, it waits 5 s, and
+                also through an outage of up to 15 s of a server with such clients.
 
         Returns:
             The number of clients.
@@ -1175,7 +1179,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         return run(self._cluster.count(room, namespace, timeout))
 
     def clients(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float = 5
+        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
     ) -> list[ClientInfo]:
         """Lists clients on all servers, with their data and rooms. It also works in a job.
 
@@ -1184,7 +1188,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Args:
             room: One room or several. By default, the whole namespace.
             namespace: The namespace, by default `/`.
-            timeout: How many seconds to wait for the other servers.
+            timeout: How many seconds to wait for the other servers. By default, it waits 5 s, and
+                also through an outage of up to 15 s of a server with such clients.
 
         Returns:
             One entry for each client.

@@ -178,10 +178,15 @@ class Node:
         self.log(getattr(logging, header["level"]), payload.decode())
 
 
+def plain(value: object) -> str:
+    """A setting as the engine reads it. It is empty if it is blank."""
+    return _native.read_text(_well_formed(value))
+
+
 def _variables() -> dict[str, str]:
+    return {_well_formed(name): _well_formed(value) for name, value in os.environ.copy().items()}
+
+
+def _well_formed(text: object) -> str:
     """A program may have replaced `os.environ`. The engine takes only well-formed text."""
-
-    def well_formed(text: object) -> str:
-        return str(text).encode(errors="surrogatepass").decode(errors="replace")
-
-    return {well_formed(name): well_formed(value) for name, value in os.environ.copy().items()}
+    return str(text).encode(errors="surrogatepass").decode(errors="replace")

@@ -68,7 +68,7 @@ def test_the_name_of_a_room_is_no_sid(cluster):
 
 def test_data_is_checked(cluster):
     first, second, _ = cluster.servers
-    assert "1024" in first.do("set_data", "me", "x" * 1024)
+    assert "16384" in first.do("set_data", "me", "x" * 16384)
     assert first.do("set_data", second.control.sid, {}).startswith("KeyError")
     assert first.do("set_data", "me", {"bytes": b"1"}).startswith("TypeError")
 

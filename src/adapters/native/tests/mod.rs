@@ -1,5 +1,6 @@
 //! The native API on one server, and on two servers between which the tests transfer frames by hand.
 
+mod outages;
 mod presence;
 mod requests;
 

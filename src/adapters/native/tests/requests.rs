@@ -131,9 +131,9 @@ fn a_request_outside_a_runtime_is_an_error() {
 async fn data_has_a_limit() {
     let (_requests, ns) = chat();
     let (a, _) = client(&ns, &[]);
-    a.set_data(vec![1; 1024]).unwrap();
-    assert_eq!(a.set_data(vec![2; 1025]), Err(DataError { got: 1025, limit: 1024 }));
-    assert_eq!(a.data(), vec![1; 1024]);
+    a.set_data(vec![1; 16_384]).unwrap();
+    assert_eq!(a.set_data(vec![2; 16_385]), Err(DataError { got: 16_385, limit: 16_384 }));
+    assert_eq!(a.data(), vec![1; 16_384]);
     a.set_data("").unwrap();
     assert!(a.data().is_empty());
 }

@@ -177,7 +177,7 @@ async fn a_socket_that_is_refused_or_has_gone_leaves_nothing_behind() {
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
         socket.set_data("user-1").unwrap();
-        assert!(socket.set_data(vec![0; 1025]).is_err());
+        assert!(socket.set_data(vec![0; 16_385]).is_err());
         socket.join("lobby");
         sender.send((socket.id, socket.data())).await.ok();
         while socket.connected() || !socket.rooms().is_empty() {

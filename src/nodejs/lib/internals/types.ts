@@ -218,6 +218,7 @@ export interface Transport
 
 /** The response to a poll. It holds its own copy of the packets until the client has read them. */
 export interface PollResponse {
+  socket?: Stream | null;
   writableFinished?: boolean;
   destroyed?: boolean;
   destroy?(): void;
@@ -315,6 +316,8 @@ export interface SocketHandle {
 }
 
 interface Handle {
+  /** The bytes that the kernel has not taken. */
+  writeQueueSize?: number;
   fd?: number;
   bytesWritten?: number;
   /** The bytes that the kernel has not taken. */

@@ -15,7 +15,7 @@ from .._emitters import NO_SERVERS, Job
 from .._errors import Error, LostError, StartError, logger, warn_once
 from .._events import Handlers, members_of
 from .._forwarding.serving import is_in_handler
-from .._node import LEFT
+from .._node import LEFT, plain
 from .._options import Options
 from .._private import Environ, Internals
 from .._runtime import Asyncio, Gevent, Runtime, Threads, call
@@ -339,12 +339,15 @@ class Core:
         """`None` if the keys depend on the web server's addresses."""
         if not self.options.find_workers:
             return []
-        is_named = self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER")
-        return ["named"] if is_named else None
+        return ["named"] if self._cluster_name() else None
 
     def _cluster(self) -> str:
-        name = self.options.engine.get("cluster") or os.environ.get("ROOMCAST_CLUSTER")
-        return str(name or "roomcast")
+        return self._cluster_name() or "roomcast"
+
+    def _cluster_name(self) -> str:
+        """Empty if the option and the variable are unset or blank."""
+        option = plain(self.options.engine.get("cluster") or "")
+        return option or plain(os.environ.get("ROOMCAST_CLUSTER", ""))
 
     def _launch(self) -> Server:
         assert self.internals
