@@ -7,6 +7,8 @@ import type { Server } from "../internals/types";
 import { onBound } from "../listening";
 import { KeyHolder, type OnRelease, type ReleaseReason } from "./holder";
 import { KeyRouter, isKey } from "./router";
+import { closeAsLastResort } from "../shutdown/last-resort";
+import { closeOnSignal } from "../shutdown/signals";
 
 export type { ReleaseReason };
 
@@ -101,6 +103,9 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
     onRelease as OnRelease | undefined,
   );
   node.keys = holder;
+  if (onRelease) {
+    closeAsLastResort(node, () => closeOnSignal(server));
+  }
   if (keyOf && anyServer) {
     anyServer.keyRouter = new KeyRouter(server, keyOf, holder, anyServer, node);
   }

@@ -3,7 +3,7 @@
 import cluster from "node:cluster";
 import { constants } from "node:os";
 import { inspect } from "node:util";
-import { keepLastWarnings, reportAtExit, waitForLogger, warn } from "../log";
+import { keepLastWarnings, noteExit, reportAtExit, waitForLogger, warn } from "../log";
 import { checkParent } from "./parent";
 import { checkPm2, isUnderPm2 } from "./pm2";
 import { SHUTDOWN_MESSAGE, Workers } from "./primary";
@@ -40,6 +40,11 @@ export function joinShutdown(participant: Participant): void {
   ((process as { [SHUTDOWN]?: Shutdown })[SHUTDOWN] ??= new Shutdown()).participants.push(participant);
 }
 
+/** Begins the shutdown for a signal that has no listener. If it succeeds, that signal ends the process. Call `joinShutdown` first. */
+export function beginShutdown(signal: NodeJS.Signals): void {
+  (process as { [SHUTDOWN]?: Shutdown })[SHUTDOWN]!.beginFor(signal);
+}
+
 class Shutdown {
   readonly participants: Participant[] = [];
   private readonly workers = new Workers((text) => this.warn(text));
@@ -49,6 +54,8 @@ class Shutdown {
   private step: { name: string; remedy: string } | undefined;
   /** Set when the exit is decided, or its reason has been reported. */
   private isExiting = false;
+  /** Set if the application has not asked for this shutdown, and so expects the signal to end the process. */
+  private fatalSignal: NodeJS.Signals | undefined;
 
   constructor() {
     for (const signal of ["SIGTERM", "SIGINT"] as const) {
@@ -64,6 +71,11 @@ class Shutdown {
     }
     checkPm2();
     checkParent();
+  }
+
+  beginFor(signal: NodeJS.Signals): void {
+    this.fatalSignal = signal;
+    this.begin();
   }
 
   private onSignal(signal: "SIGTERM" | "SIGINT"): void {
@@ -154,13 +166,23 @@ class Shutdown {
       Promise.all(unwritten.map((stream) => new Promise((resolve) => stream.write("", resolve)))),
       sleep(OUTPUT_MS),
     ]);
-    // The signal is not raised again, because process 1 of a container would ignore it.
+    // Process 1 of a container would ignore the signal.
+    if (this.fatalSignal && !(code ?? process.exitCode) && process.pid !== 1) {
+      noteExit();
+      process.removeAllListeners(this.fatalSignal).kill(process.pid, this.fatalSignal);
+    }
     process.exit(code ?? process.exitCode);
   }
 
   private onPrimaryGone(): void {
     // PM2 also emits the event after an uncaught exception.
-    if (!process.connected && !cluster.worker?.exitedAfterDisconnect) {
+    if (process.connected || cluster.worker!.exitedAfterDisconnect) {
+      return;
+    }
+    if (this.fatalSignal) {
+      // The primary has no handler either. With this, `node:cluster` lets the worker finish.
+      cluster.worker!.exitedAfterDisconnect = true;
+    } else {
       this.isExiting = true;
       // It is too late for a warning.
       reportAtExit(

@@ -92,6 +92,16 @@ class ServerProcess {
     this.#child.kill("SIGCONT");
   }
 
+  /** The process sends itself SIGTERM, so there may be no reply. */
+  stopAfter(broadcasts) {
+    this.#child.send({ id: "stop", command: "stopAfter", args: [broadcasts] });
+  }
+
+  /** The exit code, or the signal that has ended the process. */
+  get status() {
+    return this.#child.exitCode ?? this.#child.signalCode;
+  }
+
   end(signal) {
     this.#child.kill(signal);
     return this.#exited;

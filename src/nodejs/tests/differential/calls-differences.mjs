@@ -21,8 +21,9 @@ export const DIFFERENCES = [
   },
   {
     row: "`fetchSockets()`, while a server is silent for over 4 s",
-    applies: ({ call, fault }) => call.kind === "list" && fault.seemsDead,
-    redis: ({ outlasts }) => [outlasts ? "fails" : "succeeds with all"],
+    // Only if the stall goes on until the list has given up on the server.
+    applies: ({ call, fault }) => call.kind === "list" && fault.seemsDead && fault.outlasts,
+    redis: () => ["fails"],
   },
   {
     row: "an acknowledged server event, if a server ends before it has read the event",

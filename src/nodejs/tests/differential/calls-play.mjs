@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { startConnecting, until } from "../cluster.mjs";
-import { BYSTANDER, CALLER, PATIENT_MS, SERVERS, VICTIM, hasResult } from "./calls-program.mjs";
+import { BYSTANDER, CALLER, PATIENT_MS, SERVERS, VICTIM, hasResult, selects } from "./calls-program.mjs";
 
 const SURVIVORS = [CALLER, BYSTANDER];
 
@@ -24,7 +24,7 @@ export class Play {
     for (const server of SERVERS) await this.#run(server, "fetch");
   }
 
-  /** Returns the `results` by call, the `order` in which they reach the caller, and the messages that each client has `received`. */
+  /** Returns the `results` by call, their `order` at the caller, what each client has `received`, and the `status` of the victim's process. */
   async play(step) {
     await this[step.type](step);
     const clients = this.#clients.filter(({ server }) => !step.endsBy || server !== VICTIM);
@@ -32,6 +32,9 @@ export class Play {
       results: Object.fromEntries(this.#results),
       order: this.#orderOf(step),
       received: clients.map(({ log }) => log.filter(({ event }) => event !== "result").map(({ id }) => id)),
+      // The victim sends these, so they have no order with the other messages.
+      lastWords: clients.map(({ lastWords }) => lastWords),
+      status: this.#cluster.servers[VICTIM].status,
     };
     this.#results.clear();
     this.#clients.forEach(({ log }) => log.splice(0));
@@ -58,13 +61,16 @@ export class Play {
     await this.#run(server, "settle", SERVERS);
   }
 
-  async fault({ spanning, before, after, late, stalls, endsBy, outlasts, timeoutMs, stallMs = 0 }) {
+  async fault(step) {
+    const { spanning, before, after, late, stalls, endsBy, outlasts, timeoutMs, stallMs = 0 } = step;
     const victim = this.#cluster.servers[VICTIM];
+    if (step.hasHandler) await victim.run("handleSignal");
     await this.#start(CALLER, spanning, PATIENT_MS);
     await this.#run(CALLER, "settle", SERVERS);
     await this.#start(CALLER, before, timeoutMs);
     await this.#run(CALLER, "settle", SERVERS);
     if (stalls) await victim.stall();
+    else if (step.lastWords) victim.stopAfter(step.lastWords);
     else void victim.end(endsBy);
     // The victim's last packets must not arrive after the next calls: they would suggest that it has read those.
     if (stalls) await this.#run(CALLER, "settle", SURVIVORS);
@@ -74,6 +80,8 @@ export class Play {
     await sleep(stallMs);
     if (outlasts) await this.#ended([...before, ...after]);
     if (endsBy) await until("the victim has ended", () => !victim.isRunning);
+    const hasHeard = ({ server, lastWords }) => server === VICTIM || lastWords.length >= step.lastWords;
+    if (step.lastWords) await until("the last broadcasts have arrived", () => this.#clients.every(hasHeard));
     if (late.length > 0) await this.#startLate(after, late, endsBy, timeoutMs);
     await this.#release(BYSTANDER);
     if (!endsBy) {
@@ -100,7 +108,9 @@ export class Play {
     await this.#start(CALLER, late, timeoutMs);
     await this.#run(CALLER, "settle", SURVIVORS);
     // These do not wait for a server that seems dead, and must not race with its return.
-    const lists = [...after, ...late].filter(({ kind }) => kind === "list");
+    const victims = this.#clients.filter(({ server }) => server === VICTIM);
+    const isFree = (call) => endsBy || !victims.some((client) => selects(call, client));
+    const lists = [...after, ...late].filter((call) => call.kind === "list" && isFree(call));
     if (isGone) await this.#ended([...lists, ...late.filter(({ kind }) => kind === "ask")]);
   }
 
@@ -111,8 +121,10 @@ export class Play {
     });
     const log = [];
     const held = new Map();
-    this.#clients.push({ socket, server, log, held });
-    socket.onAny((event, id) => event === "sync" || log.push({ event, id }));
+    const lastWords = [];
+    this.#clients.push({ socket, server, rooms, log, held, lastWords });
+    socket.onAny((event, id) => event === "sync" || event === "last" || log.push({ event, id }));
+    socket.on("last", (count) => lastWords.push(count));
     socket.on("sync", (ack) => ack());
     socket.on("result", (id, result) => this.#results.set(id, result));
     socket.on("call", (id, ack) => {

@@ -15,10 +15,12 @@ export const VICTIM = 2;
 export const SERVERS = [CALLER, BYSTANDER, VICTIM];
 /** The timeout of calls that must not time out. */
 export const PATIENT_MS = 60_000;
-/** The only room whose members change. A server event moves them, and only lists select it. */
-export const MOVING = "moving";
+/** The rooms whose members change. Acknowledged server events move those of the first, which only lists select. */
+const MOVING = "moving";
+/** Server events without acknowledgements move its members, and only broadcasts select it. */
+const JOINED = "joined";
 
-/** A stall lasts at least `stallMs`. A fault that `outlasts` its calls goes on until they have ended. */
+/** A stall lasts at least `stallMs`. A fault that `outlasts` its calls goes on until they have ended. `lastWords` counts the victim's last broadcasts. */
 const STALLS = [
   { name: "a stall beyond a timeout of 6 s", timeoutMs: 6000, outlasts: true, seemsDead: true },
   { name: "a stall of over 5 s", timeoutMs: PATIENT_MS, stallMs: 5000, seemsDead: true },
@@ -26,9 +28,10 @@ const STALLS = [
   { name: "a stall of 1 s", timeoutMs: PATIENT_MS, stallMs: 1000 },
 ].map((stall) => ({ ...stall, stalls: true }));
 const ENDS = [
-  { name: "a crash in a stall", stalls: true, endsBy: "SIGKILL" },
-  { name: "a graceful close", endsBy: "SIGTERM" },
   { name: "a crash", endsBy: "SIGKILL" },
+  { name: "a graceful close", endsBy: "SIGTERM", hasHandler: true },
+  { name: "SIGTERM without a handler", endsBy: "SIGTERM", lastWords: 5 },
+  { name: "a crash in a stall", stalls: true, endsBy: "SIGKILL" },
 ].map((end) => ({ ...end, timeoutMs: 5000, outlasts: true }));
 
 const ROOMS = ["red", "green"];
@@ -62,14 +65,23 @@ export function scenarioOf(seed) {
     const own = roomOf(pick(remoteTo(caller)).index);
     return call(kind, { to: kind === "socket" ? own : pick([undefined, own, "empty", ...ROOMS]) });
   };
+  const moveOf = (caller, room) => ({ client: pick(remoteTo(caller)).index, room, joins: below(2) === 0 });
 
   /** Calls in one turn of the event loop, which are answered at once. */
   const burst = () => {
     const caller = pick(homes);
-    const move = () => call("ask", { move: { client: pick(remoteTo(caller)).index, joins: below(2) === 0 } });
+    const move = () => call("ask", { move: moveOf(caller, MOVING) });
     const mixed = () => anyCall(pick(ALL_KINDS), caller);
     const list = () => call("list", { to: MOVING });
     return { type: "burst", caller, calls: some(10, 30, () => pick([mixed, mixed, mixed, move, list])()) };
+  };
+
+  /** Server events whose handlers join and leave a room, in one turn with broadcasts to it. */
+  const joins = () => {
+    const caller = pick(homes);
+    const move = () => call("event", { move: moveOf(caller, JOINED) });
+    const broadcast = () => call("broadcast", { to: JOINED });
+    return { type: "burst", caller, calls: some(20, 40, () => pick([move, broadcast, broadcast])()) };
   };
 
   /** One client and its server hold their answers, and then send them in another order, between events and broadcasts. */
@@ -113,6 +125,7 @@ export function scenarioOf(seed) {
   };
 
   const healthy = some(HEALTHY_STEPS, HEALTHY_STEPS, (_, step) => (step % 2 ? script() : burst()));
-  const faults = [STALLS[seed % STALLS.length], ENDS[seed % ENDS.length]].map(fault);
-  return { clients, steps: [...healthy, faults[0], burst(), faults[1]] };
+  const round = Math.floor(seed / STALLS.length);
+  const faults = [STALLS[seed % STALLS.length], ENDS[(seed + round) % ENDS.length]].map(fault);
+  return { clients, steps: [...healthy, joins(), joins(), faults[0], burst(), faults[1]] };
 }

@@ -1,14 +1,15 @@
 // A server process with the Redis adapter or roomcast, which makes the calls of `calls-program.mjs`. Its parent sends it commands.
 // It passes each result and server event to its first client at once, which so sees them in one order with the broadcasts.
 
+import { execSync } from "node:child_process";
 import { EventEmitter, once } from "node:events";
 import { createServer } from "node:http";
 import { Server } from "socket.io";
-import { MOVING, SERVERS, roomOf } from "./calls-program.mjs";
+import { SERVERS, roomOf } from "./calls-program.mjs";
 
 const { server, redis, roomcast } = JSON.parse(process.argv[2]);
 const http = createServer();
-const io = await (redis ? withRedis() : withRoomcast());
+const { io, handleSignal } = await (redis ? withRedis() : withRoomcast());
 const { adapter, sockets } = io.of("/");
 const heldAcks = new Map();
 const probes = new EventEmitter();
@@ -21,10 +22,12 @@ io.on("connection", (socket) => {
   // Socket.IO delays other listeners by a tick, in which the client's next acknowledgement could overtake them.
   socket.onAny((_, call) => (call.kind === "ask" ? release(call.id) : start(call)));
 });
-io.on("event", (id) => observer()?.emit("event", id));
+io.on("event", ({ id, move }) => {
+  moveClient(move);
+  observer()?.emit("event", id);
+});
 io.on("ask", ({ id, heldByServer, move }, ack) => {
-  const moved = [...sockets.values()].find(({ data }) => data.client === move?.client);
-  moved?.[move.joins ? "join" : "leave"](MOVING);
+  moveClient(move);
   heldAcks.set(id, ack);
   if (heldByServer !== server) release(id);
 });
@@ -62,6 +65,12 @@ const commands = {
     const answers = await io.serverSideEmitWithAck("ping").catch(() => []);
     adapter.requestsTimeout = timeoutMs;
     return answers.length === SERVERS.length - 1;
+  },
+  handleSignal: () => void handleSignal(),
+  /** The signal arrives in the same turn as the broadcasts. */
+  stopAfter(broadcasts) {
+    for (let count = 0; count < broadcasts; count++) io.emit("last", count);
+    execSync(`kill -TERM ${process.pid}`);
   },
   dismiss: () => void io.local.disconnectSockets(true),
 };
@@ -103,8 +112,13 @@ function start(call) {
     case "broadcast":
       return selected.emit("broadcast", id);
     case "event":
-      return io.serverSideEmit("event", id);
+      return io.serverSideEmit("event", call);
   }
+}
+
+function moveClient(move) {
+  const moved = [...sockets.values()].find(({ data }) => data.client === move?.client);
+  moved?.[move.joins ? "join" : "leave"](move.room);
 }
 
 function release(id) {
@@ -127,17 +141,16 @@ async function withRedis() {
   ]);
   const connections = [new Redis(redis.port, "127.0.0.1"), new Redis(redis.port, "127.0.0.1")];
   const io = new Server(http, { adapter: createAdapter(...connections, { key: redis.key }) });
-  process.once("SIGTERM", async () => {
+  const close = async () => {
     await io.close();
     await Promise.all(connections.map((connection) => connection.quit()));
     process.exit();
-  });
-  return io;
+  };
+  return { io, handleSignal: () => process.once("SIGTERM", close) };
 }
 
 async function withRoomcast() {
   const { closeOnSignal, createAdapter } = await import("../../dist/index.js");
   const io = new Server(http, { adapter: createAdapter(roomcast) });
-  closeOnSignal(io);
-  return io;
+  return { io, handleSignal: () => closeOnSignal(io) };
 }

@@ -58,6 +58,10 @@ class ServerHooks:
         )
 
     async def on_connect(self, eio_sid: str, path: str, auth: Any, proceed: Function) -> None:
+        open_sessions = self._internals.server.environ
+        if eio_sid not in open_sessions:
+            # Engine.IO still reads the WebSocket of a session that this server has closed.
+            return
         if eio_sid not in (self._serving.sessions.by_id if self._serving else ()):
             # A test client makes no requests.
             await self._adapter.test_clients.on_connect(self._internals)
@@ -72,7 +76,14 @@ class ServerHooks:
                     packet.CONNECT_ERROR, data="Unable to connect", namespace=path
                 ),
             )
-        except BaseException:
+        except BaseException as error:
+            if (
+                isinstance(error, KeyError)
+                and error.args == (eio_sid,)
+                and eio_sid not in open_sessions
+            ):
+                # The session has closed before python-socketio could call the connect handler.
+                return self._remove(eio_sid, path)
             if not self._internals.server.always_connect:
                 self._remove(eio_sid, path)
             raise
