@@ -1,5 +1,6 @@
 // The results that differ from the Redis adapter's on purpose. Each `row` is the first cell of a row in `docs/from-redis.md`.
-// Where one applies, roomcast succeeds with the answers of the other servers. `redis` has the possible outcomes with the Redis adapter.
+// Where one applies, roomcast succeeds with the answers of the other servers, or of all if it `waits`.
+// `redis` has the possible outcomes with the Redis adapter.
 
 import { BYSTANDER, CALLER, VICTIM, hasResult, selects } from "./calls-program.mjs";
 
@@ -21,9 +22,9 @@ export const DIFFERENCES = [
   },
   {
     row: "`fetchSockets()`, while a server is silent for over 4 s",
-    // Only if the stall goes on until the list has given up on the server.
     applies: ({ call, fault }) => call.kind === "list" && fault.seemsDead && fault.outlasts,
     redis: () => ["fails"],
+    waits: true,
   },
   {
     row: "an acknowledged server event, if a server ends before it has read the event",
@@ -59,7 +60,8 @@ export function* differencesOf(fault, clients) {
         "succeeds with all": { ok: true, answers: all },
       };
       const redis = difference.redis(fault).map((outcome) => results[outcome]);
-      yield { id: call.id, row: difference.row, redis, roomcast: { ok: true, answers: others } };
+      const roomcast = { ok: true, answers: difference.waits ? all : others };
+      yield { id: call.id, row: difference.row, redis, roomcast };
     }
   }
 }

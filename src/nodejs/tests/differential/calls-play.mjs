@@ -78,7 +78,9 @@ export class Play {
     await this.#run(CALLER, "settle", SURVIVORS);
     if (stalls && endsBy) await victim.end(endsBy);
     await sleep(stallMs);
-    if (outlasts) await this.#ended([...before, ...after]);
+    // With roomcast, such a list outlasts its timeout.
+    const isPatient = (call) => step.seemsDead && !this.#cluster.isRedis && this.#listsVictim(call);
+    if (outlasts) await this.#ended([...before, ...after].filter((call) => !isPatient(call)));
     if (endsBy) await until("the victim has ended", () => !victim.isRunning);
     const hasHeard = ({ server, lastWords }) => server === VICTIM || lastWords.length >= step.lastWords;
     if (step.lastWords) await until("the last broadcasts have arrived", () => this.#clients.every(hasHeard));
@@ -108,10 +110,13 @@ export class Play {
     await this.#start(CALLER, late, timeoutMs);
     await this.#run(CALLER, "settle", SURVIVORS);
     // These do not wait for a server that seems dead, and must not race with its return.
-    const victims = this.#clients.filter(({ server }) => server === VICTIM);
-    const isFree = (call) => endsBy || !victims.some((client) => selects(call, client));
+    const isFree = (call) => endsBy || !this.#listsVictim(call);
     const lists = [...after, ...late].filter((call) => call.kind === "list" && isFree(call));
     if (isGone) await this.#ended([...lists, ...late.filter(({ kind }) => kind === "ask")]);
+  }
+
+  #listsVictim(call) {
+    return call.kind === "list" && this.#clients.some((it) => it.server === VICTIM && selects(call, it));
   }
 
   async #connect({ index, server, rooms }) {
