@@ -96,6 +96,20 @@ def test_sigterm_closes_clients_in_batches_and_running_requests_still_emit(witne
     assert complaints(server) + complaints(witness) == []
 
 
+def test_a_connect_packet_of_a_session_that_the_shutdown_has_closed_is_ignored():
+    server = start("uvicorn", workers=1, env=PATIENT)
+    url = f"ws://127.0.0.1:{server.port}/socket.io/?EIO=4&transport=websocket"
+    with contextlib.closing(websocket.create_connection(url, timeout=DEADLINE_SECONDS)) as client:
+        assert client.recv().startswith("0")
+        server.signal()
+        # The server has closed the session, and waits for the response to this last ping.
+        assert client.recv() == "2"
+        client.send("40")
+        client.send("3")
+        server.wait()
+    assert complaints(server) == []
+
+
 def start_joined(name, ending, variables):
     server = start(name, workers=1, cluster=CLUSTER, env={"ENDING": ending, **variables})
     server.get("/app/start/-")

@@ -1,6 +1,7 @@
 // Without `closeOnSignal`, a signal loses no message, and ends the process as it does with any other adapter.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { describe, test } from "node:test";
 import { Pipes } from "../../dist/forwarding/pipes.js";
 import { SECRET, listen, startClient, startConnecting, startServer, until } from "../cluster.mjs";
@@ -140,6 +141,19 @@ describe("a signal without closeOnSignal", OPTIONS, () => {
       assert.doesNotMatch(program.stderr, COMPLAINT);
     });
   }
+
+  const skip = spawnSync("unshare", ["-rpf", "true"]).status !== 0 && "a PID namespace";
+  test("warns in process 1, which ignores it and goes on serving", { skip }, async (t) => {
+    const { said, env } = await startRemaining(t);
+    const source = `${HELPERS}
+      if (!process.argv[2]) execFileSync("unshare", ["-rpf", process.execPath, "main.mjs", "inner"], { stdio: "inherit" });
+      else { const io = await start(); stop(); await cue(); burst(io); process.exit(); }`;
+    const program = startProgram(t, source, { ...env, PATH: process.env.PATH });
+    await until("it warns", () => program.stderr.includes("process 1 ignores SIGTERM"));
+    program.cue();
+    assert.equal(await program.ended, 0);
+    await until("all messages have arrived", () => said.length === BURST);
+  });
 
   test("sends a long last message to a forwarded client", async (t) => {
     const { remaining, env } = await startRemaining(t);
