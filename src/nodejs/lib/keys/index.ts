@@ -104,7 +104,7 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
   );
   node.keys = holder;
   if (onRelease) {
-    closeAsLastResort(node, () => closeOnSignal(server));
+    closeAsLastResort(node, () => closeOnSignal(io as Parameters<typeof closeOnSignal>[0]));
   }
   if (keyOf && anyServer) {
     anyServer.keyRouter = new KeyRouter(server, keyOf, holder, anyServer, node);
