@@ -7,6 +7,8 @@ mod native_log;
 mod native_passing;
 mod native_pipe;
 mod native_rebalance;
+#[cfg(unix)]
+mod native_signals;
 mod native_watch;
 
 use std::sync::{Arc, LazyLock};

@@ -175,6 +175,7 @@ interface Native {
   NativeNode: { start(options: string, isEmitter: boolean, wake: () => void): NativeNode };
   NativeLog: { open(wake: () => void): NativeLog };
   closeListener?(listener: number, close: () => void): number[];
+  limitSignalDelay?(signal: number, isFatal: boolean): void;
   redact(text: string): string;
   readBytes(text: string): number | null;
   readText(text: string): string;

@@ -47,6 +47,14 @@ async function startRemaining(t) {
 describe("a signal without closeOnSignal", OPTIONS, () => {
   for (const { name, source, end = "SIGTERM", lines = [], bursts = 1 } of [
     { name: "no listener", source: "burst(await start()); stop();" },
+    { name: "a blocked event loop", source: "await start(); await turn(); stop(); for (;;);", bursts: 0 },
+    {
+      name: "a listener that takes longer than a blocked event loop may",
+      source: `const io = await start();
+        process.on("SIGTERM", () => setTimeout(() => (burst(io), process.exit(7)), 3500));
+        await turn(); stop();`,
+      end: 7,
+    },
     {
       name: "a listener that was removed",
       source: `const io = await start();
