@@ -7,8 +7,8 @@ export interface PresentClient {
   /** The id of its server: `Node.id`. */
   node: string;
   /**
-   * Its `socket.data`, or the value that `presenceData` selects on its server; an empty object if that exceeds `maxDataBytes` or cannot be serialized
-   * as JSON. For a client of a Rust server, the value of `set_data`: parsed if it is a JSON object, array or string, and otherwise the text itself.
+   * Its `socket.data`, or the value that `presenceData` selects on its server; without the fields that JSON cannot hold, and the largest ones
+   * beyond `maxDataBytes`. For a client of a Rust server, the value of `set_data`: parsed if it is a JSON object, array or string, and otherwise the text itself.
    */
   data: any;
 }

@@ -9,12 +9,15 @@ import type { OwnOptions } from "../options";
 import { nameOf } from "../rooms";
 import type { Warnings } from "../warnings";
 import { clearInterval, performance, setImmediate, setInterval } from "../timers";
+import { fitData } from "./data";
 
 /** How often the data of watched sockets is compared with the last report, in milliseconds. No event signals a change of `socket.data`. */
 const SCAN_INTERVAL_MS = 1000;
 /** The limits of one scan in this process: sockets, and milliseconds. The remaining sockets follow in the next scan. */
 const SCAN_BATCH_SOCKETS = 2000;
 const SCAN_BUDGET_MS = 20;
+/** Data that does not fit is compared again only after this many times as long as its last comparison took. */
+const PAUSE_FACTOR = 100;
 
 /** The parts of the adapter that the reporter uses. */
 export interface ReporterHost extends Pick<Adapter, "nsp" | "rooms" | "sids"> {
@@ -46,8 +49,8 @@ export class PresenceReporter {
   private readonly handlers = new Map<string, Set<(id: string) => void>>();
   /** The sockets whose `onevent` is replaced. */
   private readonly hooked = new WeakSet<object>();
-  /** The sockets whose data could not be reported. Each causes one warning. */
-  private readonly warned = new WeakSet<object>();
+  /** The sockets whose data has not fit, each with the time of its next comparison. Each causes one warning. */
+  private readonly unfit = new WeakMap<object, number>();
 
   constructor(private readonly adapter: ReporterHost) {}
 
@@ -177,24 +180,18 @@ export class PresenceReporter {
   private serialize(id: string): string {
     const socket = this.adapter.nsp.sockets.get(id)!;
     const { options, warnings } = this.adapter.node;
-    let text = "{}";
-    let fault: string | undefined;
-    try {
-      text = JSON.stringify(this.selectData(socket)) ?? text;
-      const bytes = Buffer.byteLength(text);
-      if (bytes > options.maxDataBytes) {
-        fault = `which has ${bytes} bytes as JSON: the limit is ${options.maxDataBytes}, the option maxDataBytes`;
-      }
-    } catch (error) {
-      fault = `which cannot be serialized as JSON: ${error}`;
+    const began = performance.now();
+    const last = this.data.get(id);
+    if (last !== undefined && began < (this.unfit.get(socket) ?? 0)) {
+      return last;
+    }
+    const { text, fault } = fitData(this.selectData(socket), options.maxDataBytes);
+    if (fault && !this.unfit.has(socket)) {
+      const advice = "the option presenceData selects the data for presence lists";
+      warnings.warn("data", `a client is listed with only a part of its data, ${fault}; ${advice}`);
     }
     if (fault) {
-      text = "{}";
-      if (!this.warned.has(socket)) {
-        this.warned.add(socket);
-        const advice = "the option presenceData selects the data for presence lists";
-        warnings.warn("data", `a client is listed without its data, ${fault}; ${advice}`);
-      }
+      this.unfit.set(socket, began + PAUSE_FACTOR * (performance.now() - began));
     }
     this.data.set(id, text);
     return text;

@@ -164,7 +164,10 @@ describe("three servers", { timeout: 250_000 }, () => {
     bob.socket.data.user = "x".repeat(200);
     await becomes(() => mirror, { ann: 1 });
     await warned(/the limit is 100, the option maxDataBytes; the option presenceData selects/);
-    bob.socket.data = { user: "bob", self: 1n };
+    bob.socket.data = { user: "bo", self: 1n };
+    await becomes(() => mirror, { ann: 1, bo: 1 });
+    bob.socket.data = { token: "x".repeat(200), user: "bobby" };
+    await becomes(() => mirror, { ann: 1, bobby: 1 });
     await until("the number is still right", () => count.count === 2);
     bob.socket.data = { user: "bob" };
     await becomes(() => mirror, { ann: 1, bob: 1 });
