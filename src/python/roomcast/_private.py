@@ -518,7 +518,7 @@ class EngineSocket:
 
     def _batched(self) -> "_BatchedQueue":
         if self._socket.queue is self._queue:
-            self._socket.queue = _BatchedQueue(self._queue, self._empty)
+            self._socket.queue = _BatchedQueue(self._socket, self._empty)
         batched: _BatchedQueue = self._socket.queue
         return batched
 
@@ -526,14 +526,16 @@ class EngineSocket:
 class _BatchedQueue:
     """A poll waits for one packet, and then takes more until the queue is empty.
 
-    This one seems empty after `most_packets`, or once the further ones have `most_bytes`.
+    This one seems empty after `most_packets`, or once the further ones have `most_bytes`. That
+    size does not apply to a closing session, whose client cannot poll again.
     """
 
-    def __init__(self, queue: Any, empty: type[Exception]) -> None:
+    def __init__(self, socket: Any, empty: type[Exception]) -> None:
         self.most_packets = math.inf
         self.most_bytes = math.inf
         self.before_put: Callable[[], None] | None = None
-        self._queue = queue
+        self._socket = socket
+        self._queue = socket.queue
         self._empty = empty
         self._taken = 0
         self._taken_bytes = 0
@@ -559,7 +561,8 @@ class _BatchedQueue:
         return self._queue.get(**timeout)
 
     def get_nowait(self) -> Any:
-        if self._taken >= self.most_packets or self._taken_bytes >= self.most_bytes:
+        is_full = self._taken_bytes >= self.most_bytes and not self._socket.closing
+        if is_full or self._taken >= self.most_packets:
             raise self._empty
         packet = self._queue.get_nowait()
         self._taken += 1

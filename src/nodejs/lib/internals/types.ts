@@ -17,6 +17,7 @@ export interface Private {
     /** Before Socket.IO 4.6, it is set after the first adapter. */
     opts?: {
       cleanupEmptyChildNamespaces?: boolean;
+      upgradeTimeout?: number;
       connectionStateRecovery?: object;
       maxHttpBufferSize?: number;
       pingInterval?: number;
@@ -179,6 +180,7 @@ export interface Engine extends EventEmitter, PrivateOf<"Engine"> {
     addTrailingSlash?: boolean;
     transports?: string[];
     allowUpgrades?: boolean;
+    upgradeTimeout?: number;
     allowEIO3?: boolean;
     wsEngine?: { name: string };
     allowRequest?: any;
@@ -214,6 +216,8 @@ export interface Transport
     PrivateOf<"PollingTransport">,
     PrivateOf<"WebSocketTransport"> {
   name: string;
+  readyState: string;
+  close(onClosed?: () => void): void;
 }
 
 /** The response to a poll. It holds its own copy of the packets until the client has read them. */
@@ -271,6 +275,7 @@ export interface Stream extends NodeSocket {
   /** Whether the forwarding server parses the frames, and sends each message by itself. */
   isRelayed?: boolean;
   writable: boolean;
+  bytesWritten?: number;
   writableLength?: number;
   writableCorked?: number;
   write(data: Buffer): unknown;
@@ -316,8 +321,6 @@ export interface SocketHandle {
 }
 
 interface Handle {
-  /** The bytes that the kernel has not taken. */
-  writeQueueSize?: number;
   fd?: number;
   bytesWritten?: number;
   /** The bytes that the kernel has not taken. */

@@ -20,7 +20,7 @@ from .._runtime import call, current_task, enter_context
 from .._writes import Writes
 from .._writes.frame import Frame, Ping
 from .._writes.queued import MIN_PACKETS, QueuedPackets
-from .._writes.read_pings import ReadPings
+from .._writes.read_pings import MOST_BYTES, ReadPings
 from .._writes.slow_paths import POLLING, UPGRADE_SECONDS, wrapped_by
 from .connection import STEP_SECONDS, Connection
 from .handlers import RunningHandlers
@@ -34,6 +34,7 @@ _PING = Ping()
 class Session:
     def __init__(self, node: Node, internals: Internals, writes: Writes, eio_sid: str) -> None:
         self.socket = EngineSocket(internals, eio_sid, self._poll)
+        self.socket.limit_batch_bytes(MOST_BYTES)
         self.backlog: _native.Backlog | None = node.native.backlog(eio_sid)
         self.connection: Connection | None = None
         self._runtime = node.runtime
@@ -119,6 +120,7 @@ class Session:
     async def close(self) -> None:
         """Ends the session as a broken connection does, so that its client reconnects."""
         self.is_closed = True
+        self.socket.limit_batch_bytes(math.inf)
         if (connection := self.connection) and not connection.is_aborted:
             # Engine.IO calls this when it has written the last message.
             connection.websocket.close = self._internals.adapt(connection.close)
@@ -133,6 +135,7 @@ class Session:
         If it were closed during its upgrade, it would not notice.
         """
         self.is_closed = True
+        self.socket.limit_batch_bytes(math.inf)
         for _ in range(50):
             if not (self.held or self.socket.is_busy()):
                 break

@@ -15,6 +15,8 @@ from engineio.packet import PING, Packet
 STEP_BYTES = 64 << 10
 # The responses to polls grow while each takes less than this share of `ping_timeout`.
 POLL_SHARE = 0.1
+# The size of any batch of a transport. The engine sees that a client reads only between batches.
+MOST_BYTES = 1 << 20
 
 
 class Socket(Protocol):
@@ -50,8 +52,9 @@ class ReadPings:
         else:
             # The link may be slower at the next burst.
             self._poll_bytes = STEP_BYTES
-        is_limited = not (is_last or self._socket.is_upgraded())
-        self._socket.limit_batch_bytes(self._poll_bytes if is_limited else math.inf)
+        self._poll_bytes = min(self._poll_bytes, MOST_BYTES)
+        limit = MOST_BYTES if self._socket.is_upgraded() else self._poll_bytes
+        self._socket.limit_batch_bytes(math.inf if is_last else limit)
 
     def is_ping_due(self, size: int) -> bool:
         """For this many bytes that bypass the queue."""
