@@ -48,10 +48,10 @@ class Fitter {
       return TOO_LARGE;
     }
     let length = 0;
-    const fitter = this;
+    const visit = (): number => this.visits--;
     try {
       const text = JSON.stringify(value, function (this: any, key: string, part: unknown): unknown {
-        fitter.visits -= 1;
+        visit();
         if (part !== undefined && typeof part !== "function") {
           length += (Array.isArray(this) ? 0 : key.length) + (typeof part === "string" ? part.length : 1);
         }
@@ -75,8 +75,11 @@ class Fitter {
       while (tree.has(path[depth])) {
         tree = tree.get(path[depth++]) as Tree;
       }
-      const rest = path.slice(depth + 1).reduceRight<Tree | string>((inner, key) => new Map([[key, inner]]), text);
-      const bytes = Buffer.byteLength(`${JSON.stringify(path[depth])}:${print(rest)}`) + Math.min(tree.size, 1);
+      const rest = path
+        .slice(depth + 1)
+        .reduceRight<Tree | string>((inner, key) => new Map([[key, inner]]), text);
+      const bytes =
+        Buffer.byteLength(`${JSON.stringify(path[depth])}:${print(rest)}`) + Math.min(tree.size, 1);
       if (bytes <= free) {
         free -= bytes;
         tree.set(path[depth], rest);
@@ -112,7 +115,9 @@ class Fitter {
 
 /** The object whose fields JSON would show for this value, if any. */
 function fieldsOf(value: any): Record<string, unknown> | undefined {
-  const shown = ArrayBuffer.isView(value) ? undefined : attempt(() => (value?.toJSON ? value.toJSON() : value));
+  const shown = ArrayBuffer.isView(value)
+    ? undefined
+    : attempt(() => (value?.toJSON ? value.toJSON() : value));
   return typeof shown === "object" && shown !== null && !Array.isArray(shown) ? shown : undefined;
 }
 

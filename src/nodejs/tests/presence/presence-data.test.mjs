@@ -28,7 +28,8 @@ test("the largest fields go, at any level", () => {
   const document = { secret: 1, toJSON: () => ({ id: 7, LARGE }) };
   assert.deepEqual(fit({ user: document }), { user: { id: 7 } });
   assert.deepEqual([fit(LARGE), fit([LARGE])], [{}, {}]);
-  for (let limit = 2; limit < 120; limit++) fit({ a: { b: { c: "語", d: small }, e: 1 }, '"': medium }, limit);
+  for (let limit = 2; limit < 120; limit++)
+    fit({ a: { b: { c: "語", d: small }, e: 1 }, '"': medium }, limit);
 });
 
 test("only the fields that JSON cannot hold go", () => {
