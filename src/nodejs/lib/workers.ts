@@ -5,7 +5,8 @@
 // application, and one worker warns if their ports differ. `findWorkers: true` turns that warning off.
 
 import cluster from "node:cluster";
-import { isAbsolute } from "node:path";
+import { tmpdir } from "node:os";
+import { isAbsolute, sep } from "node:path";
 import { threadId } from "node:worker_threads";
 import type { Server } from "socket.io";
 import { recognizes } from "./internals/recognize";
@@ -39,7 +40,7 @@ export function keyOfName(clusterName = readVariable("ROOMCAST_CLUSTER")): strin
   return "named";
 }
 
-/** What this process runs, for the engine's warning about siblings that are apart. The processes of one `group` are joined. */
+/** What this process runs, for the engine's warning about copies that are apart. The processes of one `group` are joined. */
 export function describeScript(): { key: string; group: string } | undefined {
   const { JEST_WORKER_ID, VITEST_WORKER_ID, pm_exec_path: path } = process.env;
   const script = recognizes("pm2Fork", process.argv[1] ?? "") ? path : process.argv[1];
@@ -47,8 +48,11 @@ export function describeScript(): { key: string; group: string } | undefined {
   if (!script || !isAbsolute(script) || JEST_WORKER_ID || VITEST_WORKER_ID || hasUnjoinedInstances()) {
     return undefined;
   }
+  // The command of a package, such as a framework, may run any application.
+  const project = script.split(sep).includes("node_modules") ? [process.cwd(), process.argv[2]] : [];
   return {
-    key: JSON.stringify([process.ppid, script]),
+    // With different temporary folders, the remedy would not join them.
+    key: JSON.stringify([script, ...project, tmpdir()]),
     group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]),
   };
 }

@@ -17,6 +17,7 @@ import collections
 import dataclasses
 import inspect
 import itertools
+import json
 import multiprocessing
 import os
 import secrets
@@ -42,6 +43,10 @@ APART = (
 AMBIGUOUS = (
     "this process has several Socket.IO servers, and a `write_only` manager without a `cluster` "
     "name reaches only one of them: give it and its server's manager the same `cluster` name"
+)
+REMEDY = (
+    "give the manager a `cluster` name. If they are unrelated, `find_workers=False` hides this "
+    "warning"
 )
 LIBRARIES = ("roomcast", "socketio", "flask_socketio")
 # How long a factory may run on after it has started its manager, until the warning.
@@ -142,6 +147,16 @@ class Application:
         if self.is_apart and addresses and not is_server:
             warn_once(APART)
         return [f"python {self.name} {place}" for place in places]
+
+    def script(self, addresses: Addresses) -> dict[str, str] | None:
+        """For the engine's warning about copies that are apart, such as those on two ports."""
+        if self.is_apart or not addresses or not os.path.isfile(self.source):
+            return None
+        # An installed package may serve any application.
+        project = os.getcwd() if "site-packages" in self.source else ""
+        # With different temporary folders, the remedy would not join them.
+        key = [os.path.realpath(self.source), project, self.name, os.environ.get("TMPDIR")]
+        return {"key": json.dumps(key), "group": json.dumps(sorted(addresses)), "remedy": REMEDY}
 
 
 _count = 0

@@ -253,3 +253,13 @@ def test_a_cluster_whose_manager_has_not_started_yet_is_passed_over():
             return connection.getresponse().status == 200
 
     until(is_ready)
+
+
+@pytest.mark.slow
+def test_one_of_two_copies_on_different_ports_warns() -> None:
+    warning = "runs in several processes"
+    joined = start("uvicorn", workers=2)
+    unrelated = start("uvicorn", workers=1, find_workers=False)
+    copy = start("uvicorn", workers=1)
+    copy.wait_for(warning)
+    assert warning not in joined.output + unrelated.output

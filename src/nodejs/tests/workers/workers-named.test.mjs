@@ -1,7 +1,7 @@
 // `findWorkers: "name"` joins the workers of any launcher.
 
 import assert from "node:assert/strict";
-import { fork } from "node:child_process";
+import { fork, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -69,6 +69,26 @@ describe("the workers of any launcher", { concurrency: true }, () => {
       (await statesOf(workers)).map(({ members }) => members),
       [1, 1, 1],
     );
+  });
+
+  test("one of two copies warns although each has its own parent", async (t) => {
+    const source = `
+      import { fork } from "node:child_process";
+      const child = fork(new URL(${JSON.stringify(SCRIPT)}), { execArgv: [] });
+      child.on("message", (message) => process.send(message));
+      process.on("message", (message) => (message === "end" ? child.kill("SIGKILL") : child.send(message)));
+      child.on("exit", () => process.exit());`;
+    const copies = [];
+    for (let count = 0; count < 2; count++) {
+      const parent = spawn(process.execPath, ["--input-type=module", "--eval", source], {
+        env: { ...process.env, OPTIONS: JSON.stringify({ cluster: "shop" }) },
+        stdio: ["ignore", "inherit", "inherit", "ipc"],
+      });
+      t.after(() => parent.send("end") && once(parent, "exit"));
+      await once(parent, "message");
+      copies.push(async () => (parent.send("report"), (await once(parent, "message"))[0]));
+    }
+    await until("one warns", async () => (await warningsOf(copies)).length === 1);
   });
 
   test(
