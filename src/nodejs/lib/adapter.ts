@@ -4,6 +4,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { clientsOf, refuseClients } from "./shutdown/connections";
 import { endUpgrades } from "./forwarding/index";
 import { preventGhosts } from "./ghosts";
+import type { Fallible } from "./incoming";
 import { askLate } from "./shutdown/late-requests";
 import { followHandlers } from "./shutdown/handlers";
 import { hangUp } from "./shutdown/hang-up";
@@ -21,6 +22,7 @@ import { fromJson, toJson } from "./values";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
 import { clearTimeout, performance, setTimeout } from "./timers";
+import { watchUpgrades } from "./upgrades";
 import { warnIfInPrimary } from "./workers";
 
 /** `server` is the id of a Socket.IO server, if only one is meant. A list that `isPatient` waits through an outage, beyond its timeout. */
@@ -64,7 +66,10 @@ export class RoomcastAdapter extends ServingAdapter {
     guardSockets(nsp);
     followHandlers(nsp);
     node.anyServer?.add(nsp.server);
-    process.nextTick(() => node.uploads.check(nsp.server));
+    process.nextTick(() => {
+      node.uploads.check(nsp.server);
+      watchUpgrades(nsp.server, callUser);
+    });
     // Socket.IO before 4.6 has neither recovery nor this method, and its `opts` are not set yet when "/" is created.
     const { connectionStateRecovery } = nsp.serverSideEmitWithAck || standbyGroup ? nsp.server.opts : {};
     if (connectionStateRecovery) {
@@ -129,6 +134,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.node.uploads.check(this.nsp.server);
       this.node.writes.watch(this.nsp.server.engine);
       this.node.backlogs.watch(this.nsp.server.engine);
+      watchUpgrades(this.nsp.server, callUser);
       this.joins.add(id, id, this.native?.setClients(this.sids.size) ?? 0);
       const socket = this.socket(id);
       if (socket) {
@@ -455,7 +461,9 @@ export class RoomcastAdapter extends ServingAdapter {
     return new Promise((resolve, reject) => {
       const others = this.native!.servers() - 1;
       const isPatient = opts.flags?.timeout === undefined && !this.node.options.partialSockets;
+      let failures: string[] = [];
       this.ask(op, names, { ...opts, isPatient }, timeout, undefined, {
+        fail: (all) => (failures = all),
         answer: ({ failed }, body) => failed || take(JSON.parse(body.toString())),
         end: (late, error) => {
           if (error) {
@@ -464,7 +472,7 @@ export class RoomcastAdapter extends ServingAdapter {
           const missing = this.node.options.partialSockets ? [] : late;
           // Servers without the namespace are asked, too, and can be missing.
           const expected = Math.max(others, missing.length);
-          resolve(missing.length > 0 ? timedOut(expected - missing.length, expected, missing) : undefined);
+          resolve(missing.length > 0 ? incomplete(expected - missing.length, expected, missing, failures) : undefined);
         },
       });
     });
@@ -516,14 +524,16 @@ export class RoomcastAdapter extends ServingAdapter {
       return ack(null, []);
     }
     const responses: unknown[] = [];
+    let failures: string[] = [];
     this.ask("ServerEvent", names, opts, this.requestsTimeout, payload, {
+      fail: (all) => (failures = all),
       answer: (_, body) => responses.push(fromJson(body.toString())),
       end: (missing, reason) => {
         if (reason) {
           return callUser(() => ack(new Error(reason), []));
         }
         const expected = responses.length + missing.length;
-        callUser(() => ack(missing.length ? timedOut(responses.length, expected, missing) : null, responses));
+        callUser(() => ack(missing.length ? incomplete(responses.length, expected, missing, failures) : null, responses));
       },
     });
   }
@@ -597,7 +607,7 @@ export class RoomcastAdapter extends ServingAdapter {
     opts: Options,
     timeoutMs: number,
     payload: Payload | undefined,
-    question: Question,
+    question: Question & Fallible,
   ): void {
     // Questions for sockets are answered in full to the native API only.
     const to = { ...this.selection(opts, payload, op === "Sockets" ? "Native" : undefined), is_patient: opts.isPatient };
@@ -657,9 +667,11 @@ function namesOf(rooms: Iterable<unknown> | undefined): string[] {
   return names;
 }
 
-export function timedOut(got: number, expected: number, missing: string[]): Error {
-  const error = new Error(`timeout reached: only ${got} responses received out of ${expected}`);
-  return Object.assign(error, { missing });
+/** Without `failures`, the missing servers were late, and the text is that of the Redis adapter. */
+export function incomplete(got: number, expected: number, missing: string[], failures: string[] = []): Error {
+  const counts = `only ${got} responses received out of ${expected}`;
+  const error = new Error(failures.length > 0 ? `${counts}: ${failures.join("; ")}` : `timeout reached: ${counts}`);
+  return Object.assign(error, { missing }, failures.length > 0 && { failures });
 }
 
 /** A socket of another server, as `RemoteSocket` takes it. */

@@ -20,6 +20,12 @@ const TURN_MS = 10;
 /** How much longer while it fills batches. Each turn ends with a write to every member, so short reads would fall behind the local broadcasts. */
 const BATCHING_MS = 90;
 
+/** A request that wants to know why servers are missing. */
+export interface Fallible {
+  /** Precedes its end, with a text for each server that has failed or was busy. */
+  fail?(failures: string[]): void;
+}
+
 /** The adapter of one namespace, as its node sees it. */
 export interface Receiver {
   /** The number by which the engine addresses it. */
@@ -58,7 +64,7 @@ interface IncomingHost {
   readonly id: string;
   readonly receivers: ReadonlyMap<number, Receiver>;
   /** The pending requests, by id. */
-  readonly questions: ReadonlyMap<number, { answer?(head: any, payload: Buffer): void }>;
+  readonly questions: ReadonlyMap<number, Fallible & { answer?(head: any, payload: Buffer): void }>;
   readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "adopt" | "flush"> | undefined;
   readonly displacement: Displacement;
   readonly keys: Pick<KeyHolder, "close" | "release"> | undefined;
@@ -147,6 +153,7 @@ export class Incoming {
       case "answer":
         return node.questions.get(head.answerTo)?.answer?.(head, payload);
       case "done":
+        node.questions.get(head.answerTo)?.fail?.(head.failures ?? []);
         return node.end(head.answerTo, head.missing, head.error);
       case "opened":
         return node.receivers.get(head.receiver)?.replay.session(head.client)?.open(head.opened);

@@ -3,13 +3,13 @@
 // The error has the responses of both clusters, but `missing` names only roomcast servers. In a namespace that only some servers have opened, the
 // counts can omit legacy servers. Socket.IO's own error for acknowledgements from clients has no counts.
 
-import { timedOut } from "../adapter";
+import { incomplete } from "../adapter";
 import type { LegacyResult } from "./legacy-cluster";
 
 /** The outcome of a request over roomcast. */
 export interface RoomcastResult {
   /** After a timeout, it lists the servers that have not responded. */
-  error?: (Error & { missing?: string[] }) | null;
+  error?: (Error & { missing?: string[]; failures?: string[] }) | null;
   /** The number of other servers on roomcast. */
   others: number;
   /** The ids of the other roomcast servers that are known to run `alongside`. */
@@ -44,5 +44,5 @@ export function combinedError(
   const servers = Math.max(legacy.asked + withoutAlongside + crashed, others, missing);
   const expected =
     responses === undefined ? servers : Math.min(servers, responses + legacy.responses.length + missing);
-  return timedOut(expected - missing, expected, names);
+  return incomplete(expected - missing, expected, names, error?.failures);
 }

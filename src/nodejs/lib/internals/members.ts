@@ -5,6 +5,7 @@
 //   `httpServer.closeIdleConnections`, the option `allowRequest`, and a transport's `write` or `doClose`.
 // - Running handlers: `run` and `emitReserved` of a namespace and a socket, and `socket.onevent`. Their listeners are replaced until the first one runs.
 // - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.
+// - Delayed upgrades: `close` of the new transport.
 // - Reserved event names: `namespace.run` and `socket.emit`.
 // - `anyServer`: the engine's `handleRequest`, `handleUpgrade`, `onWebSocket` and `close`. The session id in the handshake gets a suffix.
 // - `batchWrites`: `close` of the connection and its transport, the WebSocket's `close` and `terminate`, and the methods that change a room's set or
