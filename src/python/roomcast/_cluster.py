@@ -148,7 +148,9 @@ class Cluster:
                     break
         value = read(json.loads(await request.result()))
         if request.missing:
-            raise IncompleteError(request.missing, value)
+            error = IncompleteError(request.missing, value)
+            error._failures = request.failures
+            raise error
         # With seeds, an emitter cannot rule servers out in advance.
         if not value and isinstance(running, Emitter) and running.knows_no_server():
             _warn_of_no_server(method)

@@ -59,7 +59,7 @@ class LostError(Error):
 
 
 class IncompleteError(Error):
-    """Some servers have not responded in time, or their handlers have failed.
+    """Some servers have not responded in time, were busy, or have failed.
 
     `count`, `clients` and `call_servers` raise it.
 
@@ -71,6 +71,8 @@ class IncompleteError(Error):
             count = error.partial
         ```
     """
+
+    _failures: Sequence[str] = ()
 
     def __init__(self, missing: list[str], partial: Any) -> None:
         """Stores the outcome of a request.
@@ -86,7 +88,7 @@ class IncompleteError(Error):
         """The result without those servers, of the type that the method returns."""
 
     def __str__(self) -> str:
-        return f"no result from the servers {', '.join(self.missing)}"
+        return "; ".join([f"no result from the servers {', '.join(self.missing)}", *self._failures])
 
 
 def _escape(record: logging.LogRecord) -> bool:

@@ -19,7 +19,12 @@ class Answer(TypedDict):
     attachments: list[int]
 
 
-class Done(TypedDict):
+class _Failures(TypedDict, total=False):
+    #: A text for each missing server that has failed or was busy.
+    failures: list[str]
+
+
+class Done(_Failures):
     answerTo: int
     missing: list[str]
     error: str | None

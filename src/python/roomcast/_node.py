@@ -33,6 +33,7 @@ class Request:
         # For the acknowledgements of local clients.
         self.callback: Callable[..., object] | None = None
         self.missing: list[str] = []
+        self.failures: list[str] = []
         self.error: str | None = None
         self.payload: bytes | None = None
         self.changed = Condition(runtime)
@@ -166,6 +167,7 @@ class Node:
     def _done(self, header: _messages.Done, payload: bytes) -> None:
         if request := self.requests.pop(header["answerTo"], None):
             request.missing = header["missing"]
+            request.failures = header.get("failures", [])
             if request.callback and request.missing and time.monotonic() >= self._warns_at:
                 self._warns_at = time.monotonic() + CALLBACK_WARNING_SECONDS
                 servers = ", ".join(request.missing)

@@ -136,6 +136,7 @@ def test_server_events_arrive_in_order_and_are_answered(cluster):
         assert sender.do("call_servers", "unknown") == {}
     failed = cluster.servers[0].do("call_servers", "divide", [1, 0])
     assert (sorted(failed["missing"]), failed["partial"]) == (["s1", "s2"], {})
+    assert "s1: it failed" in failed["text"]
     cluster.servers[1].wait_for("ZeroDivisionError")
 
 
@@ -212,7 +213,7 @@ def test_a_count_names_the_server_that_does_not_respond():
     first.do("enter_room", "me", "/", "room")
     second.do("enter_room", "me", "/", "room")
     second.signal(signal.SIGSTOP)
-    until(lambda: first.do("count_briefly", "room") == {"missing": ["s1"], "partial": 1})
+    until(lambda: first.do("count_briefly", "room") == {"missing": ["s1"], "partial": 1, "text": "no result from the servers s1"})
     second.signal(signal.SIGCONT)
     until(lambda: first.do("count_briefly", "room") == 2)
 

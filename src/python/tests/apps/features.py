@@ -93,7 +93,7 @@ async def do(sid, method, *args):
     try:
         result = await done((globals().get(method) or getattr(manager, method))(*(sid if arg == "me" else arg for arg in args)))
     except roomcast.IncompleteError as error:
-        return {"missing": error.missing, "partial": error.partial}
+        return {"missing": error.missing, "partial": error.partial, "text": str(error)}
     except Exception as error:
         return f"{type(error).__name__}: {error}"
     return plain(result)
