@@ -153,12 +153,14 @@ for (const [language, start] of Object.entries(SERVERS)) {
           await startReader(t, server, "websocket"),
           await startReader(t, server, "polling"),
         ];
-        while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) {
+        // If the polling client lagged, the copy in its response would count, too.
+        const say = async () => {
           await reader.say();
           await until("the polling client has it", () => polling.got.length === reader.got.length);
-        }
+        };
+        while (reader.got.length * DATA.length < 1.25 * LIMIT_BYTES) await say();
         for (let count = 0; count < 8; count++) await PAUSED["long-polling"](server.url);
-        for (let count = 0; count < 8; count++) await reader.say();
+        for (let count = 0; count < 8; count++) await say();
         await until(
           "the backlog is measured",
           async () => (await metric(server, "client_backlog_bytes")) >= 6 * DATA.length,
