@@ -323,7 +323,7 @@ impl Host {
             let missing: Vec<_> =
                 error.iter().flat_map(|it| &it.missing).map(|it| it.node.as_str()).collect();
             let text = error.as_ref().map(ToString::to_string);
-            queue.put(&Message::Done { answer_to: id, missing: &missing, error: text }, &[]);
+            queue.put(&Message::Done { answer_to: id, missing: &missing, failures: &[], error: text }, &[]);
         }
     }
 

@@ -21,6 +21,9 @@ pub(super) enum Message<'a, 'h> {
     Done {
         answer_to: u64,
         missing: &'a [&'a str],
+        /// A text for each of them that was not late, but has failed or was busy.
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        failures: &'a [String],
         error: Option<String>,
     },
     Event(ClusterEvent<'a>),

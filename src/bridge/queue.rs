@@ -199,6 +199,7 @@ impl Queue {
         let done = Message::Done {
             answer_to: id,
             missing: &[],
+            failures: &[],
             error: result.as_ref().err().map(ToString::to_string),
         };
         self.put(&done, &result.unwrap_or_default());

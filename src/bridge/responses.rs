@@ -11,7 +11,7 @@ use super::{Queue, Result};
 use crate::base::ids::NodeId;
 use crate::engine::rpc::call::ResponseSink;
 use crate::engine::rpc::responses::warn_of_unreadable;
-use crate::engine::{Engine, Missing};
+use crate::engine::{Engine, Missing, MissingReason};
 use crate::peers::peer::Peer;
 use crate::quic::wire::acks::decode_ack;
 use crate::quic::wire::events::{Payload, encode_value};
@@ -45,11 +45,19 @@ pub(super) struct QueueSink<C: Collector> {
     id: u64,
     collector: C,
     missing: Vec<NodeId>,
+    failures: Vec<String>,
 }
 
 impl<C: Collector> QueueSink<C> {
     pub(super) fn new(engine: &Engine, queue: &Arc<Queue>, id: u64, collector: C) -> Self {
-        Self { node: engine.router.id.clone(), queue: Arc::clone(queue), id, collector, missing: Vec::new() }
+        Self {
+            node: engine.router.id.clone(),
+            queue: Arc::clone(queue),
+            id,
+            collector,
+            missing: Vec::new(),
+            failures: Vec::new(),
+        }
     }
 }
 
@@ -70,6 +78,7 @@ impl<C: Collector> ResponseSink for QueueSink<C> {
             Err(_) if self.missing.contains(server) => {}
             Err(error) => {
                 warn_of_unreadable(&self.node, server, &error);
+                self.failures.push(format!("{server}: its response is unreadable"));
                 self.missing.push(server.clone());
             }
         }
@@ -77,6 +86,11 @@ impl<C: Collector> ResponseSink for QueueSink<C> {
 
     fn missing(&mut self, missing: Missing, is_owed: bool) {
         if is_owed && !self.missing.contains(&missing.node) {
+            self.failures.extend(match missing.reason {
+                MissingReason::Failed => Some(format!("{missing}, for example because its response exceeds the size limit: its log has the cause")),
+                MissingReason::Busy => Some(missing.to_string()),
+                _ => None,
+            });
             self.missing.push(missing.node);
         }
     }
@@ -85,7 +99,8 @@ impl<C: Collector> ResponseSink for QueueSink<C> {
 impl<C: Collector> Drop for QueueSink<C> {
     fn drop(&mut self) {
         let missing: Vec<_> = self.missing.iter().map(NodeId::as_str).collect();
-        let done = Message::Done { answer_to: self.id, missing: &missing, error: None };
+        let done =
+            Message::Done { answer_to: self.id, missing: &missing, failures: &self.failures, error: None };
         self.queue.put(&done, &self.collector.finish());
     }
 }

@@ -141,6 +141,7 @@ pub use self::socket::SocketRef;
 use crate::adapters::native::AskError;
 use crate::base::clock::active::ActiveClock;
 use crate::base::ids::{IdError, NamespaceId};
+use crate::engine::backlog::UPGRADE_TIMEOUT;
 use crate::engine::stats::counters::Warning;
 use crate::engine::{Engine, Missing};
 use crate::node::Node;
@@ -266,7 +267,10 @@ impl RoomcastAdapterCtr {
     #[must_use]
     pub fn into_builder(self) -> SocketIoBuilder {
         let ctr = Self { has_buffer_size: true, ..self };
-        ::socketioxide::SocketIo::builder().max_buffer_size(CLIENT_BUFFER).with_adapter(ctr)
+        ::socketioxide::SocketIo::builder()
+            .max_buffer_size(CLIENT_BUFFER)
+            .upgrade_timeout(UPGRADE_TIMEOUT)
+            .with_adapter(ctr)
     }
 
     fn with_engine(engine: &Arc<Engine>) -> Self {

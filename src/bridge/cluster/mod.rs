@@ -123,7 +123,7 @@ impl Collector for ClientList {
 /// Ends a request with a value that lacks the responses of the `missing` servers.
 fn finish_without<'a>(queue: &Queue, id: u64, missing: impl IntoIterator<Item = &'a NodeId>, value: &[u8]) {
     let missing: Vec<_> = missing.into_iter().map(NodeId::as_str).collect();
-    queue.put(&Message::Done { answer_to: id, missing: &missing, error: None }, value);
+    queue.put(&Message::Done { answer_to: id, missing: &missing, failures: &[], error: None }, value);
 }
 
 fn listed<'a>(clients: &'a [SocketInfo]) -> Vec<ListedClient<'a>> {

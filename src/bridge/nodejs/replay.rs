@@ -191,7 +191,7 @@ impl ReplaySession {
         let since = since_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
         let gated = self.session.rejoin(&names(rooms), since, move |verdict| {
             let missing = Vec::from_iter(verdict.err().map(|reason| reason.name()));
-            queue.put(&Message::Done { answer_to: id, missing: &missing, error: None }, &[]);
+            queue.put(&Message::Done { answer_to: id, missing: &missing, failures: &[], error: None }, &[]);
         });
         gated.into_iter().flatten().map(|room| room.to_string()).collect()
     }

@@ -129,6 +129,7 @@ impl Verdict {
 impl Drop for Verdict {
     fn drop(&mut self) {
         let missing = Vec::from_iter(self.result.err().map(|reason| reason.name()));
-        self.queue.put(&Message::Done { answer_to: self.id, missing: &missing, error: None }, &[]);
+        self.queue
+            .put(&Message::Done { answer_to: self.id, missing: &missing, failures: &[], error: None }, &[]);
     }
 }

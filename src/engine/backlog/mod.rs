@@ -47,6 +47,9 @@ const SMALL_BYTES: usize = 1024;
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// The writer of a tracked WebSocket takes its backlog over within this time.
 pub(crate) const TAKEOVER_TIME: Duration = Duration::from_secs(1);
+/// How long a client may take for its upgrade. It outlasts the resume window, because a client whose probe closes too early never polls again.
+#[cfg(any(feature = "socketioxide", feature = "status"))]
+pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
 /// A client takes volatile messages while its backlog is below this size, and delays them for less than [`VOLATILE_TIME`].
 const VOLATILE_BYTES: usize = 1 << 20;
 /// Long enough for the pause between two polls.

@@ -14,7 +14,7 @@ use crate::base::ids::RoomKey;
 use crate::base::tasks;
 use crate::engine::rpc::Rpc;
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::{EndStatus, Header, RequestHeader, encode_body};
+use crate::quic::wire::{EndStatus, FrameError, Header, RequestHeader, encode_body};
 
 /// The backpressure threshold: responses wait while this many response bytes are queued for the requester, to leave memory for broadcasts.
 const QUEUED_BYTES: usize = 1 << 20;
@@ -248,6 +248,7 @@ impl Reply {
                 permit.forget();
                 responder.send(&body);
             }
+            (_, Err(error)) => responder.fail(&error),
             _ => self.end_as(EndStatus::Failed),
         }
     }
@@ -273,8 +274,10 @@ impl Reply {
         self.spawn(async move {
             let _held = held;
             for body in [waiting].into_iter().chain(bodies) {
-                let Ok(body) = body else { return reply.end_as(EndStatus::Failed) };
-                reply.respond(body).await;
+                match body {
+                    Ok(body) => reply.respond(body).await,
+                    Err(error) => return reply.0.iter().for_each(|responder| responder.fail(&error)),
+                }
             }
         });
     }
@@ -343,9 +346,13 @@ impl Responder {
             self.rpc.catch_up_for_handler(std::slice::from_ref(peer), namespace, false);
         }
         if let Err(error) = self.rpc.send(self.requester.as_ref(), &Header::Response { id: self.id }, body) {
-            tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");
-            *self.status.lock() = EndStatus::Failed;
+            self.fail(&error);
         }
+    }
+
+    fn fail(&self, error: &FrameError) {
+        tracing::warn!(node = %self.rpc.router.id, %error, "failed to send a response to another server");
+        *self.status.lock() = EndStatus::Failed;
     }
 }
 

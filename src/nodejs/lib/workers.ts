@@ -41,7 +41,7 @@ export function keyOfName(clusterName = readVariable("ROOMCAST_CLUSTER")): strin
 }
 
 /** What this process runs, for the engine's warning about copies that are apart. The processes of one `group` are joined. */
-export function describeScript(): { key: string; group: string } | undefined {
+export function describeScript(): { key: string; group: string; remedy: string } | undefined {
   const { JEST_WORKER_ID, VITEST_WORKER_ID, pm_exec_path: path } = process.env;
   const script = recognizes("pm2Fork", process.argv[1] ?? "") ? path : process.argv[1];
   // With `--eval`, that is an argument. The workers of a test runner have its script, whichever test they run.
@@ -54,6 +54,8 @@ export function describeScript(): { key: string; group: string } | undefined {
     // With different temporary folders, the remedy would not join them.
     key: JSON.stringify([script, ...project, tmpdir()]),
     group: JSON.stringify(isWorker() ? application() : [process.pid, threadId]),
+    remedy:
+      'give createAdapter a cluster name and findWorkers: "name". If they are unrelated, the option findWorkers: false hides this warning',
   };
 }
 

@@ -670,7 +670,11 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         return await self._adapter.rejoin(sid, room, namespace, since)
 
     async def count(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
+        self,
+        room: Rooms | None = None,
+        namespace: str | None = None,
+        *,
+        timeout: float | None = None,
     ) -> int:
         """Counts clients on all servers. It also works in a job.
 
@@ -697,7 +701,11 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         return await self._cluster.count(room, namespace, timeout)
 
     async def clients(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
+        self,
+        room: Rooms | None = None,
+        namespace: str | None = None,
+        *,
+        timeout: float | None = None,
     ) -> list[ClientInfo]:
         """Lists clients on all servers, with their data and rooms. It also works in a job.
 
@@ -1152,7 +1160,11 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         return run(self._adapter.rejoin(sid, room, namespace, since))
 
     def count(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
+        self,
+        room: Rooms | None = None,
+        namespace: str | None = None,
+        *,
+        timeout: float | None = None,
     ) -> int:
         """Counts clients on all servers. It also works in a job.
 
@@ -1179,7 +1191,11 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         return run(self._cluster.count(room, namespace, timeout))
 
     def clients(
-        self, room: Rooms | None = None, namespace: str | None = None, *, timeout: float | None = None
+        self,
+        room: Rooms | None = None,
+        namespace: str | None = None,
+        *,
+        timeout: float | None = None,
     ) -> list[ClientInfo]:
         """Lists clients on all servers, with their data and rooms. It also works in a job.
 

@@ -28,14 +28,13 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::engine::backlog::Backlog;
+use crate::engine::backlog::UPGRADE_TIMEOUT;
 use crate::engine::backlog::fill::SEPARATOR;
 use crate::engine::forwarding::requests::parameter;
 
 /// The packet with which an upgrade ends a poll.
 const NOOP: &[u8] = b"6";
 const PING: u8 = b'2';
-/// The default of engineioxide's `upgrade_timeout`.
-const LONGEST_UPGRADE: Duration = Duration::from_secs(10);
 /// A response that takes the whole queue ends beyond this size. The next poll continues.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 /// A client that has got a small response polls again within this time, if it polls during its upgrade at all.
@@ -107,7 +106,7 @@ impl PollingSession {
     /// Call it at the handshake, if it is the server that pings.
     pub(super) fn set_ping_interval(&self, interval: Duration) {
         self.state.lock().may_skip_ping_from =
-            Instant::now().checked_add(interval.saturating_sub(LONGEST_UPGRADE));
+            Instant::now().checked_add(interval.saturating_sub(UPGRADE_TIMEOUT));
     }
 
     /// Serves a request for a WebSocket, once no packet is parked.

@@ -363,6 +363,8 @@ class Core:
         engine: dict[str, object] = {"id": self._moved_id} if self._moved_id else {}
         if others := set(_clusters) - {self._cluster()}:
             engine["createdClusters"] = sorted(others)
+        if fixed is None and self._application:
+            engine["script"] = self._application.script(addresses)
         self._moved_id = None
         self.shutdown.on_launch()
         self.job.forget_unheard()
