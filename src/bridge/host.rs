@@ -270,6 +270,23 @@ impl Host {
         self.engine.awaits_cluster()
     }
 
+    /// Whether this is a new server that still looks for its cluster, so that a handshake needs [`admit_handshake`](Self::admit_handshake).
+    pub fn is_searching(&self) -> bool {
+        self.engine.router.search.is_on()
+    }
+
+    /// Waits for the end of that search. Fails at once if too many handshakes wait.
+    pub fn admit_handshake(&self) -> impl Future<Output = Result<()>> + use<> {
+        let router = Arc::clone(&self.engine.router);
+        async move {
+            if router.search.admit_handshake().await {
+                Ok(())
+            } else {
+                Err("too many handshakes wait".into())
+            }
+        }
+    }
+
     /// Whether `ROOMCAST_CONTAINER` applies to this server.
     pub fn is_container(&self) -> bool {
         self.node().is_ok_and(|node| node.inner.discovery.hosting == Hosting::Container)

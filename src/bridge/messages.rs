@@ -125,10 +125,12 @@ pub(super) enum Message<'a, 'h> {
     Evict {
         session: &'a str,
     },
-    /// Rebalancing has chosen the session with this number.
+    /// The engine has chosen to close the session with this number.
     Rebalance {
         session: u64,
     },
+    /// Clients may have missed messages: the binding must call [`SessionTable::mark_stale`](super::SessionTable::mark_stale).
+    Stale,
     /// The binding must send a `noop` after the queued messages of this session.
     Flush {
         session: &'a str,

@@ -47,7 +47,7 @@ pub use self::nodejs::replay::ReplaySession;
 pub use self::options::Options;
 pub use self::python::{Clients, Command, Event, Room, SessionBacklog};
 pub use self::queue::{Queue, records};
-pub use self::rebalance::PoolSessions;
+pub use self::rebalance::SessionTable;
 pub use self::reports::{
     backlog_ceiling, check_event, count_deliveries, count_unreadable, report_backlog, report_slow_path,
     set_listening, upload_warning,

@@ -180,6 +180,9 @@ impl LinkHost for Engine {
     }
 
     fn lost(&self, peer: &Arc<Peer>, gap: &Gap, outgoing: bool) {
+        if !outgoing && gap.frames > 0 {
+            self.losses.report();
+        }
         self.router.lost(peer, gap, (!outgoing).then(|| self.clients()));
         // Lost frames to the peer may have included requests. Lost frames from it may have included responses to any request sent so far.
         let until = if outgoing { Seq(gap.numbers.end.saturating_sub(1)) } else { peer.reached() };

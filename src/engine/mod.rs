@@ -24,6 +24,7 @@ pub(crate) mod forwarding;
 )]
 pub(crate) mod keys;
 mod link_host;
+pub(crate) mod losses;
 pub(crate) mod presence;
 pub(crate) mod rebalance;
 #[cfg(feature = "events")]
@@ -52,8 +53,10 @@ pub use self::flush::FlushError;
 use self::flush::Flushes;
 use self::keys::Keys;
 use self::link_host::Links;
+use self::losses::Losses;
 use self::presence::Presence;
 use self::rebalance::Rebalancing;
+use self::rebalance::sessions::Sessions;
 #[cfg(feature = "events")]
 pub use self::replay::{Incomplete, MissedConfig};
 use self::router::Router;
@@ -93,6 +96,8 @@ pub(crate) struct Engine {
     pub(crate) flushes: Arc<Flushes>,
     pub(crate) backlogs: Arc<Backlogs>,
     pub(crate) keys: Arc<Keys>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) losses: Losses,
     /// Set before the first link, if this server is in a pool.
     pub(crate) rebalancing: OnceLock<Arc<Rebalancing>>,
     pub(crate) directory: Arc<Directory>,
@@ -142,6 +147,8 @@ impl Engine {
             recovery_offsets: recovery::RecoveryOffsets::default(),
             backlogs: Backlogs::new(&router),
             keys,
+            sessions: Arc::new(Sessions::new(&router)),
+            losses: Losses::default(),
             rebalancing: OnceLock::new(),
             directory,
             links: Links::new(link),

@@ -15,6 +15,7 @@ pub(crate) mod hosts;
 mod rebalance;
 #[cfg(feature = "status")]
 pub(crate) mod request_limits;
+mod stale;
 mod start;
 #[cfg(feature = "status")]
 pub(crate) mod survey;
@@ -149,8 +150,15 @@ impl Node {
     }
 
     /// Subscribes to cluster events from now on: membership changes, links and lost messages.
+    ///
+    /// While a subscription exists, the application handles lost messages itself. Otherwise the server reconnects its clients without
+    /// replay after a loss, if it has the `any_server` layer.
     pub fn events(&self) -> Events {
-        Events { receiver: self.inner.engine.router.events.subscribe() }
+        let engine = self.engine();
+        Events {
+            receiver: engine.router.events.subscribe(),
+            _listening: Arc::clone(&engine.losses.listeners),
+        }
     }
 
     /// Subscribes to this server's room events from now on, in all namespaces. For one namespace, use [`RoomEvents::only`].

@@ -94,7 +94,7 @@ impl Node {
 impl Driver {
     /// `unlinked` is `None` if membership has not responded.
     fn tick(&mut self, node: &Node, unlinked: Option<&[Unlinked]>) {
-        let (router, sessions) = (&node.engine().router, &self.state.sessions);
+        let (router, sessions) = (&node.engine().router, &node.engine().sessions);
         let (own, condition) = (sessions.count(), node.condition());
         if condition == Condition::Ready && !self.state.sees_clients(node.forwarder().has_listener()) {
             return self.stay_outside(node);
@@ -174,7 +174,7 @@ impl Driver {
                 tracing::info!(node = %node.id(), %pool, clients, mean, "rebalancing has started: this server closes its oldest clients");
             }
             Decision::Close { count, opened_before_ms } => {
-                self.state.sessions.close_oldest(count, opened_before_ms)
+                node.engine().sessions.close_oldest(count, opened_before_ms)
             }
             Decision::End(outcome) => {
                 let closed = self.closed_before_run.take().map_or(0, |before| closed_so_far(node) - before);

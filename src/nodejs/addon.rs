@@ -385,6 +385,18 @@ impl NativeNode {
         self.host.awaits_cluster()
     }
 
+    /// Whether this is a new server that still looks for its cluster.
+    #[napi]
+    pub fn is_searching(&self) -> bool {
+        self.host.is_searching()
+    }
+
+    /// Responds to the request `id` at the end of that search, or at once with an error if too many handshakes wait.
+    #[napi]
+    pub fn admit_handshake(&self, id: f64) -> Result<()> {
+        self.respond(id, self.host.admit_handshake())
+    }
+
     /// Why this server should not get clients now. `None` if it is ready.
     #[napi]
     pub fn why_not_ready(&self) -> Option<String> {

@@ -1,4 +1,4 @@
-//! N-API bindings for rebalancing: see [`bridge::PoolSessions`].
+//! N-API bindings for rebalancing: see [`bridge::SessionTable`].
 
 use napi_derive::napi;
 use roomcast::bridge;
@@ -7,21 +7,33 @@ use super::NativeNode;
 
 #[napi]
 impl NativeNode {
-    /// `None` if the server is in no pool.
+    /// `None` if the server has stopped.
     #[napi]
-    pub fn pool_sessions(&self) -> Option<NativePoolSessions> {
-        bridge::PoolSessions::attach(&self.host).map(|sessions| NativePoolSessions { sessions })
+    pub fn session_table(&self) -> Option<NativeSessionTable> {
+        bridge::SessionTable::attach(&self.host).map(|sessions| NativeSessionTable { sessions })
     }
 }
 
-/// The sessions of a server that is in a pool.
+/// The sessions of a server.
 #[napi]
-pub struct NativePoolSessions {
-    sessions: bridge::PoolSessions,
+pub struct NativeSessionTable {
+    sessions: bridge::SessionTable,
 }
 
 #[napi]
-impl NativePoolSessions {
+impl NativeSessionTable {
+    /// Whether the server is in a pool.
+    #[napi]
+    pub fn has_pool(&self) -> bool {
+        self.sessions.has_pool()
+    }
+
+    /// Responds to the message of a loss.
+    #[napi]
+    pub fn mark_stale(&self, sessions: Vec<f64>) {
+        self.sessions.mark_stale(&sessions.into_iter().map(|session| session as u64).collect());
+    }
+
     /// Adds a session, and returns its number.
     #[napi]
     pub fn open(&self) -> f64 {

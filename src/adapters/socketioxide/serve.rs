@@ -59,6 +59,14 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         self.local.sockets(everyone()).len()
     }
 
+    fn replay_by_session(&self) -> Vec<(u64, bool)> {
+        let of = |sid: Sid| {
+            let number = self.backlogs.get(sid)?.backlog.as_ref()?.registration.get()?.number;
+            Some((number, self.session(sid).is_some()))
+        };
+        self.local.sockets(everyone()).into_iter().filter_map(of).collect()
+    }
+
     #[cfg(feature = "status")]
     fn disconnecting(&self, most_age: std::time::Duration) -> usize {
         // A socket stays for a while if its handler has panicked.

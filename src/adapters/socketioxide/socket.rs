@@ -247,7 +247,7 @@ impl<A: Adapter> SocketRef<A> {
 
     /// Keeps [rebalancing](crate::NodeBuilder::rebalance) from closing this client, for example during a call, or with `false` allows it
     /// again. It applies to the client's connection with all its namespaces, and ends with that connection. A shutdown still closes the
-    /// client. Without rebalancing, it has no effect.
+    /// client. It also postpones the reconnect after [lost messages](crate::Node::events).
     pub fn exempt_from_rebalancing(&self, is_exempt: bool) {
         if let Some(registration) = self.backlog().and_then(|backlog| backlog.registration.get()) {
             registration.set_exempt(is_exempt);

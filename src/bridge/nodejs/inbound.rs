@@ -69,6 +69,7 @@ impl Adapter for Namespace {
             let is_lost = !self.queue.offer(&record, payload);
             self.count_missed(is_lost);
             if is_lost && header.flags & VOLATILE == 0 {
+                self.handle.engine.losses.report();
                 self.on_overflow(header, gate);
             }
         }
@@ -133,6 +134,9 @@ impl Adapter for Namespace {
         };
         if !self.queue.offer(&message, request.payload) {
             self.count_missed(header.op.is_for_clients());
+            if header.op.is_for_clients() && header.to.flags & VOLATILE == 0 {
+                self.handle.engine.losses.report();
+            }
             self.end(number, Some(EndStatus::Busy));
         } else if wanted && header.op == Op::ServerEvent {
             self.excuse_while_loading(number, header);

@@ -66,6 +66,7 @@ impl Adapter for Clients {
         if !self.write(&clients, Write { payload, attachments: &header.attachments, ack: None })
             && !is_volatile
         {
+            self.table.engine().losses.report();
             let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
             let rooms: HashSet<&str> = header.rooms.iter().copied().collect();
             let named = clients.iter().filter(|client| is_to_one || rooms.contains(&*client.sink.id));
@@ -152,6 +153,9 @@ impl Clients {
         let ack = number.map(Ack::Request);
         let is_queued =
             self.write(clients, Write { payload: request.payload, attachments: &to.attachments, ack });
+        if !is_queued && request.header.to.flags & VOLATILE == 0 {
+            self.table.engine().losses.report();
+        }
         if let Some(number) = number.filter(|_| !is_queued) {
             clients.iter().for_each(|client| self.answer(number, client.id.0, None));
         }

@@ -129,6 +129,11 @@ impl Clients {
         client.sink.lists.lock().connect(&client.sink.id);
     }
 
+    /// Whether the client has a replay session.
+    pub fn has_replay(&self, number: u64) -> bool {
+        self.client(number).is_some_and(|client| client.sink.replay.get().is_some())
+    }
+
     /// The client's disconnect handler is about to run. Of two clients that leave at once, at least one handler then finds the room empty.
     pub fn disconnecting(&self, number: u64) {
         if let Some(client) = self.client(number) {

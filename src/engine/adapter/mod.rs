@@ -66,6 +66,11 @@ pub(crate) trait Adapter: PresenceSource + Any {
         0
     }
 
+    /// For each client whose session the layer has registered: the number of that session, and whether the client has replay.
+    fn replay_by_session(&self) -> Vec<(u64, bool)> {
+        Vec::new()
+    }
+
     /// Whether connection state recovery is on: clients that reconnect to another server then receive their missed messages there.
     fn recovers(&self) -> bool {
         false

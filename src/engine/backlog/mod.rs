@@ -100,7 +100,7 @@ pub(crate) struct Backlog {
     /// Whether `ready_since` is `None`, for readers without the lock.
     is_behind: AtomicBool,
     pub(crate) fill: Fill,
-    /// Set by the `any_server` layer, if this server is in a rebalancing pool.
+    /// Set by the `any_server` layer.
     pub(crate) registration: OnceLock<Registration>,
     /// Set by that layer for a client with a key.
     pub(crate) key: session_key::SessionKey,

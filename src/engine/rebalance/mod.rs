@@ -7,22 +7,18 @@ pub(crate) mod rule;
 pub(crate) mod sessions;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::sessions::Sessions;
 use crate::base::ids::NodeId;
-use crate::engine::router::Router;
 use crate::quic::wire::load::{Condition, LoadReport};
 
 /// The rebalancing state of a server that is in a pool.
 pub(crate) struct Rebalancing {
     pub(crate) pool: PoolName,
-    pub(crate) sessions: Arc<Sessions>,
     has_layer: AtomicBool,
     has_binding: AtomicBool,
     /// `None` while this server does not count as a member of the pool.
@@ -44,11 +40,10 @@ pub(crate) struct Status {
 }
 
 impl Rebalancing {
-    pub(crate) fn new(pool: PoolName, router: &Arc<Router>) -> Self {
+    pub(crate) fn new(pool: PoolName) -> Self {
         let report = LoadReport { pool: pool.hash(), sessions: 0, condition: Condition::NotReady };
         Self {
             pool,
-            sessions: Arc::new(Sessions::new(router)),
             has_layer: AtomicBool::new(false),
             has_binding: AtomicBool::new(false),
             report: Mutex::new(Some(report)),

@@ -1,4 +1,4 @@
-//! The Engine.IO sessions of this server, the oldest first, and how to close each.
+//! The Engine.IO sessions of this server, the oldest first, and how to close each: for rebalancing, or because it is stale.
 //!
 //! A session closes in two steps, because a binding closes it on another thread: its closer is called, and the closing code then
 //! [claims](Sessions::claim) it. An exemption between the two steps therefore holds.
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
 use crate::engine::router::Router;
@@ -22,6 +23,8 @@ pub(crate) type Closer = Arc<dyn Fn(u64) + Send + Sync>;
 
 pub(crate) struct Sessions {
     table: Mutex<Table>,
+    /// Wakes [`stale`](Self::stale).
+    has_stale: Notify,
     clock: Arc<Clock>,
     router: Weak<Router>,
 }
@@ -36,20 +39,33 @@ struct Table {
 struct Session {
     opened_ms: u64,
     is_exempt: bool,
-    /// Whether its closer was called, and has not claimed it yet.
-    is_chosen: bool,
+    /// Whether its client may have missed messages, and has no replay.
+    is_stale: bool,
+    /// Set while its closer was called, and has not claimed it yet.
+    chosen_for: Option<Cause>,
     close: Closer,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Rebalancing,
+    Loss,
 }
 
 /// One session, which ends when this is dropped.
 pub(crate) struct Registration {
     sessions: Arc<Sessions>,
-    number: u64,
+    pub(crate) number: u64,
 }
 
 impl Sessions {
-    pub(super) fn new(router: &Arc<Router>) -> Self {
-        Self { table: Mutex::default(), clock: Arc::clone(&router.clock), router: Arc::downgrade(router) }
+    pub(in crate::engine) fn new(router: &Arc<Router>) -> Self {
+        Self {
+            table: Mutex::default(),
+            has_stale: Notify::new(),
+            clock: Arc::clone(&router.clock),
+            router: Arc::downgrade(router),
+        }
     }
 
     /// Adds a session, and returns its number.
@@ -57,7 +73,10 @@ impl Sessions {
         let mut table = self.table.lock();
         table.last_number += 1;
         let (number, opened_ms) = (table.last_number, self.clock.now_ms());
-        table.open.insert(number, Session { opened_ms, is_exempt: false, is_chosen: false, close });
+        table.open.insert(
+            number,
+            Session { opened_ms, is_exempt: false, is_stale: false, chosen_for: None, close },
+        );
         number
     }
 
@@ -73,6 +92,9 @@ impl Sessions {
     pub(crate) fn set_exempt(&self, number: u64, is_exempt: bool) {
         if let Some(session) = self.table.lock().open.get_mut(&number) {
             session.is_exempt = is_exempt;
+            if session.is_stale && !is_exempt {
+                self.has_stale.notify_one();
+            }
         }
     }
 
@@ -80,12 +102,12 @@ impl Sessions {
     pub(crate) fn claim(&self, number: u64) -> bool {
         let mut table = self.table.lock();
         let Some(session) = table.open.get_mut(&number) else { return false };
-        session.is_chosen = false;
+        let cause = session.chosen_for.take();
         if session.is_exempt {
             return false;
         }
         table.open.remove(&number);
-        if let Some(router) = self.router.upgrade() {
+        if let Some(router) = self.router.upgrade().filter(|_| cause != Some(Cause::Loss)) {
             count(&router.counters.rebalanced, 1);
         }
         true
@@ -107,7 +129,7 @@ impl Sessions {
         let mut table = self.table.lock();
         let old = table.open.iter_mut().take_while(|(_, session)| session.opened_ms < opened_before_ms);
         for (number, session) in old.filter(|(_, session)| session.is_movable()).take(count) {
-            session.is_chosen = true;
+            session.chosen_for = Some(Cause::Rebalancing);
             chosen.push((*number, Arc::clone(&session.close)));
         }
         drop(table);
@@ -115,11 +137,44 @@ impl Sessions {
             close(number);
         }
     }
+
+    /// Marks the sessions with some numbers as stale. An exempt one stays so until its exemption ends.
+    pub(crate) fn mark_stale(&self, is_stale: impl Fn(u64) -> bool) {
+        for (number, session) in &mut self.table.lock().open {
+            session.is_stale |= is_stale(*number);
+        }
+        self.has_stale.notify_one();
+    }
+
+    /// Waits until stale sessions may be closed, and returns them. Only one task may call it.
+    pub(crate) async fn stale(&self) -> Vec<u64> {
+        loop {
+            self.has_stale.notified().await;
+            let table = self.table.lock();
+            let stale = table.open.iter().filter(|(_, session)| session.is_stale && session.is_movable());
+            let numbers: Vec<_> = stale.map(|(number, _)| *number).collect();
+            if !numbers.is_empty() {
+                return numbers;
+            }
+        }
+    }
+
+    /// Calls the closers of those of these sessions that may still be closed.
+    pub(crate) fn close_stale(&self, numbers: impl Iterator<Item = u64>) {
+        for number in numbers {
+            let mut table = self.table.lock();
+            let Some(session) = table.open.get_mut(&number).filter(|it| it.is_movable()) else { continue };
+            session.chosen_for = Some(Cause::Loss);
+            let close = Arc::clone(&session.close);
+            drop(table);
+            close(number);
+        }
+    }
 }
 
 impl Session {
     fn is_movable(&self) -> bool {
-        !self.is_exempt && !self.is_chosen
+        !self.is_exempt && self.chosen_for.is_none()
     }
 }
 

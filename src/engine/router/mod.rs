@@ -9,6 +9,7 @@ mod memory;
 mod replicas;
 pub(crate) mod retention;
 pub(crate) mod room_events;
+mod search;
 pub(crate) mod taps;
 mod tracing;
 
@@ -28,6 +29,7 @@ use self::flush_state::FlushState;
 pub(crate) use self::replicas::{Copies, Placement, Replica};
 use self::retention::Retention;
 use self::room_events::RoomEventBus;
+use self::search::Search;
 use crate::base::clock::Clock;
 use crate::base::domain::{AtomicReplicationMode, Domain};
 use crate::base::event::{DropReason, Event};
@@ -96,7 +98,8 @@ pub(crate) struct Router {
     peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
     /// Set in an emitter, which sends every message to every server.
     pub(crate) retention: Option<Retention>,
-    /// Whether this is a server without peers.
+    pub(crate) search: Search,
+    /// Whether this is a server without peers, which does not search for any.
     is_alone: AtomicBool,
     /// Replay derives it from its ledger.
     replication_mode: AtomicReplicationMode,
@@ -134,6 +137,7 @@ impl Router {
             clock,
             peers: ArcSwap::default(),
             retention: config.is_emitter.then(Retention::default),
+            search: Search::default(),
             is_alone: AtomicBool::new(!config.is_emitter),
             replication_mode: AtomicReplicationMode::default(),
             changes: Mutex::default(),
@@ -208,6 +212,7 @@ impl Router {
                     self.free_memory();
                     return (receipt, Placement::default());
                 }
+                let _early = self.retain_early(|| Some(frame.clone()));
                 self.rooms.routes.send(scope, frame, || self.clock.now_us(), &pushes)
             }
             frame => {
@@ -283,6 +288,7 @@ impl Router {
         if let Some(retention) = &self.retention {
             retention.meet(self, &peer);
         }
+        let _early = self.send_early(&peer);
         peers[index] = Some(Arc::clone(&peer));
         // Queue before route: every slot in the route table then has a queue.
         self.set_peers(peers);
@@ -302,7 +308,8 @@ impl Router {
     }
 
     fn set_peers(&self, peers: Vec<Option<Arc<Peer>>>) {
-        self.is_alone.store(!self.config.is_emitter && peers.iter().all(Option::is_none), Ordering::Relaxed);
+        let retains = self.config.is_emitter || self.search.is_on();
+        self.is_alone.store(!retains && peers.iter().all(Option::is_none), Ordering::Relaxed);
         self.peers.store(Arc::new(peers));
     }
 

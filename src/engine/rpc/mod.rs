@@ -207,6 +207,8 @@ impl Rpc {
             self.router.free_memory();
             return receipt;
         }
+        let _early = (is_message && matches!(targets, Targets::All))
+            .then(|| self.router.retain_early(|| self.encode(header.clone(), payload).ok()));
         let (peers, missing) = self.select(targets);
         let targeted = peers.len() + missing.len();
         let gone = missing.into_iter().map(|missing| (missing.node, DropReason::PeerGone));

@@ -220,6 +220,7 @@ impl Handler<PortClosed> for Membership {
 
     fn handle(&mut self, PortClosed(addr): PortClosed, ctx: &mut Self::Context) {
         self.apply(Input::PortClosed(addr), ctx);
+        self.check_search();
     }
 }
 

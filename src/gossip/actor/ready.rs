@@ -123,11 +123,28 @@ impl Membership {
             }
             self.deps.readiness.send_replace(readiness);
         }
+        self.check_search();
         self.publish_sweep(now_ms);
         if is_bootstrapped {
             self.apply(Input::Bootstrapped, ctx);
         }
         self.warn_if_alone(now_ms);
+    }
+
+    /// Ends the search of a new server when it has reached the cluster, or when no seed can still lead there.
+    pub(super) fn check_search(&self) {
+        let Deps { readiness, discovery, identity, .. } = &self.deps;
+        let may_find_more = || match *readiness.borrow() {
+            Readiness::Ready | Readiness::Refused(_) => false,
+            Readiness::Bootstrap => true,
+            Readiness::Looking | Readiness::Unlisted | Readiness::Unanswered(_) => {
+                self.peers.is_alone() && !self.peers.servers.is_empty()
+                    || !self.servers.dialer().have_all_refused(&discovery.seeds(), identity.advertise)
+            }
+        };
+        if self.router().search.is_on() && !may_find_more() {
+            self.router().set_searching(false);
+        }
     }
 
     /// Queues messages for servers that others have listed but that have not responded. They may be partitioned only briefly, and their

@@ -399,6 +399,15 @@ impl Dialer {
         seeds.iter().any(|seed| seed.answer == Answer::None || seed.addresses.iter().any(is_silent))
     }
 
+    /// Whether each seed has been looked up, and leads only to this server, to closed ports, or to servers that refuse it.
+    pub(crate) fn have_all_refused(&self, seeds: &[Seed], own: SocketAddr) -> bool {
+        let has_refused =
+            |it: &Address| it.was_closed || !matches!(it.failed, None | Some(LinkError::Lost(_)));
+        let is_settled =
+            |addr: &SocketAddr| *addr == own || self.addresses.get(addr).is_some_and(has_refused);
+        seeds.iter().all(|seed| seed.answer != Answer::None && seed.addresses.iter().all(is_settled))
+    }
+
     /// Whether a dial of the address is in progress.
     pub(crate) fn is_dialled(&self, addr: &SocketAddr) -> bool {
         self.addresses.get(addr).is_some_and(|address| address.dialled_ms.is_some())

@@ -4,16 +4,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::base::clock::Clock;
 use crate::base::tasks;
 use crate::engine::Engine;
+use crate::gossip::actor::Stage;
 use crate::gossip::discovery::Discovery;
 use crate::gossip::readiness::Readiness;
 use crate::node::error::StartError;
 use crate::node::{BOOTSTRAP_TIMEOUT, DISCOVERY_TIMEOUT, Node, await_bootstrap};
 
+/// The longest time after its start in which a server lets handshakes wait for its cluster.
+const SEARCH_TIME: Duration = Duration::from_secs(10);
+
 impl Node {
+    /// Ends the search for the cluster when its time is over, or when this server leaves. Membership usually ends it earlier.
+    pub(super) fn limit_search(&self) {
+        let (router, mut stage) = (Arc::clone(&self.engine().router), self.inner.stage.subscribe());
+        if router.search.is_on() {
+            tasks::spawn(async move {
+                let left = SEARCH_TIME.saturating_sub(Duration::from_millis(router.clock.now_ms()));
+                let _ = timeout(left, stage.wait_for(|stage| *stage != Stage::Running)).await;
+                router.set_searching(false);
+            });
+        }
+    }
+
     /// The wait of an adapter before it accepts clients: for a try of each seed address, and then for [`bootstrap`](Self::bootstrap).
     ///
     /// # Errors

@@ -78,7 +78,7 @@ impl NodeBuilder {
         let (engine, gossip, member_lists) = self.engine(&identity);
         let setup_time = begun.elapsed();
         if let Some(pool) = pool {
-            engine.rebalancing.get_or_init(|| Arc::new(Rebalancing::new(pool, &engine.router)));
+            engine.rebalancing.get_or_init(|| Arc::new(Rebalancing::new(pool)));
         }
         let _ = engine.links.load.set(CpuLoad::new(Arc::clone(&self.platform)));
         let config = self.config;
@@ -98,6 +98,7 @@ impl NodeBuilder {
         if discovery.hosting == Hosting::Container {
             refuse_handshakes_until_ready(&engine, readiness.clone());
         }
+        engine.router.set_searching(has_seeds && !is_emitter && !is_first);
         let progress = readiness.clone();
         engine.flushes.watch_start(move || match *progress.borrow() {
             Readiness::Ready => Start::Ready,
@@ -206,7 +207,9 @@ impl NodeBuilder {
         let node = Node { inner: Arc::new(inner) };
         #[cfg(feature = "status")]
         node.serve_surveys();
+        node.limit_search();
         node.start_rebalancing();
+        node.start_reconnecting_stale_clients();
         Ok(node)
     }
 

@@ -10,6 +10,7 @@ import type { KeyHolder } from "./keys/holder";
 import { warn } from "./log";
 import type { NativeNode } from "./native";
 import type { Packets } from "./packets";
+import type { Recovery } from "./recovery/index";
 import { Reader } from "./records";
 import type { Replay } from "./replay";
 import { nextTick, performance, setImmediate } from "./timers";
@@ -33,6 +34,7 @@ export interface Receiver {
   readonly nsp: any;
   readonly packets: Pick<Packets, "kind">;
   readonly replay: Pick<Replay, "session" | "noteRead">;
+  readonly recovery: Pick<Recovery, "sessions"> | undefined;
   /** Delivers a broadcast from another server. */
   deliver(
     head: BroadcastHead,
@@ -68,12 +70,13 @@ interface IncomingHost {
   readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "adopt" | "flush"> | undefined;
   readonly displacement: Displacement;
   readonly keys: Pick<KeyHolder, "close" | "release"> | undefined;
-  readonly rebalancing: { close(session: number): void };
+  readonly rebalancing: { close(session: number): void; markStale(receivers: Iterable<Receiver>): void };
   readonly writes: Pick<Writes, "holdsRemote" | "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
   end(id: number, missing: string[], error?: string): void;
   /** Emits a cluster event. */
   happened(event: object): void;
+  listenerCount(event: "lost"): number;
   lookUpSeeds(): void;
   /** Reports an unreadable record. */
   dropped(error: unknown, isMissed: boolean): void;
@@ -185,6 +188,9 @@ export class Incoming {
         return node.anyServer?.flush(head.session);
       case "rebalance":
         return node.rebalancing.close(head.session);
+      case "stale":
+        // An application that listens deals with the loss itself.
+        return node.rebalancing.markStale(node.listenerCount("lost") > 0 ? [] : node.receivers.values());
       case "seeds":
         return node.lookUpSeeds();
       case "overflow":

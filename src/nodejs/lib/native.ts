@@ -79,7 +79,9 @@ export interface NativePassing {
   take(number: number): number | null;
 }
 
-export interface NativePoolSessions {
+export interface NativeSessionTable {
+  hasPool(): boolean;
+  markStale(sessions: number[]): void;
   open(): number;
   end(session: number): void;
   setExempt(session: number, isExempt: boolean): void;
@@ -125,7 +127,7 @@ export interface NativeKeys {
 export interface NativeNode {
   enableKeys(idleMs: number, hasRoutes: boolean): NativeKeys;
   passing?(): NativePassing | null;
-  poolSessions(): NativePoolSessions | null;
+  sessionTable(): NativeSessionTable | null;
   id(): string;
   address(): string;
   beginPolls(session: string, token: string): void;
@@ -158,6 +160,8 @@ export interface NativeNode {
   setListening(isListening: boolean): void;
   open(namespace: string, server: string, receiver: number, isBinary: boolean, keeps: boolean): NativeNamespace;
   awaitsCluster(): boolean;
+  isSearching(): boolean;
+  admitHandshake(id: number): void;
   whyNotReady(): string | null;
   members(): string;
   serveStatus(address: string): string;

@@ -1,17 +1,20 @@
-// Registers the engine.io sessions for rebalancing (the option `rebalance`), and closes those that the engine chooses.
+// Registers engine.io sessions, and closes those that the engine chooses: for rebalancing (the option `rebalance`), or after a loss. Without that
+// option, a session is registered only after a loss, so a connect costs nothing.
 
+import type { Receiver } from "./incoming";
 import type { Connection, Engine, Server } from "./internals/types";
 import { wrap } from "./internals/wrap";
-import type { NativeNode, NativePoolSessions } from "./native";
+import type { NativeNode, NativeSessionTable } from "./native";
 import { clientsOf } from "./shutdown/connections";
 import { hangUp } from "./shutdown/hang-up";
 
 /** Each session's table in the engine, and its number there. */
-const registrations = new WeakMap<object, { table: NativePoolSessions; number: number }>();
+const registrations = new WeakMap<object, { table: NativeSessionTable; number: number }>();
+const exempt = new WeakSet<object>();
 
 /**
  * Keeps rebalancing from closing a client, for example during a call, or with `false` allows it again. It applies to the client's connection with
- * all its namespaces, and ends with that connection. A shutdown still closes the client. Without the option `rebalance`, it has no effect.
+ * all its namespaces, and ends with that connection. A shutdown still closes the client. It also postpones the reconnect after lost messages.
  *
  * @example
  * socket.on("call", () => exemptFromRebalancing(socket));
@@ -21,6 +24,11 @@ export function exemptFromRebalancing(socket: { conn: object }, isExempt = true)
   if (typeof socket?.conn !== "object") {
     throw new TypeError("expected a socket of this server: write `exemptFromRebalancing(socket)`");
   }
+  if (isExempt) {
+    exempt.add(socket.conn);
+  } else {
+    exempt.delete(socket.conn);
+  }
   const registration = registrations.get(socket.conn);
   registration?.table.setExempt(registration.number, Boolean(isExempt));
 }
@@ -29,10 +37,10 @@ export function exemptFromRebalancing(socket: { conn: object }, isExempt = true)
 export class Rebalancing {
   private readonly watched = new WeakSet<Server | Engine>();
   private readonly sessions = new Map<number, Connection>();
-  private table: NativePoolSessions | null = null;
+  private table: NativeSessionTable | null = null;
 
   constructor(
-    private readonly native: Pick<NativeNode, "poolSessions">,
+    private readonly native: Pick<NativeNode, "sessionTable">,
     private readonly callUser: (code: () => void) => void,
   ) {}
 
@@ -59,9 +67,27 @@ export class Rebalancing {
     }
   }
 
+  /** The clients of these namespaces may have missed messages. The engine closes those without replay. */
+  markStale(receivers: Iterable<Receiver>): void {
+    const { table } = this;
+    if (!table) {
+      return;
+    }
+    const stale: number[] = [];
+    for (const { nsp, replay, recovery } of receivers) {
+      for (const { id, pid, conn } of nsp.sockets.values()) {
+        if (!replay.session(id)) {
+          recovery?.sessions.markStale(pid);
+          stale.push(registrations.get(conn)?.number ?? this.open(table, conn));
+        }
+      }
+    }
+    table.markStale(stale);
+  }
+
   private addEngine(engine: Engine): void {
-    const table = (this.table ??= this.native.poolSessions());
-    if (!table || this.watched.has(engine)) {
+    const table = (this.table ??= this.native.sessionTable());
+    if (!table?.hasPool() || this.watched.has(engine)) {
       return;
     }
     this.watched.add(engine);
@@ -69,13 +95,17 @@ export class Rebalancing {
     engine.on("connection", (session: Connection) => this.open(table, session));
   }
 
-  private open(table: NativePoolSessions, session: Connection): void {
+  private open(table: NativeSessionTable, session: Connection): number {
     const number = table.open();
+    if (exempt.has(session)) {
+      table.setExempt(number, true);
+    }
     this.sessions.set(number, session);
     registrations.set(session, { table, number });
     session.once("close", () => {
       this.sessions.delete(number);
       table.end(number);
     });
+    return number;
   }
 }

@@ -127,6 +127,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<namespace::Namespace>()?;
     #[cfg(target_os = "linux")]
     module.add_class::<passing::Passing>()?;
-    module.add_class::<rebalance::PoolSessions>()?;
+    module.add_class::<rebalance::SessionTable>()?;
     module.add_class::<node::Node>()
 }

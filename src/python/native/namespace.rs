@@ -50,6 +50,10 @@ impl Namespace {
         self.with(|clients| clients.admitted(client));
     }
 
+    fn has_replay(&self, client: u64) -> bool {
+        self.clients.has_replay(client)
+    }
+
     fn disconnecting(&self, client: u64) {
         self.clients.disconnecting(client);
     }

@@ -87,6 +87,17 @@ impl Node {
         self.host().is_ok_and(|host| host.awaits_cluster())
     }
 
+    fn is_searching(&self) -> bool {
+        self.host().is_ok_and(|host| host.is_searching())
+    }
+
+    /// Ends the request at the end of the search for the cluster, or at once with an error if too many handshakes wait.
+    fn admit_handshake(&self, id: u64) -> PyResult<()> {
+        let admitted = self.host()?.admit_handshake();
+        self.run(id, async { admitted.await.map(|()| Vec::new()) });
+        Ok(())
+    }
+
     fn is_container(&self) -> bool {
         self.host().is_ok_and(|host| host.is_container())
     }
@@ -233,9 +244,9 @@ impl Node {
         Ok(Backlog(SessionBacklog::open(self.host()?, session).map_err(failed)?))
     }
 
-    /// `None` if the server is in no pool.
-    fn pool_sessions(&self) -> PyResult<Option<crate::rebalance::PoolSessions>> {
-        Ok(bridge::PoolSessions::attach(self.host()?).map(crate::rebalance::PoolSessions))
+    /// `None` if the server has stopped.
+    fn session_table(&self) -> PyResult<Option<crate::rebalance::SessionTable>> {
+        Ok(bridge::SessionTable::attach(self.host()?).map(crate::rebalance::SessionTable))
     }
 
     fn members(&self) -> PyResult<String> {

@@ -281,8 +281,8 @@ class _Base:
         """Keeps rebalancing from closing a client, for example during a call.
 
         It applies to the client's connection with all its namespaces, and ends with that
-        connection. A shutdown still closes the client. It has no effect without the argument
-        `rebalance`, or if the client is not connected to this worker.
+        connection. A shutdown still closes the client. It also postpones the reconnect after lost
+        messages. It has no effect if the client is not connected to this worker.
 
         Args:
             sid: The session id of a client of this worker.
@@ -354,8 +354,9 @@ class _Base:
     def on_cluster_event(self, handler: _OnClusterEvent) -> _OnClusterEvent:
         """Registers a handler for servers that join, change state or leave, and for lost messages.
 
-        Handlers run one at a time, in the order of the events. An exception is logged. See
-        `docs/recipes.md`.
+        Handlers run one at a time, in the order of the events. An exception is logged. Without a
+        handler, a worker reconnects its clients without replay after a loss. With one, that is up
+        to the application: see `docs/recipes.md`.
 
         Args:
             handler: Gets each `ClusterEvent`. With an `AsyncManager`, it may be a coroutine

@@ -68,7 +68,7 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 ///
 /// The layer also measures each client's backlog for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and responds to
 /// Socket.IO requests with 503 while a newer process has taken this server's id. With `ROOMCAST_CONTAINER`, handshakes get that status
-/// until the server is ready.
+/// until the server is ready. Other new servers let them wait for up to 10 s, until they have reached the cluster.
 #[doc(alias = "forwarding")]
 #[doc(alias = "sticky sessions")]
 pub fn any_server(node: &Node) -> AnyServer {
@@ -78,7 +78,7 @@ pub fn any_server(node: &Node) -> AnyServer {
     AnyServer {
         forwarder: Arc::clone(forwarder),
         server: WebServer::of(node),
-        sessions: Sessions::new(Arc::clone(&engine.backlogs), engine.rebalancing.get().cloned(), forwarder),
+        sessions: Sessions::new(engine, forwarder),
         has_sessions: Arc::default(),
         is_displaced: engine.is_displaced.subscribe(),
         engine: Arc::downgrade(engine),
@@ -163,7 +163,9 @@ impl AnyServer {
                 .into_response();
         }
         let Some(id) = parameter(query, "sid") else {
-            if self.engine.upgrade().is_some_and(|engine| engine.awaits_cluster()) {
+            if self.engine.upgrade().is_some_and(|engine| engine.awaits_cluster())
+                || !self.forwarder.router.search.admit_handshake().await
+            {
                 return (StatusCode::SERVICE_UNAVAILABLE, "the server is not ready").into_response();
             }
             return self.route(request, next, true).await;

@@ -14,34 +14,30 @@ use tokio::runtime::Handle;
 
 use super::polling::PollingSession;
 use crate::base::tasks;
+use crate::engine::Engine;
 use crate::engine::backlog::{Backlog, Backlogs, WeakMap};
 use crate::engine::forwarding::CLOSE;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::forwarding::flush::Flushable;
-use crate::engine::rebalance::Rebalancing;
-use crate::engine::rebalance::sessions::Registration;
+use crate::engine::rebalance::sessions::{self, Registration};
 
 /// The backlogs of the sessions on this server.
 pub(super) struct Sessions {
     pub(super) all: Arc<Backlogs>,
-    rebalancing: Option<Arc<Rebalancing>>,
+    table: Arc<sessions::Sessions>,
     /// The sessions that began with long-polling, by engineioxide id.
     by_id: Mutex<WeakMap<String, PollingSession>>,
     forwarder: Weak<Forwarder>,
 }
 
 impl Sessions {
-    pub(super) fn new(
-        all: Arc<Backlogs>,
-        rebalancing: Option<Arc<Rebalancing>>,
-        forwarder: &Arc<Forwarder>,
-    ) -> Arc<Self> {
-        if let Some(rebalancing) = &rebalancing {
+    pub(super) fn new(engine: &Engine, forwarder: &Arc<Forwarder>) -> Arc<Self> {
+        if let Some(rebalancing) = engine.rebalancing.get() {
             rebalancing.attach_layer();
         }
         let sessions = Arc::new(Self {
-            all,
-            rebalancing,
+            all: Arc::clone(&engine.backlogs),
+            table: Arc::clone(&engine.sessions),
             by_id: Mutex::default(),
             forwarder: Arc::downgrade(forwarder),
         });
@@ -49,20 +45,18 @@ impl Sessions {
         sessions
     }
 
-    /// The backlog of a new session, which counts for rebalancing from now on.
+    /// The backlog of a new session, which the engine can close from now on.
     pub(super) fn open(&self) -> Arc<Backlog> {
         let backlog = self.all.open();
-        if let Some(rebalancing) = &self.rebalancing {
-            let weak = Arc::downgrade(&backlog);
-            let close = move |_| {
-                if let Some(backlog) =
-                    weak.upgrade().filter(|it| it.registration.get().is_some_and(Registration::claim))
-                {
-                    tasks::spawn(async move { backlog.send_away().await });
-                }
-            };
-            backlog.registration.get_or_init(|| rebalancing.sessions.register(Arc::new(close)));
-        }
+        let weak = Arc::downgrade(&backlog);
+        let close = move |_| {
+            if let Some(backlog) =
+                weak.upgrade().filter(|it| it.registration.get().is_some_and(Registration::claim))
+            {
+                tasks::spawn(async move { backlog.send_away().await });
+            }
+        };
+        backlog.registration.get_or_init(|| self.table.register(Arc::new(close)));
         backlog
     }
 

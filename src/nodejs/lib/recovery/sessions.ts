@@ -98,7 +98,7 @@ export class Sessions {
     }
     const changes = (client.changes ??= []);
     if (changes.push([nameOf(room), this.log.lastAt, isJoin]) > MAX_CHANGES) {
-      [, client.lostAt] = changes.splice(0, MAX_CHANGES / 2).at(-1)!;
+      client.lostAt = Math.max(client.lostAt ?? 0, changes.splice(0, MAX_CHANGES / 2).at(-1)![1]);
     }
   }
 
@@ -122,6 +122,14 @@ export class Sessions {
   lose(): void {
     this.log.loseAll(Date.now());
     this.stored.forEach((_, pid) => this.drop(pid));
+  }
+
+  /** A connected client may have missed messages. It is not recovered, even if it gets later ones. */
+  markStale(pid: string): void {
+    const client = this.clients.get(pid);
+    if (client) {
+      client.lostAt = Number.MAX_VALUE;
+    }
   }
 
   /** Stores the session of a disconnected client. */

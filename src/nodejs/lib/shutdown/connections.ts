@@ -1,4 +1,4 @@
-// Lists the connections of a Socket.IO server, and refuses new ones while it starts, drains or is displaced. Open sessions are still served.
+// Lists the connections of a Socket.IO server, and holds or refuses new ones while it starts, drains or is displaced. Open sessions are still served.
 
 import cluster from "node:cluster";
 import type { Http2ServerRequest } from "node:http2";
@@ -8,13 +8,22 @@ import { wrap } from "../internals/wrap";
 import { attractClients, repelClients } from "./sticky";
 import { performance, sleep } from "../timers";
 
+/** The start of a new server. */
+export interface Start {
+  isOver(): boolean;
+  /** Lets a handshake wait for the end, and resolves with whether it may go on. */
+  admit(): Promise<boolean>;
+}
+
 /** The values of `allowRequest` that refuse all clients, and the engines that apply them to accepted WebSockets. */
 const refusals = new WeakSet<object>();
 const guarded = new WeakSet<object>();
-/** For each engine of a new container, whether it still waits for its cluster. */
-const starting = new WeakMap<object, () => boolean>();
+/** The start of each engine of a new server. */
+const starts = new WeakMap<object, Start>();
 /** The WebSocket close code "try again later". */
 const TRY_AGAIN = 1013;
+/** The `readyState` of an open WebSocket. */
+const OPEN = 1;
 const CLOSING = "the server is closing";
 const STARTING = "the server is not ready";
 /** The longest wait for long-polling clients to fetch the end of their session, and how often it is checked, in milliseconds. */
@@ -47,20 +56,40 @@ export function refuseClients(io: object): () => void {
   };
 }
 
-/** Makes an engine.io server refuse new clients for as long as `isStarting` returns true. */
-export function refuseWhileStarting(engine: Engine, isStarting: () => boolean): void {
+/** Makes the handshakes of an engine.io server wait for the start of a new server, or fail. */
+export function holdWhileStarting(engine: Engine, start: Start): void {
   const { allowRequest } = engine.opts;
-  engine.opts.allowRequest = (req: any, callback: any): unknown => {
-    if (isStarting()) {
-      return refuseRequest(engine, STARTING, req, callback);
-    }
+  const allow = (req: any, callback: any): unknown => {
     if (allowRequest) {
       return allowRequest(req, callback);
     }
     return typeof callback === "function" ? callback(null, true) : Promise.resolve();
   };
-  starting.set(engine, isStarting);
+  engine.opts.allowRequest = (req: any, callback: any): unknown => {
+    if (start.isOver()) {
+      return allow(req, callback);
+    }
+    if (typeof callback === "function" && !engine.onWebSocket) {
+      // A request of uWebSockets.js is valid only until its handler returns.
+      return refuseRequest(engine, STARTING, req, callback);
+    }
+    if (typeof callback === "function" && !req.res) {
+      // Without a listener, an error would end the process.
+      req.socket.on("error", () => {});
+    }
+    return awaitStart(engine, start).then((isAdmitted) => {
+      if (!req.socket?.destroyed) {
+        return isAdmitted ? allow(req, callback) : refuseRequest(engine, STARTING, req, callback);
+      }
+    });
+  };
+  starts.set(engine, start);
   guardWebSockets(engine);
+}
+
+/** Resolves with whether a handshake may go on. The server may have begun to close meanwhile. */
+async function awaitStart(engine: Engine, start: Start): Promise<boolean> {
+  return (await start.admit()) && !refusals.has(engine.opts.allowRequest);
 }
 
 /** An `allowRequest` that refuses. */
@@ -111,14 +140,25 @@ function guardWebSockets(engine: Engine): void {
   }
   guarded.add(engine);
   wrap(engine, "onWebSocket", (accept) => (req, socket, webSocket) => {
-    const isRefusing = refusals.has(engine.opts.allowRequest) || starting.get(engine)?.();
-    if (req._query?.sid || !isRefusing) {
+    const isRefusing = refusals.has(engine.opts.allowRequest);
+    const start = starts.get(engine);
+    if (req._query?.sid || (!isRefusing && (!start || start.isOver()))) {
       return accept(req, socket, webSocket);
     }
     webSocket.on("error", () => {});
-    // The official client ignores a close before the handshake until its timeout, but retries at once after a message that is no packet.
-    webSocket.send(NO_PACKET);
-    webSocket.close(TRY_AGAIN);
+    const refuse = (): void => {
+      // The official client ignores a close before the handshake until its timeout, but retries at once after a message that is no packet.
+      webSocket.send(NO_PACKET);
+      webSocket.close(TRY_AGAIN);
+    };
+    if (isRefusing || !start) {
+      return refuse();
+    }
+    void awaitStart(engine, start).then((isAdmitted) => {
+      if (webSocket.readyState === OPEN) {
+        return isAdmitted ? accept(req, socket, webSocket) : refuse();
+      }
+    });
   });
 }
 

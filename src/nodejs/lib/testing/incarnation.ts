@@ -53,9 +53,8 @@ export class Incarnation<T extends Served> {
     );
     this.node.on("join", (member) => trace.add(id, `has met ${member.id}`));
     this.node.on("state", (member) => trace.add(id, `${member.id} is ${member.state}`));
-    this.node.on("lost", (gap) =>
-      trace.add(id, `lost ${gap.messages} messages ${gap.outgoing ? "to" : "from"} ${gap.id}`),
-    );
+    this.node.onLost = (gap): void =>
+      trace.add(id, `lost ${gap.messages} messages ${gap.outgoing ? "to" : "from"} ${gap.id}`);
   }
 
   /** `undefined` until the server listens. */

@@ -71,7 +71,7 @@ class Serving:
         session = self.sessions.by_id.get(eio_sid or "")
         is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
         if eio_sid is None:
-            if self.is_leaving or self._is_displaced or native.awaits_cluster():
+            if not await self._admit_handshake():
                 return await refuse(
                     self._internals, "503 Service Unavailable", environ, start_response
                 )
@@ -227,6 +227,18 @@ class Serving:
             self.overtime = max(time.monotonic() - began - CLIENTS_SECONDS, 0)
             self._is_released = True
             self._changed.notify()
+
+    async def _admit_handshake(self) -> bool:
+        """A new server lets it wait until it has reached the cluster. A container refuses it."""
+        native = self._node.native
+        if native.awaits_cluster():
+            return False
+        if native.is_searching():
+            try:
+                await self._node.request(native.admit_handshake).result()
+            except Error:
+                return False
+        return not (self.is_leaving or self._is_displaced)
 
     def _closers(self) -> list[Callable[[], None]]:
         runtime = self._node.runtime

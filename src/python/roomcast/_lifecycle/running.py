@@ -159,6 +159,7 @@ class Server(Running):
             node.native.listen(handler.namespace, handler.event, number)
         self._upload_bytes = int(min(internals.eio.max_http_buffer_size, sys.maxsize))
         node.handlers["overflow"] = self._on_overflow
+        node.handlers["stale"] = self._on_stale
         super().__init__(node, codec, options.seed_function, self._upload_bytes)
         self._ready_deadline = time.monotonic() + READY_SECONDS
         self.namespaces.internals = internals
@@ -260,6 +261,16 @@ class Server(Running):
     def _begin_ending(self) -> float:
         self._ending_since = self._ending_since or time.monotonic()
         return self._ending_since
+
+    def _on_stale(self, _: object, __: bytes) -> None:
+        """Clients may have missed messages. An application with a handler deals with that."""
+        namespaces = [] if self._handlers.cluster else list(self.namespaces.by_path.values())
+        self.serving.sessions.rebalancing.mark_stale(
+            client.eio_sid
+            for namespace in namespaces
+            for client in namespace.by_sid.values()
+            if not namespace.native.has_replay(client.number)
+        )
 
     def _on_overflow(self, header: _messages.Overflow, _: bytes) -> None:
         self.node.log(logging.WARNING, overflow_warning(header))

@@ -1,6 +1,7 @@
-"""Registers the sessions for rebalancing, and closes those that the engine chooses."""
+"""Registers the sessions, and closes those that the engine chooses: to rebalance, or after a loss.
+"""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from functools import cached_property
 from typing import Any
 
@@ -18,8 +19,8 @@ class Rebalancing:
         node.handlers["rebalance"] = self._on_chosen
 
     @cached_property
-    def _table(self) -> _native.PoolSessions | None:
-        return self._node.native.pool_sessions()
+    def _table(self) -> _native.SessionTable | None:
+        return self._node.native.session_table()
 
     def join_pool(self) -> None:
         """Makes a started server count as a member of its pool, even without sessions."""
@@ -38,6 +39,10 @@ class Rebalancing:
     def set_exempt(self, eio_sid: str, is_exempt: bool) -> None:
         if (number := self._numbers.get(eio_sid)) and self._table:
             self._table.set_exempt(number, is_exempt)
+
+    def mark_stale(self, eio_sids: Iterable[str]) -> None:
+        if table := self._table:
+            table.mark_stale({number for it in eio_sids if (number := self._numbers.get(it))})
 
     def _on_chosen(self, header: _messages.Rebalance, _: bytes) -> None:
         close = self._closers.get(header["session"])
