@@ -1,6 +1,7 @@
 """A job's burst waits, and an overflow costs only the rooms that have lost something."""
 
 import contextlib
+import time
 
 import pytest
 from features import Cluster, verdicts
@@ -50,6 +51,23 @@ def test_an_overflow_is_reported_once_and_only_in_its_room(tmp_path):
     server.do("say", "quiet", ["end"])
     until(lambda: page.received("said"))
     assert [verdicts(page, room) for room in ("busy", "quiet", None)] == [[None, "unkept"], [None], [None]]
+
+
+@pytest.mark.parametrize("has_handler", [False, True])
+def test_clients_without_replay_reconnect_after_a_loss_unless_the_application_handles_it(tmp_path, has_handler):
+    cluster = Cluster("asgi", ROOMCAST_QUEUE_BYTES="1MiB", **({} if has_handler else {"NO_CLUSTER_HANDLER": "1"}))
+    [server] = cluster.servers
+    client = cluster.client(server, reconnection=True, auth={"join": ["busy"]})
+    page = cluster.client(server, replay=True)
+    server.do("exempt_from_rebalancing", "me")
+    with blocked(server, tmp_path):
+        run_job(cluster, 40, "emit('large', (number, 'x' * 50_000), to='busy')")
+    if has_handler:
+        until(lambda: lost(server) > 0)
+        time.sleep(2)
+    else:
+        until(lambda: client.connects == 2)
+    assert [len(it.disconnects) for it in (client, page, server.control)] == [0 if has_handler else 1, 0, 0]
 
 
 @pytest.mark.parametrize(("count", "size", "dropped"), [(17_000, 1, 0), (30, 100_000, 10)])

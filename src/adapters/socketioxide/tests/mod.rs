@@ -1,6 +1,8 @@
 mod departures;
 mod fake;
 mod limits;
+#[cfg(feature = "status")]
+mod losses;
 mod requests;
 mod server;
 #[cfg(feature = "status")]
