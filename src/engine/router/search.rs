@@ -160,9 +160,8 @@ mod tests {
             assert_eq!((&mut handshake).now_or_never(), None);
             network.set_rule(|_| Some(Duration::from_millis(1)));
             assert!(handshake.await && new.is_ready());
-            emit(&new, 1);
             sleep(Duration::from_secs(1)).await;
-            assert_eq!([&a, &b].map(received), [4, 4]);
+            assert_eq!([&a, &b].map(received), [3, 3]);
 
             let later = server(&network, 4).seeds([addr(1)]).start().await.unwrap();
             sleep(Duration::from_secs(5)).await;

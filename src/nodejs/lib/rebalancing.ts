@@ -1,12 +1,18 @@
 // Registers engine.io sessions, and closes those that the engine chooses: for rebalancing (the option `rebalance`), or after a loss. Without that
 // option, a session is registered only after a loss, so a connect costs nothing.
 
-import type { Receiver } from "./incoming";
 import type { Connection, Engine, Server } from "./internals/types";
 import { wrap } from "./internals/wrap";
 import type { NativeNode, NativeSessionTable } from "./native";
 import { clientsOf } from "./shutdown/connections";
 import { hangUp } from "./shutdown/hang-up";
+
+/** The adapter of a namespace whose clients may have missed messages. */
+interface Receiver {
+  readonly nsp: { sockets: ReadonlyMap<string, { id: string; pid: string; conn: Connection }> };
+  readonly replay: { session(id: string): unknown };
+  readonly recovery: { sessions: { markStale(pid: string): void } } | undefined;
+}
 
 /** Each session's table in the engine, and its number there. */
 const registrations = new WeakMap<object, { table: NativeSessionTable; number: number }>();
