@@ -23,6 +23,9 @@ use roomcast::bridge::{self, Connection, Host, Launch, Options, RequestOrigin, R
 use roomcast::{Node, cli, parse};
 use tokio::runtime::Runtime;
 
+#[cfg(unix)]
+pub use self::native_signals::limit_signal_delay;
+
 /// The runtime for all servers in this process. Never dropped: its threads end with the process.
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(bridge::runtime);
 

@@ -57,6 +57,7 @@ impl Watched {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the thread has nothing else to do")]
 fn start_thread() -> std::io::Result<()> {
     let (mut reader, writer) = std::io::pipe()?;
     std::thread::Builder::new().name("roomcast-signal".into()).spawn(move || {

@@ -81,7 +81,7 @@ fn a_drain_fails_no_server_event_of_a_server_whose_clients_join_rooms() {
         let drain = tokio::spawn(async move { second.drain().await });
         let mut calls = Vec::new();
         while !drain.is_finished() {
-            visitor.join(&format!("page-{}", calls.len())).unwrap();
+            visitor.join(format!("page-{}", calls.len())).unwrap();
             let ns = ns.clone();
             calls.push(tokio::spawn(async move {
                 ns.servers().emit_with_ack::<()>("load", &(), 5 * SECOND).await
