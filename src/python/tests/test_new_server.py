@@ -8,7 +8,7 @@ from features import Cluster
 from harness import until
 
 
-@pytest.mark.parametrize("mode", ["asgi", pytest.param("threading", marks=pytest.mark.slow), pytest.param("gevent", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["asgi", *(pytest.param(it, marks=pytest.mark.slow) for it in ("threading", "gevent"))])
 def test_a_handshake_waits_for_a_silent_seed(mode):
     cluster = Cluster("asgi")
     [old] = cluster.servers

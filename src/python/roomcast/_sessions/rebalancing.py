@@ -1,5 +1,4 @@
-"""Registers the sessions, and closes those that the engine chooses: to rebalance, or after a loss.
-"""
+"""Registers the sessions, and closes those that the engine chooses, also after a loss."""
 
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cached_property
