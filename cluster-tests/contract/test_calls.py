@@ -160,11 +160,12 @@ def test_a_call_waits_for_a_stalled_server_only_if_that_owes_an_answer(stage: St
     patient, patient_event, patient_pair = ask_members(), stage.call("servers"), stage.collect(*both)
     hasty = [*ask_members(seconds=HASTY_SECONDS), stage.call("servers", seconds=HASTY_SECONDS)]
     hasty += [stage.collect(*both, seconds=HASTY_SECONDS), stage.collect(seconds=HASTY_SECONDS)]
-    lists = stage.call("list", *both)
+    lists = [stage.call("list", *both)]
     found = faults(["yes"], *stage.ask(healthy, witness, room))
-    found += faults([witness.sid], lists)
+    found += faults([witness.sid], stage.call("list", room))
 
     wait_until_dead(stage.callers, *peers)
+    lists.append(stage.call("list", *both))
     patient += ask_members()
     hasty += ask_members(seconds=1)
     found += faults(others(stage.callers), stage.call("servers"))
@@ -175,6 +176,7 @@ def test_a_call_waits_for_a_stalled_server_only_if_that_owes_an_answer(stage: St
         peer.resume()
     found += faults(["yes"], *patient)
     found += faults(["yes", "yes"], patient_pair)
+    found += faults([witness.sid, members[0][1].sid], *lists)
     found += faults(others(stage.cluster.servers), patient_event)
     assert not found, "\n".join(found)
 

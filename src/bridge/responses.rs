@@ -88,7 +88,7 @@ impl<C: Collector> ResponseSink for QueueSink<C> {
         if is_owed && !self.missing.contains(&missing.node) {
             self.failures.extend(match missing.reason {
                 MissingReason::Failed => Some(format!("{missing}, for example because its response exceeds the size limit: its log has the cause")),
-                MissingReason::Busy => Some(missing.to_string()),
+                MissingReason::Busy | MissingReason::Starting => Some(missing.to_string()),
                 _ => None,
             });
             self.missing.push(missing.node);

@@ -238,6 +238,7 @@ impl Engine {
     /// As [`Router::add_peer`]. The peer begins with the evidence that this server has inherited.
     pub(crate) fn add_peer(&self, new: impl FnOnce(PeerSlot) -> Peer) -> Arc<Peer> {
         let peer = self.router.add_peer(new);
+        self.rpc.on_peer_added(&peer);
         #[cfg(feature = "events")]
         self.replay.on_peer_added();
         peer

@@ -1,5 +1,5 @@
 //! The search of a new server for its cluster. Meanwhile handshakes wait, and the server retains its messages for the servers that it finds.
-//! Volatile messages and requests with responses are not retained.
+//! Volatile messages are not retained. A call or a list also waits for the end of the search.
 //!
 //! Invariant: a peer that is added during the search gets each message once, because a message is retained and routed under the lock that
 //! also covers the addition.
@@ -86,7 +86,11 @@ impl Router {
         frame: impl FnOnce() -> Option<Frame>,
     ) -> Option<MutexGuard<'_, EarlyMessages>> {
         let mut messages = self.early_messages()?;
-        let frame = frame()?;
+        self.add_early(&mut messages, frame()?);
+        Some(messages)
+    }
+
+    pub(crate) fn add_early(&self, messages: &mut EarlyMessages, frame: Frame) {
         frame.queued(2);
         messages.bytes += frame.len();
         messages.frames.push_back((frame, self.rooms.routes.next_number()));
@@ -96,7 +100,6 @@ impl Router {
             messages.bytes -= oldest.len();
             messages.dropped += 1;
         }
-        Some(messages)
     }
 
     /// Queues the retained messages for a new peer. Hold the result until the peer is in the route table.
@@ -116,8 +119,9 @@ impl Router {
         Some(messages)
     }
 
+    /// `None` after the search. No peer is added while the result is held.
     #[inline]
-    fn early_messages(&self) -> Option<MutexGuard<'_, EarlyMessages>> {
+    pub(crate) fn early_messages(&self) -> Option<MutexGuard<'_, EarlyMessages>> {
         self.search.is_on().then(|| self.search.messages.lock()).filter(|_| self.search.is_on())
     }
 }

@@ -24,6 +24,8 @@ use crate::rooms::routes::{Members, Selector};
 
 /// An acknowledged emit waits this long for a silent server without selected clients, or half its timeout if that is shorter.
 const QUIET_MS: u64 = 1_000;
+/// How often a call checks whether the search of a new server has ended.
+const SEARCH_CHECK: Duration = Duration::from_millis(20);
 
 /// How long a request waits for responses.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +78,8 @@ struct State {
     /// `None` before [`Call::attach`], and at the end.
     sink: Option<Box<dyn ResponseSink>>,
     has_response: bool,
+    /// Whether this server is new, and may yet find further servers.
+    awaits_search: bool,
     /// When a list last found a server silent for which it waits.
     outage_ms: Option<u64>,
     /// The arguments of [`ResponseSink::missing`] from before there was a sink.
@@ -108,11 +112,13 @@ pub(super) struct NewCall<'a> {
     pub(super) timeout: Option<Timeout>,
     pub(super) peers: &'a [Arc<Peer>],
     pub(super) here: bool,
+    pub(super) awaits_search: bool,
 }
 
 impl Call {
     pub(super) fn new(rpc: &Rpc, call: NewCall<'_>) -> Arc<Self> {
-        let NewCall { id, class, selector, is_to_socket, is_detached, timeout, peers, here } = call;
+        let NewCall { id, class, selector, is_to_socket, is_detached, timeout, peers, here, awaits_search } =
+            call;
         let selected = selector
             .as_ref()
             .filter(|_| !is_to_socket && class != Class::List)
@@ -142,6 +148,7 @@ impl Call {
                 awaited,
                 sink: None,
                 has_response: false,
+                awaits_search,
                 outage_ms: None,
                 early: Vec::new(),
                 cancelled: SmallVec::new(),
@@ -211,6 +218,15 @@ impl Call {
         }
     }
 
+    /// The search has found a server, and has queued the request for it.
+    pub(super) fn on_found(&self, peer: &Arc<Peer>) {
+        let mut state = self.state.lock();
+        if state.awaits_search && state.find(peer.slot).is_none() {
+            let (sent, arrivals, peer) = (Seq(1), peer.arrivals(), Some(Arc::clone(peer)));
+            state.awaited.push(Awaited { peer, sent, arrivals, has_members: false, was_port_closed: false });
+        }
+    }
+
     /// A server has sent all its responses.
     pub(super) fn on_done(&self, rpc: &Rpc, slot: PeerSlot) {
         self.change(rpc, |state| state.awaited.retain(|server| server.slot() != slot));
@@ -237,6 +253,9 @@ impl Call {
 
     /// The time until the next [`review`](Self::review). `None` if no server's silence can change anything.
     pub(super) fn until_review(&self, rpc: &Rpc) -> Option<Duration> {
+        if self.state.lock().awaits_search {
+            return Some(SEARCH_CHECK);
+        }
         self.selector.as_ref()?;
         let first_ms = (self.began_ms + self.quiet_ms).saturating_sub(rpc.router.clock.now_ms());
         let is_open = |server: &Awaited| self.class == Class::List || !server.has_members;
@@ -247,6 +266,12 @@ impl Call {
     /// Excuses the servers without selected clients that have not acknowledged the request. Any other may be waiting for a client that the
     /// route table does not show yet.
     pub(super) fn review(&self, rpc: &Rpc) {
+        if self.state.lock().awaits_search {
+            return self.change(rpc, |state| {
+                state.awaits_search &= rpc.router.search.is_on();
+                state.outage_ms = Some(rpc.router.clock.now_ms());
+            });
+        }
         if self.class == Class::List {
             return self.review_list(rpc);
         }
@@ -297,6 +322,11 @@ impl Call {
     /// Stops waiting for all servers.
     pub(super) fn abandon(&self, rpc: &Rpc) {
         self.change(rpc, |state| {
+            if std::mem::take(&mut state.awaits_search)
+                && let Some(sink) = &mut state.sink
+            {
+                sink.missing(Missing { node: rpc.router.id.clone(), reason: MissingReason::Starting }, true);
+            }
             while let Some(server) = state.awaited.first() {
                 let is_away = server.peer.as_ref().is_some_and(|peer| !peer.state().is_linked());
                 let reason = if is_away { MissingReason::Unreachable } else { MissingReason::TimedOut };
@@ -314,7 +344,7 @@ impl Call {
         let (cancelled, sink) = {
             let mut state = self.state.lock();
             change(&mut state);
-            let is_over = state.awaited.is_empty();
+            let is_over = state.awaited.is_empty() && !state.awaits_search;
             (std::mem::take(&mut state.cancelled), state.sink.take_if(|_| is_over))
         };
         for server in &cancelled {

@@ -26,7 +26,7 @@ pub enum MissingReason {
     /// The server could not execute or finish the request. Its log has the reason.
     #[error("it failed")]
     Failed,
-    /// Only in a flush: this server is new, and is not ready because other servers may be running.
+    /// This server is new, and is not ready because other servers may be running.
     #[error("it has not found its cluster yet")]
     Starting,
     /// Only in a flush: this server cannot reach any of the two or more other [failure domains](crate::NodeBuilder::failure_domain), which

@@ -119,6 +119,13 @@ impl Rpc {
         }
     }
 
+    /// The requests that wait for a new server's search also wait for each peer that it finds, which has got them with the retained messages.
+    pub(in crate::engine) fn on_peer_added(&self, peer: &Arc<Peer>) {
+        if self.router.search.is_on() {
+            self.calls().iter().for_each(|call| call.on_found(peer));
+        }
+    }
+
     /// Stops waiting for a peer's responses to the requests among the frames up to `until`.
     pub(in crate::engine) fn lose_responses(&self, peer: &Peer, until: Seq) {
         self.calls().iter().for_each(|call| call.on_loss(self, peer.slot, until));
@@ -150,9 +157,11 @@ impl Rpc {
     ) -> Result<Arc<Call>, TooManyRequests> {
         let OutgoingRequest { op, names, to, targets, here } = outgoing;
         let Collection { sink, credit, is_detached } = collection;
+        let class = Class::of(op, &names, &to);
+        let is_retained = matches!(targets, Targets::All) && class.outlasts_outages();
+        let early = is_retained.then(|| self.router.early_messages()).flatten();
         let (mut peers, unknown) = self.select(targets);
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let class = Class::of(op, &names, &to);
         let selector = if op == Op::Deliver || class == Class::List { self.selector(&to) } else { None };
         let is_routed_to_all = |selector: &Selector| {
             NamespaceId::new(to.ns).is_ok_and(|ns| selector.rooms[..] == [ns.everyone()])
@@ -161,14 +170,29 @@ impl Rpc {
             op == Op::Deliver && to.rooms.len() == 1 && selector.as_ref().is_some_and(is_routed_to_all);
         let call = Call::new(
             self,
-            NewCall { id, class, selector, is_to_socket, is_detached, timeout, peers: &peers, here },
+            NewCall {
+                id,
+                class,
+                selector,
+                is_to_socket,
+                is_detached,
+                timeout,
+                peers: &peers,
+                here,
+                awaits_search: early.is_some(),
+            },
         );
         self.register(&call)?;
-        let mut sink = sink();
-        unknown.into_iter().for_each(|missing| sink.missing(missing, false));
         let timeout_ms = timeout.map_or(0, |t| u32::try_from(t.time.as_millis()).unwrap_or(u32::MAX).max(1));
         let header =
             RequestHeader { id, op, timeout_ms, credit, at_us: self.router.clock.now_us(), names, to };
+        if let Some(mut early) = early
+            && let Ok(frame) = self.encode(header.clone(), payload)
+        {
+            self.router.add_early(&mut early, frame);
+        }
+        let mut sink = sink();
+        unknown.into_iter().for_each(|missing| sink.missing(missing, false));
         // The outage may be short, so an application's message or list is queued like any other.
         let survives_outage = self.count_message(&header, targets) || class == Class::List;
         let (mut absent, mut unsent) = (SmallVec::<_, 2>::new(), SmallVec::<_, 2>::new());

@@ -6,7 +6,7 @@
 import type { Connection, Engine, Server, Transport } from "./internals/types";
 import { wrap } from "./internals/wrap";
 import { clientsOf } from "./shutdown/connections";
-import { hangUp } from "./shutdown/hang-up";
+import { NO_PACKET, hangUp } from "./shutdown/hang-up";
 import { clearTimeout, setTimeout } from "./timers";
 
 /** engine.io's default of `upgradeTimeout`, and one that outlasts the resume window, in milliseconds. */
@@ -66,8 +66,9 @@ function watchProbe(session: Connection, probe: Transport, callUser: (code: () =
       // The response to its probe has not arrived, so it still polls.
       session.once("close", finish);
     } else {
-      // Its delayed request then fails.
+      // Its delayed request then fails. If it has switched, and only its last packet is missing, it reads this instead.
       end();
+      callUser(() => probe.socket?.send?.(NO_PACKET));
     }
   });
 }

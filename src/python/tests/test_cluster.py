@@ -1,6 +1,7 @@
 """Counts, lists and presence of clients; members, cluster events and server events."""
 
 import signal
+import time
 
 import pytest
 import roomcast
@@ -45,6 +46,20 @@ def test_every_server_counts_and_lists_all_clients(cluster):
         ]
         assert sorted(server.do("clients", "counted"), key=lambda client: client["server"]) == expected
         assert server.do("count", None, "/other") == 0
+
+
+@pytest.mark.slow
+def test_a_count_without_a_timeout_waits_through_a_stall():
+    cluster = Cluster("asgi", "asgi")
+    caller, stalled = cluster.servers
+    cluster.client(stalled, auth={"join": ["game"]})
+    assert caller.do("count", "game") == 1
+    stalled.signal(signal.SIGSTOP)
+    count = caller.control.begin_call("do", "count", "game")
+    # Beyond the request timeout, and the time after which it seems dead.
+    time.sleep(8)
+    stalled.signal(signal.SIGCONT)
+    assert count() == 1
 
 
 def test_a_disconnect_handler_does_not_count_its_own_client(cluster):

@@ -5,8 +5,8 @@ use tokio::time::{Instant, sleep};
 use super::*;
 use crate::engine::MissingReason;
 use crate::node::Node;
-use crate::quic::fake_network::Network;
-use crate::tests::simulation::simulate;
+use crate::quic::fake_network::{Network, addr};
+use crate::tests::simulation::{server, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -54,6 +54,24 @@ fn a_list_waits_neither_beyond_its_own_timeout_nor_for_a_dead_server_without_its
 
         assert_eq!(reasons(ns.to("game").count().await.unwrap()), [MissingReason::Left]);
         assert!((15..=20).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn the_calls_of_a_new_server_wait_until_it_has_found_the_cluster() {
+    simulate(async |network, nodes| {
+        let (old, _player) = game(&nodes).await;
+        let _handler = old.on_server_event("load", async |_: ServerEvent<()>| 7).unwrap();
+        cut_off(&network, 3 * SECOND);
+        let new = server(&network, 3).seeds([addr(1)]).start().await.unwrap();
+        let ns = new.namespace("/").unwrap();
+        let (count, loads, hasty) = tokio::join!(
+            ns.to("game").count(),
+            ns.servers().emit_with_ack::<u8>("load", &(), 9 * SECOND),
+            ns.to("game").timeout(SECOND).count(),
+        );
+        assert_eq!((count.unwrap().value, loads.unwrap().value), (1, vec![(nodes[0].id().clone(), 7)]));
+        assert_eq!(hasty.unwrap().missing[0].reason, MissingReason::Starting);
     });
 }
 

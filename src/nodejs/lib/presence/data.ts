@@ -31,6 +31,8 @@ export function fitData(data: unknown, maxBytes: number): Fitted {
 interface Field {
   path: string[];
   text: string;
+  /** The order of magnitude of the number of fields with which it shares the limit. */
+  crowding: number;
 }
 
 type Tree = Map<string, Tree | string>;
@@ -66,11 +68,13 @@ class Fitter {
     }
   }
 
-  /** Takes the smallest fields first, as far as they fit. */
+  /** Takes the smallest fields first, as far as they fit. Those of a crowded object come last, so that they displace no key. */
   fit(data: unknown, maxBytes: number): string {
     const root: Tree = new Map();
     let free = maxBytes - "{}".length;
-    for (const { path, text } of this.divide(data, maxBytes).sort((a, b) => a.text.length - b.text.length)) {
+    const size = ({ path, text }: Field): number => path.at(-1)!.length + text.length;
+    const byRank = (a: Field, b: Field): number => a.crowding - b.crowding || size(a) - size(b);
+    for (const { path, text } of this.divide(data, maxBytes).sort(byRank)) {
       let [tree, depth] = [root, 0];
       while (tree.has(path[depth])) {
         tree = tree.get(path[depth++]) as Tree;
@@ -92,20 +96,22 @@ class Fitter {
   private divide(data: unknown, maxBytes: number): Field[] {
     const fields: Field[] = [];
     const seen = new Set<unknown>();
-    const open = [{ path: [] as string[], value: data }];
-    for (const { path, value } of open) {
+    const open = [{ path: [] as string[], value: data, rivals: 1 }];
+    for (const { path, value, rivals } of open) {
       const object = seen.has(value) ? undefined : fieldsOf(value);
       seen.add(value);
-      for (const key of object && this.visits > 0 ? Object.keys(object).slice(0, MAX_FIELDS) : []) {
+      const keys = object && this.visits > 0 ? Object.keys(object).slice(0, MAX_FIELDS) : [];
+      const crowding = Math.floor(Math.log10(rivals * keys.length));
+      for (const key of keys) {
         const part = attempt(() => object![key]);
         this.visits -= 1;
         const isAffordable = this.visits > 0 || typeof part !== "object";
         // A share of the limit, so that an object that hardly fits does not lose its small fields.
         const text = isAffordable ? this.whole(part, fieldsOf(part) ? maxBytes / 4 : maxBytes) : undefined;
         if (typeof text === "string") {
-          fields.push({ path: [...path, key], text });
+          fields.push({ path: [...path, key], text, crowding });
         } else if (text !== undefined && path.length + 1 < MAX_DEPTH) {
-          open.push({ path: [...path, key], value: part });
+          open.push({ path: [...path, key], value: part, rivals: rivals * keys.length });
         }
       }
     }

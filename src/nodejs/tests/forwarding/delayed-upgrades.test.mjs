@@ -70,6 +70,15 @@ test("a client without a response to its probe keeps polling, until a late one s
   await until("the client has noticed", () => seen.closes === 1);
 });
 
+test("a client notices the end of an upgrade whose last packet has not arrived", async (t) => {
+  const { client, seen, release, expire } = await start(t, "onResponse", isPong);
+  client.io.engine.once("upgrading", (probe) => (probe.send = () => {}));
+  release();
+  await until("the client has switched", () => client.io.engine.transport.name === "websocket");
+  expire();
+  await until("the client has noticed", () => seen.closes === 1);
+});
+
 test("a client whose probe breaks keeps polling", async (t) => {
   const { promise: broken, resolve } = Promise.withResolvers();
   const breaks = (...args) => isPong(...args) && (resolve(), assert.fail("the proxy closes the probe"));

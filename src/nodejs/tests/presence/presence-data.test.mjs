@@ -32,6 +32,14 @@ test("the largest fields go, at any level", () => {
     fit({ a: { b: { c: "語", d: small }, e: 1 }, '"': medium }, limit);
 });
 
+test("neither many small fields nor a long name displace the key", () => {
+  const flags = Object.fromEntries(Array.from({ length: 900 }, (_, n) => [n, 1]));
+  for (const profile of [flags, { ["k".repeat(LIMIT - 24)]: 1 }]) {
+    assert.equal(fit({ profile, user: "annabelle" }).user, "annabelle");
+    assert.equal(fit({ profile, user: { name: "ann", LARGE } }).user.name, "ann");
+  }
+});
+
 test("only the fields that JSON cannot hold go", () => {
   const user = { name: "ann", id: 1n };
   user.self = user;

@@ -49,10 +49,10 @@ describe("a signal without closeOnSignal", OPTIONS, () => {
     { name: "no listener", source: "burst(await start()); stop();" },
     { name: "a blocked event loop", source: "await start(); await turn(); stop(); for (;;);", bursts: 0 },
     {
-      name: "a listener that takes longer than a blocked event loop may",
+      name: "a new listener that waits for a blocked event loop",
       source: `const io = await start();
-        process.on("SIGTERM", () => setTimeout(() => (burst(io), process.exit(7)), 3500));
-        await turn(); stop();`,
+        await turn(); process.on("SIGTERM", () => (burst(io), process.exit(7)));
+        stop(); Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3500);`,
       end: 7,
     },
     {
