@@ -92,26 +92,30 @@ class Fitter {
     return print(root);
   }
 
-  /** Goes level by level, so that a large object cannot use up the visits before the fields beside it. */
+  /** Goes level by level, and takes the sparsest object first, so that a large one cannot use up the visits before the fields beside it. */
   private divide(data: unknown, maxBytes: number): Field[] {
     const fields: Field[] = [];
     const seen = new Set<unknown>();
-    const open = [{ path: [] as string[], value: data, rivals: 1 }];
-    for (const { path, value, rivals } of open) {
+    const open = (path: string[], value: unknown, outerRivals: number) => {
       const object = seen.has(value) ? undefined : fieldsOf(value);
       seen.add(value);
-      const keys = object && this.visits > 0 ? Object.keys(object).slice(0, MAX_FIELDS) : [];
-      const crowding = Math.floor(Math.log10(rivals * keys.length));
-      for (const key of keys) {
-        const part = attempt(() => object![key]);
-        this.visits -= 1;
-        const isAffordable = this.visits > 0 || typeof part !== "object";
-        // A share of the limit, so that an object that hardly fits does not lose its small fields.
-        const text = isAffordable ? this.whole(part, fieldsOf(part) ? maxBytes / 4 : maxBytes) : undefined;
-        if (typeof text === "string") {
-          fields.push({ path: [...path, key], text, crowding });
-        } else if (text !== undefined && path.length + 1 < MAX_DEPTH) {
-          open.push({ path: [...path, key], value: part, rivals: rivals * keys.length });
+      const keys = object ? Object.keys(object).slice(0, MAX_FIELDS) : [];
+      return { path, object, keys, rivals: outerRivals * keys.length };
+    };
+    const level = [open([], data, 1)];
+    while (level.length > 0) {
+      for (const { path, object, keys, rivals } of level.splice(0).sort((a, b) => a.rivals - b.rivals)) {
+        for (const key of this.visits > 0 ? keys : []) {
+          const part = attempt(() => object![key]);
+          this.visits -= 1;
+          const isAffordable = this.visits > 0 || typeof part !== "object";
+          // A share of the limit, so that an object that hardly fits does not lose its small fields.
+          const text = isAffordable ? this.whole(part, fieldsOf(part) ? maxBytes / 4 : maxBytes) : undefined;
+          if (typeof text === "string") {
+            fields.push({ path: [...path, key], text, crowding: Math.floor(Math.log10(rivals)) });
+          } else if (text !== undefined && path.length + 1 < MAX_DEPTH) {
+            level.push(open([...path, key], part, rivals));
+          }
         }
       }
     }
