@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::evidence::{STARTING_MS, Server, ServerState};
-use super::report::Problem;
+use super::report::{BrokenLink, Problem};
 use super::summary::{BLOCKED_TIME, Phase, Summary};
 use crate::gossip::departures::Departure;
 use crate::gossip::table::Unlinked;
@@ -16,6 +16,8 @@ const CRASH_MS: u64 = 60_000;
 /// For this long after a server has said goodbye, the seeds on its machine may be silent. The machine may be rebooting, and Linux refuses
 /// too few packets to show that all ports of a range are closed.
 const SEED_RESTART_MS: u64 = 300_000;
+/// Two running servers restore their link within this time.
+const RELINK_MS: u64 = 1_500;
 /// A frame that has waited this long on a working link is a problem.
 const BACKLOG_MS: u64 = 5_000;
 /// Message memory usage at or above this percentage is a problem.
@@ -139,10 +141,19 @@ fn unreachable(servers: &Servers<'_>, found: &mut Found) {
 fn links_down(servers: &Servers<'_>, found: &mut Found) {
     let mut broken: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
     let needs_links = |server: &Server<'_>| server.state.is_serving() && !server.evidence.has_just_changed();
+    // After a stall, a link is silent or has just gone down, at least for the server that has stalled.
+    let now_ms = found.now_ms;
+    let is_broken = |link: &BrokenLink| {
+        !matches!(&*link.state, "connecting" | "silent")
+            && now_ms.saturating_sub(link.since_unix_ms) >= RELINK_MS
+    };
     for (id, server) in servers.iter().filter(|(_, server)| needs_links(server)) {
-        // A silent link is still up, as just after a stall. If packets are dropped, it goes down within seconds.
-        for link in server.links.iter().filter(|link| !matches!(&*link.state, "connecting" | "silent")) {
-            if servers.get(link.peer.as_str()).is_some_and(needs_links) {
+        for link in server.links.iter().filter(|link| is_broken(link)) {
+            let agrees = |other: &Server<'_>| {
+                other.evidence.response.is_none()
+                    || other.links.iter().any(|it| it.peer == *id && is_broken(it))
+            };
+            if servers.get(link.peer.as_str()).is_some_and(|other| needs_links(other) && agrees(other)) {
                 for (one, other) in [(*id, link.peer.as_str()), (link.peer.as_str(), *id)] {
                     let age_ms = broken.entry(one).or_default().entry(other).or_default();
                     *age_ms = found.now_ms.saturating_sub(link.since_unix_ms).max(*age_ms);

@@ -93,9 +93,10 @@ fn a_fence_explains_the_other_causes_of_its_event() {
 }
 
 #[test]
-fn only_a_link_that_is_down_suggests_a_firewall() {
-    for (absence, is_suggested) in [("silent", false), ("down", true)] {
-        let response = |own: u8, other: u8| {
+fn only_a_link_that_stays_down_on_both_sides_suggests_a_firewall() {
+    let down = ("down", 9_000);
+    for (second, is_suggested) in [(("silent", 9_000), false), (("down", 100), false), (down, true)] {
+        let response = |own: u8, other: u8, (absence, age_ms): (&str, u64)| {
             let summary = json!({
                 "address": format!("10.0.0.{own}:1"), "version": "1.0.0", "phase": "running", "clients": 0, "rooms": 0,
                 "linked": [{
@@ -103,14 +104,14 @@ fn only_a_link_that_is_down_suggests_a_firewall() {
                     "age_ms": 0, "silence_ms": 0, "clients": 0, "rooms": 0,
                 }],
                 "metrics": { "uptime_ms": 600_000 },
-                "unlinked": [{ "id": format!("s{other}"), "address": format!("10.0.0.{other}:1"), "absence": absence, "age_ms": 3_000 }],
+                "unlinked": [{ "id": format!("s{other}"), "address": format!("10.0.0.{other}:1"), "absence": absence, "age_ms": age_ms }],
             });
             (
                 format!("s{own}"),
                 Response { summary: serde_json::from_value(summary).unwrap(), relayed_by: None },
             )
         };
-        let by_server = [response(1, 2), response(2, 1)].into();
+        let by_server = [response(1, 2, down), response(2, 1, second)].into();
         let responses =
             Responses { requester: "s1".into(), by_server, gossiped: [].into(), domains: [].into() };
         let actions = assemble("chat", &responses, NOW_MS).assessment.unwrap().actions;
