@@ -10,6 +10,7 @@ const PAGE: &str = "docs/reference.md";
 /// The fixed values on the page: the beginning of the row, the file in `src`, and the constant.
 #[rustfmt::skip]
 const CONSTANTS: &[(&str, &str, &str)] = &[
+    ("Handshakes that wait", "engine/router/search.rs", "MAX_HANDSHAKES"),
     ("It finds no server", "gossip/readiness.rs", "LONELY_MS"),
     ("New servers reach only", "gossip/readiness.rs", "ISLAND_MS"),
     ("It is a pod or container", "gossip/discovery.rs", "CACHED_TIME"),
