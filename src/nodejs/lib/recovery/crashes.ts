@@ -16,6 +16,9 @@ export class Crashes {
       this.states.set(id, "running");
       // A new incarnation replaces one that has not left.
       return before === "running" || before === "leaving";
+    } else if (event === "state" && before === "crashed" && (state === "suspect" || state === "dead")) {
+      // The member list has shown this crash already.
+      return false;
     } else if (event === "state" && state !== "dead") {
       this.states.set(id, state === "leaving" ? state : "running");
     } else if (event === "state" && before !== "leaving") {

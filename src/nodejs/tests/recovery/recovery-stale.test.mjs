@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { fork } from "node:child_process";
 import { once } from "node:events";
 import { after, before, describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Emitter } from "../../dist/index.js";
 import { Crashes } from "../../dist/recovery/crashes.js";
 import {
@@ -211,12 +212,14 @@ test("after a crash, neither that server's clients nor those that were offline a
   await until("the link", async () => (await stays.io.sockets.adapter.serverCount()) === 2);
   child.send("emit");
   await Promise.all([once(client, "n"), disconnect(offline)]);
+  const reported = new Promise((done) => stays.node.on("state", ({ state }) => state === "dead" && done()));
   child.kill("SIGKILL");
   await once(client, "disconnect");
   const users = [offline, { client }];
   assert.deepEqual(await Promise.all(users.map((user) => reconnect(user, stays))), [false, false]);
 
-  // The crash does not affect the new session.
+  // The crash does not affect the new session, once the server has read its event, and the member list 100 ms later.
+  await reported.then(() => sleep(150));
   await Promise.all([once(offline.client, "n"), offline.namespaces[0].emit("n", "after the crash")]);
   await disconnect({ ...offline, socket: offline.namespaces[0].sockets.get(offline.client.id) });
   assert.equal(await reconnect(offline, stays), true);
@@ -237,6 +240,8 @@ test("a member that dies or is replaced without a goodbye counts as crashed", ()
   assert.equal(countCrashes("join", "dead"), 1);
   assert.equal(countCrashes("join", "dead", "listed", "join"), 1);
   assert.equal(countCrashes("join", "leaving", "dead", "listed", "listed"), 1);
+  assert.equal(countCrashes("join", "listed", "suspect", "dead"), 1);
+  assert.equal(countCrashes("join", "listed", "dead", "live", "dead"), 2);
   assert.equal(countCrashes("join", "join"), 1);
 });
 
