@@ -80,8 +80,8 @@ impl SocketInfo {
 
 impl Selection<'_> {
     /// How long [`rooms`](Self::rooms), [`sockets`](Self::sockets) and [`count`](Self::count) wait for other servers. Defaults to
-    /// [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout), which begins anew while a server with selected clients is
-    /// silent, for as long as messages wait for that server. They do not wait for servers that have ended.
+    /// [`RequestsConfig::timeout`](crate::config::RequestsConfig::timeout). That default is extended through the outage of a server
+    /// with selected clients, until the resume window is over. They do not wait for servers that have ended.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self

@@ -159,7 +159,7 @@ impl Sessions {
         }
     }
 
-    /// Calls the closers of those of these sessions that may still be closed.
+    /// Begins to close these sessions, except for those that have ended, are exempt, or are already closing.
     pub(crate) fn close_stale(&self, numbers: impl Iterator<Item = u64>) {
         for number in numbers {
             let mut table = self.table.lock();

@@ -31,7 +31,7 @@ const SEARCH_CHECK: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timeout {
     pub(super) time: Duration,
-    /// Whether it begins anew as long as the request waits for a server with an outage.
+    /// Whether the timeout is extended while an awaited server is unreachable.
     is_patient: bool,
 }
 
