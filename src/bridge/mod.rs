@@ -45,7 +45,7 @@ pub use self::nodejs::Namespace;
 pub use self::nodejs::presence::WatchedRoom;
 pub use self::nodejs::replay::ReplaySession;
 pub use self::options::Options;
-pub use self::python::{Clients, Command, Event, Room, SessionBacklog};
+pub use self::python::{Clients, Command, Event, JoinWindow, Room, SessionBacklog};
 pub use self::queue::{Queue, records};
 pub use self::rebalance::SessionTable;
 pub use self::reports::{

@@ -214,6 +214,7 @@ impl<S: Identity + ?Sized> ClientTable<S> {
     pub(crate) fn join(&self, client: &Arc<Entry<S>>, room: &str, since_us: Option<u64>) {
         let mut joined = client.rooms.lock();
         let Some(rooms) = joined.as_mut() else { return };
+        let since_us = since_us.or_else(|| self.router().rooms.backdated_us());
         let joined_us = since_us.unwrap_or_else(|| self.router().clock.now_us());
         if let Some(first_us) = rooms.get_mut(room) {
             // Two servers may send the same join command, and the later one may arrive first.

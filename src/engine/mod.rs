@@ -193,9 +193,9 @@ impl Engine {
     ) -> bool {
         let adapters = self.adapters.of(header.ns);
         self.router.in_span(header.trace, from, header.ns, "broadcast", || {
-            adapters
-                .iter()
-                .for_each(|adapter| adapter.deliver(header, payload, late_us, gate.as_deref_mut()));
+            adapters.iter().for_each(|adapter| {
+                adapter.deliver_from(from, header, payload, late_us, gate.as_deref_mut())
+            });
         });
         if *from != self.router.id {
             let counters = &self.router.counters;

@@ -1,5 +1,6 @@
 //! The shared room state that joins, broadcasts and links use: the local interest log and the route table.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,6 +12,11 @@ use crate::base::ids::RoomKey;
 use crate::rooms::interest::{InterestLog, InterestUpdates};
 use crate::rooms::local::LocalRooms;
 use crate::rooms::routes::{Routes, RoutesConfig};
+
+thread_local! {
+    /// During [`Rooms::backdate_joins`]: the address of the rooms, because a process may have several servers, and the time.
+    static BACKDATED: Cell<Option<(*const Rooms, u64)>> = const { Cell::new(None) };
+}
 
 /// The rooms of all servers, as far as this server knows them.
 pub(crate) struct Rooms {
@@ -86,6 +92,18 @@ impl Rooms {
 
     pub(crate) fn end_joins(&self, since_us: u64) {
         self.log.lock().rooms.end_joins(since_us);
+    }
+
+    /// Runs the application's reaction to a message from `since_us`. It must not panic.
+    pub(crate) fn backdate_joins(&self, since_us: Option<u64>, react: impl FnOnce()) {
+        let outer = BACKDATED.replace(since_us.map(|since_us| (std::ptr::from_ref(self), since_us)));
+        react();
+        BACKDATED.set(outer);
+    }
+
+    /// The time from which a join of this thread counts, if that is not now: see [`backdate_joins`](Self::backdate_joins).
+    pub(crate) fn backdated_us(&self) -> Option<u64> {
+        BACKDATED.get().filter(|(rooms, _)| std::ptr::eq(*rooms, self)).map(|(_, since_us)| since_us)
     }
 
     /// Subscribes to every broadcast in a namespace. Returns whether the subscription is new.

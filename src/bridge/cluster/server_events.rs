@@ -1,5 +1,6 @@
 //! Events between servers.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -7,29 +8,44 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
+use tokio::task::JoinHandle;
 
 use super::ClusterNamespace;
 use crate::base::hash::HashMap;
 use crate::base::ids::{NamespaceId, NodeId};
+use crate::base::tasks;
 use crate::bridge::messages::Message;
+use crate::bridge::python::{Clients, JoinWindow};
 use crate::bridge::responses::Collector;
 use crate::bridge::{Launch, Queue, Result};
-use crate::engine::rpc::Rpc;
+use crate::engine::Engine;
 use crate::engine::rpc::server_events::Answer;
 use crate::quic::wire::events::Payload;
+
+/// A handler that runs for longer is slow. Its further joins, and those of the events that wait behind it, count from the join.
+const SLOW_HANDLER: Duration = Duration::from_secs(1);
 
 /// The binding's handlers, and the events that wait for them. The engine limits the memory of these events to the size of the queue.
 pub struct ServerEvents {
     queue: Arc<Queue>,
     listening: Mutex<Listening>,
     last: AtomicU64,
-    waiting: Mutex<HashMap<u64, Answer>>,
+    waiting: Mutex<Waiting>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    answers: HashMap<u64, Answer>,
+    windows: HashMap<u64, Arc<JoinWindow>>,
+    /// Finds out whether the running handler is slow. The binding runs one at a time.
+    timer: Option<JoinHandle<()>>,
+    is_slow: bool,
 }
 
 enum Listening {
     /// The handlers of a server that has not started.
     Later(Vec<Handler>),
-    Now(Weak<Rpc>),
+    Now(Weak<Engine>),
 }
 
 struct Handler {
@@ -49,12 +65,12 @@ impl ServerEvents {
         });
         let this = Arc::clone(&events);
         launch.prepare = Box::new(move |node| {
-            let rpc = &node.engine().rpc;
-            rpc.server_events.set_memory(this.queue.limit);
+            let engine = node.engine();
+            engine.rpc.server_events.set_memory(this.queue.limit);
             let mut listening = this.listening.lock();
-            match std::mem::replace(&mut *listening, Listening::Now(Arc::downgrade(rpc))) {
+            match std::mem::replace(&mut *listening, Listening::Now(Arc::downgrade(engine))) {
                 Listening::Later(handlers) => {
-                    handlers.iter().try_for_each(|handler| this.register(rpc, handler))
+                    handlers.iter().try_for_each(|handler| this.register(engine, handler))
                 }
                 Listening::Now(_) => Ok(()),
             }
@@ -67,28 +83,57 @@ impl ServerEvents {
         let handler = Handler { ns: NamespaceId::of_user(path)?, name: name.to_owned(), number };
         match &mut *self.listening.lock() {
             Listening::Later(handlers) => handlers.push(handler),
-            Listening::Now(rpc) => {
-                self.register(&rpc.upgrade().ok_or("the server has stopped")?, &handler)?
+            Listening::Now(engine) => {
+                self.register(&engine.upgrade().ok_or("the server has stopped")?, &handler)?
             }
         }
         Ok(())
     }
 
-    fn register(self: &Arc<Self>, rpc: &Arc<Rpc>, handler: &Handler) -> Result<()> {
-        let this = Arc::clone(self);
-        let number = handler.number;
-        let registered = rpc.on_event(&handler.ns, &handler.name, move |data, answer| {
+    fn register(self: &Arc<Self>, engine: &Arc<Engine>, handler: &Handler) -> Result<()> {
+        let (this, weak) = (Arc::clone(self), Arc::downgrade(engine));
+        let (number, ns) = (handler.number, handler.ns.clone());
+        let registered = engine.rpc.on_event(&handler.ns, &handler.name, move |data, answer| {
             let (event, from) = (this.last.fetch_add(1, Ordering::Relaxed), answer.from().clone());
-            this.waiting.lock().insert(event, answer);
+            let adapters = weak.upgrade().map(|engine| engine.adapters.of(ns.path())).unwrap_or_default();
+            let clients = adapters.iter().find_map(|it| (&**it as &dyn Any).downcast_ref::<Clients>());
+            {
+                let mut waiting = this.waiting.lock();
+                if let Some(clients) = clients.filter(|_| !waiting.is_slow) {
+                    waiting.windows.insert(event, Arc::new(clients.await_joins(&from, answer.since_us())));
+                }
+                waiting.answers.insert(event, answer);
+            }
             this.queue.put(&Message::ServerEvent { event, handler: number, server: from.as_str() }, data);
         })?;
         registered.detach();
         Ok(())
     }
 
+    /// The handler of an event begins. The result is for [`Clients::join_since_event`]. Call it in the host's runtime.
+    pub fn begin(self: &Arc<Self>, event: u64) -> Weak<JoinWindow> {
+        let this = Arc::clone(self);
+        let mut waiting = self.waiting.lock();
+        waiting.timer = Some(tasks::spawn(async move {
+            tokio::time::sleep(SLOW_HANDLER).await;
+            let mut waiting = this.waiting.lock();
+            if waiting.answers.contains_key(&event) {
+                waiting.is_slow = true;
+                waiting.windows.clear();
+            }
+        }));
+        waiting.windows.get(&event).map(Arc::downgrade).unwrap_or_default()
+    }
+
     /// Reports the acknowledgement of a handler, or why it has failed.
     pub fn answer(&self, event: u64, outcome: std::result::Result<Vec<u8>, String>) {
-        let answer = self.waiting.lock().remove(&event);
+        let answer = {
+            let mut waiting = self.waiting.lock();
+            waiting.timer.take().inspect(JoinHandle::abort);
+            waiting.is_slow = false;
+            waiting.windows.remove(&event);
+            waiting.answers.remove(&event)
+        };
         if let Some(answer) = answer {
             answer.give(outcome);
         }

@@ -13,6 +13,7 @@ use super::rooms::{Room, is_meant, typed_rooms};
 use super::writer::Write;
 use super::{Client, Clients};
 use crate::base::hash::HashSet;
+use crate::base::ids::NodeId;
 use crate::bridge::messages::{Ack, Message};
 use crate::engine::clients::Filter;
 use crate::engine::replay::Overflow;
@@ -44,36 +45,21 @@ impl Adapter for Clients {
         header: &BroadcastHeader<'_>,
         payload: &Bytes,
         late_us: Option<u64>,
-        mut gate: Option<&mut Gate<'_>>,
+        gate: Option<&mut Gate<'_>>,
     ) {
-        let mut clients = self.select(header, None);
-        if clients.is_empty() || !self.is_readable(header, payload) {
-            return;
-        }
-        let names = RoomNames::new(&header.rooms);
-        let has_joined = |client: &Client| {
-            late_us.is_none_or(|late_us| client.was_present(&names, late_us, JOIN_GRACE_US))
-        };
-        if let Some(gate) = &mut gate {
-            self.pass_gate(gate, &mut clients, has_joined);
-        }
-        clients.retain(has_joined);
-        let is_volatile = header.flags & VOLATILE != 0;
-        if is_volatile {
-            clients
-                .retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.takes_volatile()));
-        }
-        if !self.write(&clients, Write { payload, attachments: &header.attachments, ack: None })
-            && !is_volatile
-        {
-            self.table.engine().losses.report();
-            let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
-            let rooms: HashSet<&str> = header.rooms.iter().copied().collect();
-            let named = clients.iter().filter(|client| is_to_one || rooms.contains(&*client.sink.id));
-            let direct: Vec<_> = named.filter_map(|client| Some(client.sink.replay.get()?.id)).collect();
-            let overflow = Overflow { number: self.writer.queue.overflow(), reason: Incomplete::Unkept };
-            self.table.engine().replay.on_overflow(self.table.ns(), header, &direct, gate, overflow);
-        }
+        self.deliver_to(self.select(header, None), header, payload, late_us, gate);
+    }
+
+    fn deliver_from(
+        &self,
+        from: &NodeId,
+        header: &BroadcastHeader<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
+        let clients = self.select_and_keep(from, (header, payload), late_us, gate.as_deref());
+        self.deliver_to(clients, header, payload, late_us, gate);
     }
 
     fn request(&self, request: &Request<'_, '_>, reply: &Reply) {
@@ -110,6 +96,43 @@ impl Adapter for Clients {
 }
 
 impl Clients {
+    fn deliver_to(
+        &self,
+        mut clients: Vec<Client>,
+        header: &BroadcastHeader<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        mut gate: Option<&mut Gate<'_>>,
+    ) {
+        if clients.is_empty() || !self.is_readable(header, payload) {
+            return;
+        }
+        let names = RoomNames::new(&header.rooms);
+        let has_joined = |client: &Client| {
+            late_us.is_none_or(|late_us| client.was_present(&names, late_us, JOIN_GRACE_US))
+        };
+        if let Some(gate) = &mut gate {
+            self.pass_gate(gate, &mut clients, has_joined);
+        }
+        clients.retain(has_joined);
+        let is_volatile = header.flags & VOLATILE != 0;
+        if is_volatile {
+            clients
+                .retain(|client| client.sink.recipient.backlog.as_ref().is_none_or(|it| it.takes_volatile()));
+        }
+        if !self.write(&clients, Write { payload, attachments: &header.attachments, ack: None })
+            && !is_volatile
+        {
+            self.table.engine().losses.report();
+            let is_to_one = header.rooms.is_empty() && header.flags & BroadcastFlags::Broadcast as u8 == 0;
+            let rooms: HashSet<&str> = header.rooms.iter().copied().collect();
+            let named = clients.iter().filter(|client| is_to_one || rooms.contains(&*client.sink.id));
+            let direct: Vec<_> = named.filter_map(|client| Some(client.sink.replay.get()?.id)).collect();
+            let overflow = Overflow { number: self.writer.queue.overflow(), reason: Incomplete::Unkept };
+            self.table.engine().replay.on_overflow(self.table.ns(), header, &direct, gate, overflow);
+        }
+    }
+
     /// The clients that a message selects, without those that came after `late_us`.
     pub(super) fn select(&self, to: &BroadcastHeader<'_>, late_us: Option<u64>) -> Vec<Client> {
         let mut clients = Vec::new();

@@ -5,6 +5,7 @@
 
 mod answers;
 mod backlog;
+mod event_joins;
 mod inbound;
 mod outbound;
 mod presence;
@@ -19,6 +20,8 @@ use parking_lot::Mutex;
 
 use self::answers::OpenRequests;
 pub use self::backlog::SessionBacklog;
+use self::event_joins::EventJoins;
+pub use self::event_joins::JoinWindow;
 pub use self::outbound::{Command, Event};
 use self::presence::Lists;
 pub use self::rooms::Room;
@@ -39,6 +42,7 @@ pub struct Clients {
     server: Arc<str>,
     writer: Arc<Writer>,
     requests: Arc<OpenRequests>,
+    event_joins: Arc<EventJoins>,
 }
 
 type Client = Arc<Entry<Socket>>;
@@ -84,6 +88,7 @@ impl Clients {
                 server: server.into(),
                 writer: Arc::new(writer),
                 requests: Arc::default(),
+                event_joins: Arc::default(),
             }
         }))
     }

@@ -43,6 +43,11 @@ impl Room {
         }
     }
 
+    /// Whether a message with this room's name and these flags means it.
+    pub(super) fn is_meant_by(&self, flags: u8) -> bool {
+        self.flag == 0 || flags & (NUMBERS | TEXTS) == 0 || flags & self.flag != 0
+    }
+
     pub(super) fn to_json(&self) -> Value {
         let number = self.name.parse::<i64>().ok().filter(|_| self.flag == NUMBERS);
         number.map_or_else(|| self.name.as_str().into(), Value::from)

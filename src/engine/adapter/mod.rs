@@ -14,6 +14,7 @@ pub(crate) use self::handle::AdapterHandle;
 pub(crate) use self::table::AdapterTable;
 use super::presence::PresenceSource;
 use super::rpc::{Reply, Request};
+use crate::base::ids::NodeId;
 use crate::peers::link::Broadcast;
 use crate::quic::wire::{BroadcastHeader, PayloadKind};
 
@@ -35,6 +36,18 @@ pub(crate) trait Adapter: PresenceSource + Any {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     );
+
+    /// Like [`deliver`](Self::deliver), for an adapter that needs to know the sender.
+    fn deliver_from(
+        &self,
+        _from: &NodeId,
+        header: &BroadcastHeader<'_>,
+        payload: &Bytes,
+        late_us: Option<u64>,
+        gate: Option<&mut Gate<'_>>,
+    ) {
+        self.deliver(header, payload, late_us, gate);
+    }
 
     /// Delivers a [run](crate::peers::link::LinkHost::deliver_run) of messages that are not stored for replay, and keeps nothing of it.
     fn deliver_run(&self, run: &[Broadcast<'_>], late_us: Option<u64>) {

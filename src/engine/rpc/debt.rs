@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | ended before the call | owes nothing | owes nothing | owes nothing |
 //! | ends during the call | owes, if it had selected clients | owes, if its handler may have begun | owes nothing |
-//! | is silent | is awaited, if it has selected clients | is awaited, unless it seemed dead before the call | is awaited, unless it seems dead and has no selected clients |
+//! | is silent | is awaited, if it has selected clients | is awaited, unless it cannot return since before the call | is awaited, unless it seems dead and has no selected clients |
 //!
 //! Any other query waits for no server without a link.
 
@@ -40,7 +40,7 @@ pub(super) struct Facts {
     pub(super) may_have_run: bool,
     /// Whether it has left, and all its frames have arrived. Such a server has failed each call that it had begun.
     pub(super) has_finished: bool,
-    /// Whether it may answer a list yet: its port is not closed, and its outage is not longer than messages wait for it.
+    /// Whether it may answer yet: its port is not closed, and its outage is not longer than messages wait for it.
     pub(super) may_return: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn judge(class: Class, absence: Absence, facts: Facts) -> Debt {
         (Class::Acks { .. }, _) => awaited_if(facts.members != Members::None),
 
         (Class::Event, Absence::Ended) => owed_if(facts.may_have_begun),
-        (Class::Event, Absence::Dead) => awaited_if(!facts.is_before_call),
+        (Class::Event, Absence::Dead) => awaited_if(!facts.is_before_call || facts.may_return),
         (Class::Event, Absence::Unreachable) | (_, Absence::Quiet) => Debt::Awaited,
 
         (Class::List, Absence::Dead) => {
@@ -129,7 +129,8 @@ mod tests {
             (Class::Event, Ended, EARLIER, "excused"),
             (Class::Event, Ended, EMPTY, "owed"),
             (Class::Event, Ended, Facts { may_have_begun: false, ..EMPTY }, "excused"),
-            (Class::Event, Dead, EARLIER, "excused"),
+            (Class::Event, Dead, EARLIER, "awaited"),
+            (Class::Event, Dead, Facts { may_return: false, ..EARLIER }, "excused"),
             (Class::Event, Dead, EMPTY, "awaited"),
             (Class::Event, Unreachable, EARLIER, "awaited"),
             (Class::Event, Quiet, EMPTY, "awaited"),

@@ -55,6 +55,8 @@ pub(crate) struct Answer {
 struct Incoming {
     node: NodeId,
     from: NodeId,
+    #[cfg(feature = "bridge")]
+    since_us: Option<u64>,
     ns: String,
     name: String,
     /// A binding gives outcomes on its own threads.
@@ -66,6 +68,12 @@ impl Answer {
     /// The server that has sent the event.
     pub(crate) fn from(&self) -> &NodeId {
         &self.event.from
+    }
+
+    /// When it was sent, on this server's clock.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn since_us(&self) -> Option<u64> {
+        self.event.since_us
     }
 
     /// Queues the response.
@@ -274,6 +282,8 @@ impl Rpc {
         let event = Arc::new(Incoming {
             node: self.router.id.clone(),
             from: request.from.clone(),
+            #[cfg(feature = "bridge")]
+            since_us: request.since_us,
             ns: ns.to_owned(),
             name: name.to_owned(),
             runtime: Handle::try_current().ok(),
@@ -281,7 +291,8 @@ impl Rpc {
         });
         for (index, handler) in handlers.into_iter().enumerate() {
             let reply = if index == 0 { reply.clone() } else { Reply::nobody() };
-            handler(request.payload, Answer { reply: Some(reply), event: Arc::clone(&event) });
+            let answer = Answer { reply: Some(reply), event: Arc::clone(&event) };
+            self.router.rooms.backdate_joins(request.since_us, || handler(request.payload, answer));
         }
     }
 

@@ -163,12 +163,13 @@ impl Membership {
             if listing.is_live {
                 live.push(server);
             } else if !self.peers.has_met(&server.id) {
-                // It gets a queue in case it returns, but a flush waits for it only for the sake of a second copy.
+                // It may only be stalled. A server that is known only from hearsay has no time to live, and may have left.
+                let may_return = listing.expires_ms.is_some() && listing.lists >= lists.len();
                 self.peers.expect(&server.instance(), ctx);
                 if let Some(entry) = self.peers.servers.get_mut(&server.id) {
                     entry.listing_expires_ms = listing.expires_ms;
                     entry.peer.retention.set_second_copy(is_second_copy(listing));
-                    entry.peer.retention.set_listed(is_second_copy(listing) && has_replay);
+                    entry.peer.retention.set_listed(may_return || (is_second_copy(listing) && has_replay));
                     entry.peer.without_link(LinkState::Dead);
                 }
             }

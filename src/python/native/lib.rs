@@ -124,6 +124,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<cluster::Subscription>()?;
     module.add_class::<cluster::Watch>()?;
     module.add_class::<namespace::Backlog>()?;
+    module.add_class::<namespace::JoinWindow>()?;
     module.add_class::<namespace::Namespace>()?;
     #[cfg(target_os = "linux")]
     module.add_class::<passing::Passing>()?;

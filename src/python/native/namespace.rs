@@ -1,11 +1,11 @@
 //! The clients of a namespace, and the backlog of a session.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use pyo3::prelude::*;
-use roomcast::bridge::{Clients, Command, Event, Room, SessionBacklog};
+use roomcast::bridge::{self, Clients, Command, Event, Room, SessionBacklog};
 use tokio::runtime::Runtime;
 
 use crate::failed;
@@ -16,6 +16,10 @@ pub(crate) struct Namespace {
     pub(crate) clients: Arc<Clients>,
     pub(crate) runtime: &'static Runtime,
 }
+
+/// See [`bridge::JoinWindow`].
+#[pyclass(frozen)]
+pub(crate) struct JoinWindow(pub(crate) Weak<bridge::JoinWindow>);
 
 #[derive(FromPyObject)]
 enum RoomName {
@@ -66,8 +70,11 @@ impl Namespace {
         self.with(|clients| clients.disconnect(client));
     }
 
-    fn join(&self, client: u64, room: RoomName) {
-        self.with(|clients| clients.join(client, &room.into()));
+    fn join(&self, client: u64, room: RoomName, window: Option<&JoinWindow>) {
+        self.with(|clients| match window.and_then(|window| window.0.upgrade()) {
+            Some(window) => clients.join_since_event(client, &room.into(), &window),
+            None => clients.join(client, &room.into()),
+        });
     }
 
     fn rejoin(&self, id: u64, client: u64, rooms: Vec<RoomName>, since_ms: Option<u64>) {

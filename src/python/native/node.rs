@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 
 use crate::cluster::ClusterNamespace;
 use crate::failed;
-use crate::namespace::{Backlog, Namespace};
+use crate::namespace::{Backlog, JoinWindow, Namespace};
 
 /// A forked child must neither use nor drop its parent's node.
 #[pyclass(frozen)]
@@ -235,6 +235,11 @@ impl Node {
     }
 
     /// `ack` is the result of the handler in JSON, or `None` if it has failed.
+    fn begin_event(&self, event: u64) -> JoinWindow {
+        let _runtime = self.runtime.enter();
+        JoinWindow(self.server_events.begin(event))
+    }
+
     fn answer_event(&self, event: u64, ack: Option<String>) {
         self.server_events
             .answer(event, ack.map(String::into_bytes).ok_or_else(|| "it raised an exception".into()));

@@ -2,6 +2,7 @@
 order.
 """
 
+import contextvars
 import dataclasses
 import functools
 import json
@@ -10,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Literal
 
-from . import _messages
+from . import _messages, _native
 from ._errors import logger
 from ._messages import MemberState
 from ._node import LEFT, Node
@@ -18,6 +19,11 @@ from ._runtime import Task, call
 
 # Further cluster events are dropped while this many wait. The engine limits the server events.
 MAX_WAITING = 65_536
+
+# Set in the handler of a server event, whose joins count from the event.
+join_window: contextvars.ContextVar[_native.JoinWindow | None] = contextvars.ContextVar(
+    "roomcast_join_window", default=None
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -164,6 +170,7 @@ class Dispatcher:
         async def handle() -> None:
             await_callbacks()
             ack = None
+            join_window.set(self._node.native.begin_event(header["event"]))
             try:
                 ack = to_json(
                     await call(

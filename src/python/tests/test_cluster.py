@@ -1,5 +1,6 @@
 """Counts, lists and presence of clients; members, cluster events and server events."""
 
+import contextlib
 import signal
 import time
 
@@ -169,6 +170,55 @@ def test_a_short_lived_room_gets_its_result_before_a_server_event(cluster, tmp_p
             until(lambda client=client, job=job: client.received("result").count("end") > job, lambda client=client: client.events)
             expected += [room, "end"]
         assert client.received("result") == expected
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+@pytest.mark.parametrize("keep_up", [False, True])
+def test_a_server_event_divides_the_broadcasts_for_a_join_in_its_handler(cluster, tmp_path, is_routed, keep_up):
+    for member, sender in zip(cluster.servers, [*cluster.servers[1:], cluster.servers[0]], strict=True):
+        room = f"{member.id} {is_routed} {keep_up}"
+        client = cluster.client(member, replay=keep_up)
+        if is_routed:
+            cluster.client(member, auth={"join": [room]})
+        with blocked(member, tmp_path / member.id):
+            sender.do("invite", client.sid, room, f"other {room}")
+            # Longer than the grace period of a join.
+            time.sleep(0.2)
+        until(lambda client=client: len(client.received("said")) >= 2, lambda client=client: client.events)
+        sender.do("say", room, ["end"])
+        until(lambda client=client: "end" in client.received("said"), lambda client=client: client.events)
+        assert client.received("said") == [f"first {room}", f"second {room}", "end"]
+
+
+def test_a_slow_handler_joins_from_then_on(cluster):
+    member, sender = cluster.servers[:2]
+    client, _ = [cluster.client(member, auth={"join": ["muted"]}) for _ in range(2)]
+    sender.do("mute_and_say", client.sid, "muted")
+    # Handlers run one at a time.
+    sender.do("call_servers", "divide", [1, 1])
+    sender.do("say", "muted", ["end"])
+    until(lambda: client.received("said"))
+    assert client.received("said") == ["end"]
+
+
+def test_a_join_that_lacks_broadcasts_of_a_blocked_server_is_logged(cluster, tmp_path):
+    member, sender = cluster.servers[:2]
+    client = cluster.client(member)
+    cluster.client(member, auth={"join": ["flooded"]})
+    with blocked(member, tmp_path / "block"):
+        sender.do("invite", client.sid, "flooded", "flooded too", 33)
+    member.wait_for("may lack broadcasts")
+
+
+@contextlib.contextmanager
+def blocked(server, path):
+    path.touch()
+    count = server.output.count("blocked\n")
+    finished = server.control.begin_call("do", "block", str(path))
+    server.wait_for("blocked\n", count + 1)
+    yield
+    path.unlink()
+    finished()
 
 
 def test_a_server_event_cannot_pass_for_a_request_of_roomcast(cluster):

@@ -200,10 +200,8 @@ fn an_emitter_does_not_wait_for_a_crashed_server_after_its_witness_has_left() {
 }
 
 #[test]
-fn a_new_emitter_waits_for_a_silent_server_if_only_one_other_has_its_message() {
+fn a_new_emitter_waits_for_a_stalled_server() {
     directed(async |world| {
-        world.drain(2);
-        world.drained().await;
         world.run(6 * SECOND).await;
         world.rate = 0;
         let silence = world.stall(1).await;
@@ -212,7 +210,7 @@ fn a_new_emitter_waits_for_a_silent_server_if_only_one_other_has_its_message() {
         let id = world.publish(emitter, None, None);
         world.close_emitter(emitter);
         world.run(2 * SECOND).await;
-        assert_eq!(world.emitters(), [emitter], "its flush has ended with a single copy");
+        assert_eq!(world.emitters(), [emitter], "its flush has left out the stalled server");
         world.resume(silence).await;
         world.run(3 * SECOND).await;
         assert!(world.emitters().is_empty() && world.emitter_errors.is_empty());

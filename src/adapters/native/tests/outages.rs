@@ -127,3 +127,42 @@ fn one_server_event_a_second_leaves_most_broadcasts_routed_by_room() {
         assert!((1..=100).contains(&received), "{received} of 1000");
     });
 }
+
+#[test]
+fn a_server_event_divides_the_broadcasts_for_a_join_in_its_handler() {
+    for (delay_ms, outage_s) in [(1, 0), (150, 0), (1, 2), (1, 8)] {
+        simulate(async |network, nodes| {
+            let (ns, _player) = game(&nodes).await;
+            let other = nodes[1].namespace("/").unwrap();
+            let (guest, seen) = client(&other, &[]);
+            let guest = Arc::new(guest);
+            let admit = async move |event: ServerEvent<String>| guest.join(event.data).unwrap();
+            let _handler = other.on_server_event("admit", admit).unwrap();
+            let until = Instant::now() + outage_s * SECOND;
+            network.set_rule(move |_| (Instant::now() >= until).then_some(Duration::from_millis(delay_ms)));
+            // The second server has a member of only one of the rooms.
+            for room in ["game", "private"] {
+                ns.to(room).emit("before").unwrap();
+                ns.servers().emit("admit", room).unwrap();
+                ns.to(room).emit(format!("after {room}")).unwrap();
+            }
+            sleep((outage_s + 6) * SECOND).await;
+            assert_eq!(take(&seen), ["after game", "after private"], "{delay_ms} ms, {outage_s} s");
+        });
+    }
+}
+
+#[test]
+fn a_server_event_waits_for_a_server_that_may_return() {
+    for (outage_s, acks, missing) in [(9, 1, 0), (14, 0, 1), (60, 0, 0)] {
+        simulate(async |network, nodes| {
+            let (ns, _player) = game(&nodes).await;
+            let other = nodes[1].namespace("/").unwrap();
+            let _handler = other.on_server_event("load", async |_: ServerEvent<()>| ()).unwrap();
+            cut_off(&network, outage_s * SECOND);
+            sleep(if outage_s < 60 { 7 } else { 25 } * SECOND).await;
+            let result = ns.servers().emit_with_ack::<()>("load", &(), 5 * SECOND).await.unwrap();
+            assert_eq!((result.value.len(), result.missing.len()), (acks, missing), "{outage_s} s");
+        });
+    }
+}

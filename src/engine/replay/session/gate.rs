@@ -20,7 +20,28 @@ pub(crate) struct Gate<'a> {
     form: Option<Value>,
 }
 
+/// A message that has passed its gate, for a client whose earlier join is yet to be executed.
+#[cfg(feature = "bridge")]
+pub(crate) struct ClosedGate {
+    entry: Arc<Entry>,
+    is_repeat: bool,
+    is_late: bool,
+}
+
+#[cfg(feature = "bridge")]
+impl ClosedGate {
+    pub(super) fn reopen<'a>(&self, state: &'a mut ReplayState) -> Gate<'a> {
+        let Self { entry, is_repeat, is_late } = self;
+        Gate { state, entry: Arc::clone(entry), is_repeat: *is_repeat, is_late: *is_late, form: None }
+    }
+}
+
 impl Gate<'_> {
+    #[cfg(feature = "bridge")]
+    pub(crate) fn close(&self) -> ClosedGate {
+        ClosedGate { entry: Arc::clone(&self.entry), is_repeat: self.is_repeat, is_late: self.is_late }
+    }
+
     pub(crate) fn offset(&self) -> Offset {
         self.entry.message.offset
     }

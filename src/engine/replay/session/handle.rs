@@ -88,6 +88,12 @@ impl Session {
         });
     }
 
+    /// Like [`Gate::deliver`](super::gate::Gate::deliver), after a join that counts from before the message.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn deliver_late(&self, gate: &super::gate::ClosedGate) -> super::delivery::Admission {
+        self.replay.with_state(|state, _| gate.reopen(state).deliver(self.id, true))
+    }
+
     /// The adapter could not read a replayed message.
     #[cfg(feature = "bridge")]
     pub(crate) fn report_unreadable(&self) {

@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from .. import _messages, _native
+from .._events import join_window
 from .._node import Node
 from .._private import Internals
 from .._rooms import name_of, room_of
@@ -70,7 +71,7 @@ class Namespace:
     def enter(self, client: Client, room: Hashable) -> None:
         # `None` is python-socketio's room of all clients.
         if room is not None:
-            self.native.join(client.number, self.list_in(client, room))
+            self.native.join(client.number, self.list_in(client, room), join_window.get())
 
     def leave(self, client: Client, room: Hashable) -> None:
         name = name_of(room)
@@ -144,7 +145,7 @@ class Namespace:
         for client, name in itertools.product(self._clients(header["to"]), header["rooms"]):
             if name == client.sid and name in client.rooms:
                 # Only a client's own server can tell that `close_room` names its id.
-                self.native.join(client.number, name)
+                self.native.join(client.number, name, None)
             elif not self.native.is_member(client.number, name):
                 self.unlist(client, name)
             elif name not in client.rooms:

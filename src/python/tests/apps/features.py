@@ -255,7 +255,39 @@ async def end_job(sid, room):
         await done(sio.emit("result", "end", to=sid))
 
 
+manager.on_server_event("admit")(lambda _, data: admit(*data) if IS_ASYNC else run(admit, *data))
+manager.on_server_event("mute")(lambda _, data: mute(*data) if IS_ASYNC else run(mute, *data))
 manager.on_server_event("job done")(lambda _, data: end_job(*data) if IS_ASYNC else run(end_job, *data))
+
+
+async def invite(sid, room, other_room, filler=0):
+    await say(room, [f"before {room}"])
+    await done(manager.emit_to_servers("admit", [sid, room, other_room]))
+    await say(room, [f"first {room}"])
+    await say(room, ["excepted"], skip=sid)
+    await flood(room, filler, 1 << 19)
+    await say([room, other_room], [f"second {room}"])
+    await done(manager.flush(30))
+
+
+async def admit(sid, room, other_room):
+    if manager.is_connected(sid, "/"):
+        await say(room, ["own"])
+        for name in [room, other_room]:
+            await done(sio.enter_room(sid, name))
+
+
+async def mute(sid, room):
+    if manager.is_connected(sid, "/"):
+        await done(sio.leave_room(sid, room))
+        await done(sio.sleep(1.5))
+        await done(sio.enter_room(sid, room))
+
+
+async def mute_and_say(sid, room):
+    await done(manager.emit_to_servers("mute", [sid, room]))
+    await done(sio.sleep(0.3))
+    await say(room, ["muted"])
 
 
 async def send_notes(count):
