@@ -168,7 +168,8 @@ impl Drop for Process {
             let file = format!("{logs}/printed-{}.txt", self.id);
             let _ = fs::write(&file, lines.join("\n"));
             let last = lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
-            eprintln!("--- {} printed last (all is in {file}):\n{last}", self.name);
+            let state = self.child.try_wait().ok().flatten().map_or("running".into(), |it| it.to_string());
+            eprintln!("--- {} ({state}) printed last (all is in {file}):\n{last}", self.name);
         }
     }
 }

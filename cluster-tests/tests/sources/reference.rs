@@ -17,6 +17,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Other servers may be running", "gossip/readiness.rs", "SILENCE_MS"),
     ("The same in a pod", "gossip/readiness.rs", "POD_SILENCE_MS"),
     ("Rooms, excepted rooms", "quic/wire/mod.rs", "MAX_ROOMS"),
+    ("Broadcasts that are kept", "bridge/python/event_joins.rs", "TRAIL_BYTES"),
     ("Server events whose handlers", "engine/rpc/server_events.rs", "MEMORY_BYTES"),
     ("Namespace path", "base/ids.rs", "NamespaceId::MAX_LEN"),
     ("Time in which a client reads nothing", "serve/connections/mod.rs", "WRITE_TIMEOUT"),

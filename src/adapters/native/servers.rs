@@ -69,8 +69,9 @@ impl<'a> Servers<'a> {
         Ok(self.inner.engine().rpc.command(event, json))
     }
 
-    /// Emits an event and collects acknowledgements for at most `timeout`. Servers that have left or seemed dead before the call
-    /// are not awaited, and are missing only if they were [named](Self::only). Servers without a handler send no acknowledgement. A server is reported as [`Failed`](crate::MissingReason::Failed) if its handler panics,
+    /// Emits an event and collects acknowledgements for at most `timeout`. Servers that have left before the call, or have been silent for
+    /// the resume window, are not awaited, and are missing only if they were [named](Self::only). Servers without a handler send no
+    /// acknowledgement. A server is reported as [`Failed`](crate::MissingReason::Failed) if its handler panics,
     /// if the data does not match the handler's type, or if the acknowledgement cannot be deserialized as an `R`. The details are logged.
     ///
     /// Dropping the future stops waiting. Handlers that are already running are not cancelled.
@@ -118,8 +119,8 @@ impl Namespace {
     /// of them run, and the first one sends the acknowledgement. If the data cannot be deserialized as a `T`, the handler is skipped and
     /// a warning is logged.
     ///
-    /// Handlers start in event order. Until it first yields, a handler runs on the link's reader task, so it must not block. A panic is
-    /// logged.
+    /// Handlers start in event order. Until it first yields, a handler runs on the link's reader task, so it must not block. A client that it
+    /// lets join a room in that time gets the sender's messages from the event on. A panic is logged.
     ///
     /// ```no_run
     /// # async fn example(node: roomcast::Node) -> Result<(), Box<dyn std::error::Error>> {

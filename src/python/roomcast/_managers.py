@@ -387,7 +387,9 @@ class _Base:
         `AsyncManager`, a handler may be a coroutine function.
 
         Handlers run one at a time, in the order of the events, so start a task for slow work. An
-        exception is logged, and the caller gets an `IncompleteError`. See `docs/recipes.md`.
+        exception is logged, and the caller gets an `IncompleteError`. A client that enters a room
+        in the handler's first second gets the sender's messages from the event on. See
+        `docs/recipes.md`.
 
         Args:
             event: The name of the event.

@@ -204,10 +204,11 @@ def test_a_slow_handler_joins_from_then_on(cluster):
 def test_a_join_that_lacks_broadcasts_of_a_blocked_server_is_logged(cluster, tmp_path):
     member, sender = cluster.servers[:2]
     client = cluster.client(member)
-    cluster.client(member, auth={"join": ["flooded"]})
+    listener = cluster.client(member, auth={"join": ["flooded"]})
     with blocked(member, tmp_path / "block"):
         sender.do("invite", client.sid, "flooded", "flooded too", 33)
     member.wait_for("may lack broadcasts")
+    until(lambda: all("second flooded" in it.received("said") for it in [client, listener]))
 
 
 @contextlib.contextmanager

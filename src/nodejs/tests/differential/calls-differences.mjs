@@ -31,11 +31,6 @@ export const DIFFERENCES = [
     applies: ({ call, phase, fault }) => call.kind === "ask" && phase === "after" && fault.endsBy,
     redis: () => ["fails"],
   },
-  {
-    row: "an acknowledged server event, after a server has been silent for 4 s",
-    applies: ({ call, phase, fault }) => call.kind === "ask" && phase === "late" && fault.seemsDead,
-    redis: () => ["succeeds with all"],
-  },
 ];
 
 /** The calls of a fault that have a difference, each with its possible results with Redis, and its result with roomcast. */
