@@ -11,6 +11,7 @@ pub(crate) mod ids;
 pub(crate) mod inline;
 pub mod parse;
 pub(crate) mod redact;
+pub(crate) mod scope;
 #[cfg(feature = "status")]
 pub(crate) mod socket_handlers;
 pub(crate) mod tasks;

@@ -1,13 +1,17 @@
-//! Tracks the asynchronous socket handlers that have begun, so that a shutdown lets them finish.
+//! Tracks the asynchronous socket handlers that do not know their client, so that a shutdown and a release let them finish.
 //!
-//! A handler does not know its node, so the table belongs to the process. A shutdown waits for the handlers of its own runtime.
+//! Such a handler knows no node either, so the table belongs to the process. A wait is for the handlers of its own runtime.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
+use tokio::sync::Notify;
+
+use super::tasks;
 
 static TABLE: Mutex<Table> = Mutex::new(Table { next: 0, running: BTreeMap::new() });
+static ENDED: Notify = Notify::const_new();
 
 struct Table {
     next: u64,
@@ -34,13 +38,28 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         TABLE.lock().running.remove(&self.0);
+        ENDED.notify_waiters();
     }
 }
 
-/// Returns a function that counts how many of the current handlers still run. Later handlers may belong to another node that keeps serving.
-pub(crate) fn watch() -> impl Fn() -> usize {
-    let (runtime, end) = (current_runtime(), TABLE.lock().next);
-    move || TABLE.lock().running.range(..end).filter(|(_, it)| **it == runtime).count()
+/// The handlers that have begun so far. Later ones may belong to another node that keeps serving.
+pub(crate) struct Begun {
+    runtime: Option<runtime::Id>,
+    end: u64,
+}
+
+impl Begun {
+    pub(crate) fn now() -> Self {
+        Self { runtime: current_runtime(), end: TABLE.lock().next }
+    }
+
+    pub(crate) fn running(&self) -> usize {
+        TABLE.lock().running.range(..self.end).filter(|(_, it)| **it == self.runtime).count()
+    }
+
+    pub(crate) async fn ended(&self) {
+        tasks::until(&ENDED, || self.running() == 0).await;
+    }
 }
 
 fn current_runtime() -> Option<runtime::Id> {

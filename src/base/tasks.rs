@@ -39,6 +39,17 @@ pub(crate) fn start(task: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
+/// Waits until a condition holds. Each change of its result must wake the waiters of `changed`. Cancel safe.
+pub(crate) async fn until(changed: &tokio::sync::Notify, holds: impl Fn() -> bool) {
+    loop {
+        let next = changed.notified();
+        if holds() {
+            return;
+        }
+        next.await;
+    }
+}
+
 /// Continues after the other ready tasks. Unlike `yield_now`, this lets other threads take the task over, so a handler that blocks this
 /// thread does not stop it.
 pub(crate) async fn requeue() {

@@ -15,13 +15,16 @@ use super::messages::Message;
 use super::{Host, Queue, Result};
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
+use crate::base::scope::Scope;
 use crate::base::tasks;
 use crate::engine::forwarding::Stream;
 use crate::engine::forwarding::address::ClientAddress;
 use crate::engine::forwarding::keyed::Route;
+use crate::engine::keys::release::{Call, Released};
 use crate::engine::keys::search::{Place, Purpose};
-use crate::engine::keys::{self, Key, KeyError, KeyHost, KeySettings, ReleaseReason, Released};
+use crate::engine::keys::{self, Key, KeyError, KeyHost, KeySettings, ReleaseReason};
 use crate::node::Node;
+use crate::node::config::DrainConfig;
 
 /// The keys of a server. Its methods must be called in the server's runtime.
 pub struct Keys {
@@ -55,11 +58,22 @@ struct Binding {
     releases: Mutex<Releases>,
 }
 
-/// The running calls of the application's release function.
+/// The steps of releases that the binding has yet to end.
 #[derive(Default)]
 struct Releases {
     last: u64,
     running: HashMap<u64, oneshot::Sender<Option<String>>>,
+    /// Dropped when the binding calls the release function.
+    unbegun: HashMap<u64, oneshot::Sender<()>>,
+}
+
+impl Releases {
+    fn add(&mut self) -> (u64, Released) {
+        let (end, ended) = oneshot::channel();
+        self.last += 1;
+        self.running.insert(self.last, end);
+        (self.last, Box::pin(async move { ended.await.ok().flatten().map_or(Ok(()), Err) }))
+    }
 }
 
 impl KeyHost for Binding {
@@ -67,17 +81,28 @@ impl KeyHost for Binding {
         self.has_routes && (self.node)().is_some_and(|node| node.why_application_starts().is_none())
     }
 
-    fn close_clients(&self, key: &Arc<str>) {
-        self.queue.put(&Message::CloseKey { key }, &[]);
+    fn can_move_clients(&self) -> bool {
+        (self.node)().is_some_and(|node| node.can_move_clients())
     }
 
-    fn release(&self, key: &Arc<str>, reason: ReleaseReason) -> Released {
-        let (end, ended) = oneshot::channel();
+    fn close_clients(&self, key: &Arc<str>, disconnects: &Scope) {
+        self.queue.put(&Message::CloseKey { key }, &[]);
+        let (key, queue, disconnects) = (Arc::clone(key), Arc::clone(&self.queue), disconnects.clone());
+        let (work, (release, ended)) = (disconnects.enter(), self.releases.lock().add());
+        tasks::spawn(async move {
+            disconnects.closing().cancelled().await;
+            queue.put(&Message::DisconnectKey { key: &key, release }, &[]);
+            disconnects.aborted().run_until_cancelled(ended).await;
+            drop(work);
+        });
+    }
+
+    fn release(&self, key: &Arc<str>, reason: ReleaseReason) -> Call {
         let releases = &mut *self.releases.lock();
-        releases.last += 1;
-        releases.running.insert(releases.last, end);
-        self.queue.put(&Message::ReleaseKey { key, reason: reason.name(), release: releases.last }, &[]);
-        Box::pin(async move { ended.await.ok().flatten().map_or(Ok(()), Err) })
+        let ((release, released), (unbegun, begun)) = (releases.add(), oneshot::channel());
+        releases.unbegun.insert(release, unbegun);
+        self.queue.put(&Message::ReleaseKey { key, reason: reason.name(), release }, &[]);
+        Call { begun: Box::pin(async { _ = begun.await }), released }
     }
 }
 
@@ -101,7 +126,7 @@ fn refusal(error: KeyError) -> KeyPlace {
 
 impl Keys {
     /// With `has_routes`, other servers send this one the requests for its keys.
-    pub fn enable(host: &Host, idle_time: Duration, has_routes: bool) -> Result<Self> {
+    pub fn enable(host: &Host, idle_time: Duration, has_routes: bool, rebalances: bool) -> Result<Self> {
         let node = host.node()?;
         let binding = Arc::new(Binding {
             node: Box::new(node.downgrade()),
@@ -112,7 +137,7 @@ impl Keys {
         });
         let (keys, drain_timeout) = (Arc::clone(&node.engine().keys), node.config().drain_timeout);
         let host = Arc::clone(&binding) as Arc<dyn KeyHost>;
-        keys.enable(KeySettings { host, idle_time, drain_timeout, runtime: Handle::current() })?;
+        keys.enable(KeySettings { host, idle_time, rebalances, drain_timeout, runtime: Handle::current() })?;
         Ok(Self { keys, binding })
     }
 
@@ -179,29 +204,51 @@ impl Keys {
         Ok(self.keys.adopt(&Key::new(key)?)?)
     }
 
+    pub fn holds(&self, key: &str) -> Result<bool> {
+        Ok(self.keys.holds(&Key::new(key)?))
+    }
+
     /// How much longer a request for a key may run.
     pub fn request_time(&self) -> Duration {
-        self.keys.request_time()
+        self.keys.work_time()
     }
 
-    /// Call it when the server begins to close its clients. Returns the keys that it holds.
-    pub fn begin_releasing(&self) -> Vec<String> {
-        self.keys.begin_releasing();
-        self.keys.held().iter().map(ToString::to_string).collect()
+    /// Call it when the server begins to close its clients. Releases the keys in batches, which take `timeout` or 5 s at most. Ends the
+    /// request `id` when the other servers know that this one is leaving.
+    pub fn begin_releasing(&self, id: u64, clients_per_slice: usize, interval: Duration, timeout: Duration) {
+        if let Some(node) = (self.binding.node)() {
+            node.release_keys(&DrainConfig { clients_per_slice, interval, clients_timeout: timeout });
+        }
+        let keys = Arc::clone(&self.keys);
+        self.finish(id, async move {
+            keys.announced().await;
+            Ok(())
+        });
     }
 
-    /// Begins the shutdown's release of a key.
-    pub fn release(&self, key: &str) -> Result<()> {
-        self.keys.release(&Key::new(key)?);
-        Ok(())
+    /// Whether the [forwarder](Pipe::forwarder) of a connection shuts down.
+    pub fn is_leaving(&self, forwarder: u64) -> bool {
+        let [_, _, server @ ..] = forwarder.to_be_bytes();
+        self.keys.is_leaving(InstanceId(server))
     }
 
-    /// Reports the end of the release function, with its error.
+    /// Reports that the release function is called now.
+    pub fn begin_release(&self, release: u64) {
+        self.binding.releases.lock().unbegun.remove(&release);
+    }
+
+    /// Reports the end of the release function with its error, or the end of the disconnect handlers.
     pub fn end_release(&self, release: u64, error: Option<String>) {
+        self.begin_release(release);
         if let Some(end) = self.binding.releases.lock().running.remove(&release) {
-            // Fails if the runtime has ended.
+            // Fails if the release has stopped waiting.
             let _ = end.send(error);
         }
+    }
+
+    /// Whether a release of the shutdown has cut work off, or its release function has failed.
+    pub fn has_lost_work(&self) -> bool {
+        self.keys.has_lost_work()
     }
 
     /// Ends the request `id` when no release is running. With `is_final`, all keys are released, and no more are taken.
@@ -211,7 +258,7 @@ impl Keys {
             if is_final {
                 keys.close().await
             } else {
-                keys.released().await
+                keys.releases.emptied().await
             }
             Ok(())
         });

@@ -74,10 +74,15 @@ pub(super) enum Message<'a, 'h> {
     CloseKey {
         key: &'a str,
     },
-    /// The binding must call the application's release function, and report its end with the number `release`.
+    /// The binding must call the application's release function, and report its start and its end with the number `release`.
     ReleaseKey {
         key: &'a str,
         reason: &'static str,
+        release: u64,
+    },
+    /// The binding must run the disconnect handlers of the key's closed clients, and report their end with the number `release`.
+    DisconnectKey {
+        key: &'a str,
         release: u64,
     },
     /// Another worker has passed a connection, which the binding must take by this number. The payload describes its request.

@@ -7,7 +7,7 @@ mod advertise;
 pub(crate) mod application;
 pub(crate) mod builder;
 pub mod config;
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod error;
 pub(crate) mod files;
 mod flush;

@@ -76,6 +76,11 @@ impl Node {
         });
     }
 
+    /// Whether this server sees no reason against moving clients to others.
+    pub(crate) fn can_move_clients(&self) -> bool {
+        self.condition() == Condition::Ready && leaving_server(self).is_none()
+    }
+
     fn condition(&self) -> Condition {
         if self.is_draining() || self.inner.application.closed_for().is_some() {
             return Condition::Leaving;

@@ -25,10 +25,12 @@ fn convert(place: KeyPlace) -> Place {
 impl NativeNode {
     /// Lets this server hold keys. With `has_routes`, it gets the requests for them.
     #[napi]
-    pub fn enable_keys(&self, idle_ms: f64, has_routes: bool) -> Result<NativeKeys> {
+    pub fn enable_keys(&self, idle_ms: f64, has_routes: bool, rebalances: bool) -> Result<NativeKeys> {
         let _runtime = runtime()?.enter();
         let idle_time = Duration::from_millis(idle_ms as u64);
-        Ok(NativeKeys { keys: bridge::Keys::enable(&self.host, idle_time, has_routes).map_err(failed)? })
+        Ok(NativeKeys {
+            keys: bridge::Keys::enable(&self.host, idle_time, has_routes, rebalances).map_err(failed)?,
+        })
     }
 }
 
@@ -101,19 +103,47 @@ impl NativeKeys {
         self.keys.request_time().as_millis() as f64
     }
 
-    /// Reports that the server begins to close its clients. Returns the keys that it holds.
+    /// Whether this process is the holder.
     #[napi]
-    pub fn begin_releasing(&self) -> Vec<String> {
-        self.keys.begin_releasing()
+    pub fn holds(&self, key: String) -> Result<bool> {
+        self.keys.holds(&key).map_err(failed)
     }
 
-    /// Begins the shutdown's release of a key.
+    /// Reports that the server begins to close its clients, and releases the keys in batches. Ends the request `id` when the
+    /// other servers know that this one is leaving.
     #[napi]
-    pub fn release(&self, key: String) -> Result<()> {
-        self.keys.release(&key).map_err(failed)
+    pub fn begin_releasing(
+        &self,
+        id: f64,
+        clients_per_slice: f64,
+        interval_ms: f64,
+        timeout_ms: f64,
+    ) -> Result<()> {
+        let _runtime = runtime()?.enter();
+        let [interval, timeout] = [interval_ms, timeout_ms].map(|ms| Duration::from_millis(ms as u64));
+        self.keys.begin_releasing(id as u64, clients_per_slice as usize, interval, timeout);
+        Ok(())
     }
 
-    /// Reports the end of the release function, with its error.
+    /// Whether the server with this number, which forwards a connection, shuts down.
+    #[napi]
+    pub fn is_leaving(&self, forwarder: f64) -> bool {
+        self.keys.is_leaving(forwarder as u64)
+    }
+
+    /// Whether a release of the shutdown has cut work off, or its release function has failed.
+    #[napi]
+    pub fn has_lost_work(&self) -> bool {
+        self.keys.has_lost_work()
+    }
+
+    /// Reports that the release function is called now.
+    #[napi]
+    pub fn begin_release(&self, release: f64) {
+        self.keys.begin_release(release as u64);
+    }
+
+    /// Reports the end of the release function with its error, or the end of the disconnect handlers.
     #[napi]
     pub fn end_release(&self, release: f64, error: Option<String>) {
         self.keys.end_release(release as u64, error);

@@ -84,6 +84,12 @@ impl NativePipe {
         self.pipe.as_ref().is_some_and(|pipe| pipe.admit(&name, is_upgrade))
     }
 
+    /// The number of the server that forwards this connection, until the pipe is closed.
+    #[napi]
+    pub fn forwarder(&self) -> Option<f64> {
+        Some(self.pipe.as_ref()?.forwarder()? as f64)
+    }
+
     /// Ends the direction to the engine.
     #[napi]
     pub fn shut_down(&mut self) {

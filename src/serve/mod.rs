@@ -29,7 +29,8 @@ use self::connections::{Connections, Tracked};
 use self::keys::KeyRouting;
 pub use self::keys::{Keys, KeysBuilder};
 pub use self::layer::{AnyServer, any_server};
-use self::running::{RunningHandlers, RunningPosts};
+use self::running::RunningHandlers;
+use crate::base::scope::Scope;
 use crate::gossip::actor::Stage;
 use crate::node::Node;
 use crate::node::files::raise_file_limit;
@@ -58,7 +59,7 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A connection is closed if the head of its first request takes 60 s, or if the body of that request pauses for as long. Idle keep-alive
 /// connections stay open.
 ///
-/// The shutdown reports the server as not ready, closes the port, [disconnects the clients in batches](Connections::close_in_slices), waits for
+/// The shutdown reports the server as not ready, closes the port, releases its keys, [disconnects the clients in batches](Connections::close_in_slices), waits for
 /// disconnect handlers, handlers in `in_order` and running requests, and [drains](Node::drain) the node. The future then resolves. Dropping it
 /// earlier closes the port, and ends each HTTP connection after its running request. WebSockets stay open, and the node does not drain.
 ///
@@ -67,6 +68,7 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 ///
 /// # Errors
 /// If the signal handlers cannot be installed. [`io::ErrorKind::Interrupted`] if Ctrl-C aborts a shutdown that a signal has begun.
+/// After the shutdown, if it has cut off a handler or a request of a [key](Keys), or a release function has failed.
 pub fn serve<L: Listener>(node: &Node, listener: L, app: Router) -> Serve<L> {
     let layer = any_server(node);
     Serve {
@@ -145,7 +147,7 @@ impl<L: Listener<Addr: Clone + Debug + Sync>> IntoFuture for Serve<L> {
             tokio::select! {
                 result = serving => result,
                 result = watch_signal(&node, signal) => result,
-                () = shut_down(&node, &connections, before_drain, is_ending) => Ok(()),
+                result = shut_down(&node, &connections, before_drain, is_ending) => result,
             }
         })
     }
@@ -155,13 +157,14 @@ impl<L: Listener<Addr: Clone + Debug + Sync>> IntoFuture for Serve<L> {
 #[derive(Default)]
 struct WebServer {
     handlers: Arc<RunningHandlers>,
-    posts: RunningPosts,
+    /// The POSTs that this server has begun to forward since the last batch of a shutdown. A closed poll ends its session, whose owner
+    /// would then reject their messages.
+    posts: Mutex<Scope>,
     keys: OnceLock<KeyRouting>,
     trackers: Mutex<Vec<Connections>>,
     /// Whether the shutdown has begun. Each call of [`serve`] has a receiver.
     is_ending: watch::Sender<bool>,
     ignores_signals: AtomicBool,
-    /// Each listener's shutdown sees the same socket handlers.
     has_warned_of_handlers: AtomicBool,
 }
 
@@ -199,7 +202,7 @@ async fn shut_down(
     connections: &Connections,
     before_drain: Task<()>,
     mut is_ending: watch::Receiver<bool>,
-) {
+) -> io::Result<()> {
     let mut stage = node.watch_stage();
     tokio::select! {
         _ = is_ending.wait_for(|is_ending| *is_ending) => {}
@@ -214,6 +217,12 @@ async fn shut_down(
     drop(is_ending);
     WebServer::of(node).is_ending.closed().await;
     node.drain().await;
+    if node.engine().keys.has_lost_work() {
+        return Err(io::Error::other(
+            "the shutdown has cut off the work of a key, or its release function has failed",
+        ));
+    }
+    Ok(())
 }
 
 /// For the test harness, whose servers share one process.

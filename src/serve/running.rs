@@ -15,20 +15,30 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::task;
 
-use crate::base::hash::{HashMap, HashSet};
-use crate::engine::backlog::WeakMap;
+use crate::base::hash::HashMap;
+use crate::base::scope::{Scope, Work};
 use crate::engine::forwarding::admission::Admission;
 
 /// The running handlers of requests that are not for Engine.IO.
 #[derive(Debug, Default)]
-pub(super) struct RunningHandlers(Mutex<HandlerTable>);
+pub(super) struct RunningHandlers {
+    table: Mutex<HandlerTable>,
+    pub(super) all: Scope,
+    /// The handlers whose request has a key, which get more time.
+    pub(super) keyed: Scope,
+}
+
+#[derive(Debug)]
+struct Handler {
+    /// Set if its connection stays open only for this handler.
+    waker: Option<Waker>,
+    _work: Work,
+    keyed: Option<Work>,
+}
 
 #[derive(Debug, Default)]
 struct HandlerTable {
-    /// The tasks with a handler. A task has a waker if its connection stays open only for that handler.
-    tasks: HashMap<task::Id, Option<Waker>>,
-    /// The tasks whose request has a key.
-    keyed: HashSet<task::Id>,
+    tasks: HashMap<task::Id, Handler>,
     /// [`Output::is_unflushed`] for the tasks of tracked connections.
     outputs: HashMap<task::Id, Arc<AtomicBool>>,
     /// The tasks of forwarded connections.
@@ -57,31 +67,16 @@ pub(super) struct Output {
 /// Connections with a running handler stay open until this is dropped.
 pub(super) struct Grace<'a>(&'a RunningHandlers);
 
-/// The POSTs that this server is forwarding. A closed poll ends its session, whose owner would then reject their messages.
-#[derive(Default)]
-pub(super) struct RunningPosts(Mutex<WeakMap<usize, ()>>);
-
-impl RunningPosts {
-    /// A POST runs until the result is dropped.
-    pub(super) fn enter(&self) -> Arc<()> {
-        let post = Arc::new(());
-        self.0.lock().insert(Arc::as_ptr(&post).addr(), &post);
-        post
-    }
-
-    /// Returns a check of whether the POSTs that run now have ended.
-    pub(super) fn watch(&self) -> impl Fn() -> bool + use<> {
-        let posts: Vec<_> = self.0.lock().values().map(|post| Arc::downgrade(&post)).collect();
-        move || posts.iter().all(|post| post.strong_count() == 0)
-    }
-}
-
 impl RunningHandlers {
     /// Records a handler in the current task.
     pub(super) fn enter(self: &Arc<Self>) -> Option<Running> {
         let id = task::try_id()?;
-        let mut state = self.0.lock();
-        state.tasks.entry(id).or_default();
+        let mut state = self.table.lock();
+        state.tasks.entry(id).or_insert_with(|| Handler {
+            waker: None,
+            _work: self.all.enter(),
+            keyed: None,
+        });
         if let Some(is_unflushed) = state.outputs.get(&id) {
             is_unflushed.store(false, Ordering::Relaxed);
         }
@@ -90,50 +85,41 @@ impl RunningHandlers {
 
     /// What the connection of the current task was opened for, if another server has forwarded it.
     pub(super) fn admission(&self) -> Option<Arc<Admission>> {
-        self.0.lock().admissions.get(&task::try_id()?).cloned()
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.0.lock().tasks.len()
+        self.table.lock().admissions.get(&task::try_id()?).cloned()
     }
 
     /// Records that the request of the current task has a key.
     pub(super) fn mark_keyed(&self) {
-        let mut state = self.0.lock();
-        if let Some(id) = task::try_id().filter(|id| state.tasks.contains_key(id)) {
-            state.keyed.insert(id);
+        let mut state = self.table.lock();
+        if let Some(handler) = task::try_id().and_then(|id| state.tasks.get_mut(&id)) {
+            handler.keyed = Some(self.keyed.enter());
         }
     }
 
-    pub(super) fn has_keyed(&self) -> bool {
-        !self.0.lock().keyed.is_empty()
-    }
-
     pub(super) fn begin_grace(&self) -> Grace<'_> {
-        self.0.lock().graces += 1;
+        self.table.lock().graces += 1;
         Grace(self)
     }
 
     pub(super) fn is_in_grace(&self) -> bool {
-        self.0.lock().graces > 0
+        self.table.lock().graces > 0
     }
 
     /// Whether the connection of the current task has to stay open. If so, `waker` is woken when that changes.
     pub(super) fn defers_close(&self, waker: &Waker) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.table.lock();
         if state.graces == 0 {
             return false;
         }
-        let Some(slot) = task::try_id().and_then(|id| state.tasks.get_mut(&id)) else { return false };
-        *slot = Some(waker.clone());
+        let Some(handler) = task::try_id().and_then(|id| state.tasks.get_mut(&id)) else { return false };
+        handler.waker = Some(waker.clone());
         true
     }
 }
 
 impl HandlerTable {
     fn finish(&mut self, id: task::Id) {
-        self.keyed.remove(&id);
-        if let Some(waker) = self.tasks.remove(&id).flatten() {
+        if let Some(waker) = self.tasks.remove(&id).and_then(|handler| handler.waker) {
             waker.wake();
         }
     }
@@ -154,7 +140,7 @@ impl Output {
         if let Some(id) = task::try_id()
             && self.task.set(id).is_ok()
         {
-            let mut state = self.handlers.0.lock();
+            let mut state = self.handlers.table.lock();
             state.outputs.insert(id, Arc::clone(&self.is_unflushed));
             state.admissions.extend(self.admission.clone().map(|admission| (id, admission)));
         }
@@ -164,7 +150,7 @@ impl Output {
         if self.is_unflushed.swap(false, Ordering::Relaxed)
             && let Some(id) = self.task.get()
         {
-            self.handlers.0.lock().finish(*id);
+            self.handlers.table.lock().finish(*id);
         }
     }
 }
@@ -172,7 +158,7 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if let Some(id) = self.task.get() {
-            let mut state = self.handlers.0.lock();
+            let mut state = self.handlers.table.lock();
             state.outputs.remove(id);
             state.admissions.remove(id);
         }
@@ -227,7 +213,7 @@ impl AsRef<[u8]> for Unwritten<Bytes> {
 impl Drop for Running {
     fn drop(&mut self) {
         let Self(handlers, id) = self;
-        let mut state = handlers.0.lock();
+        let mut state = handlers.table.lock();
         // If a layer has moved the response to another task, no flush may follow.
         match state.outputs.get(id).filter(|_| task::try_id() == Some(*id)) {
             Some(is_unflushed) => is_unflushed.store(true, Ordering::Relaxed),
@@ -238,9 +224,8 @@ impl Drop for Running {
 
 impl Drop for Grace<'_> {
     fn drop(&mut self) {
-        let Self(RunningHandlers(state)) = self;
-        let mut state = state.lock();
+        let mut state = self.0.table.lock();
         state.graces -= 1;
-        state.tasks.values_mut().filter_map(Option::take).for_each(Waker::wake);
+        state.tasks.values_mut().filter_map(|handler| handler.waker.take()).for_each(Waker::wake);
     }
 }

@@ -186,6 +186,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             loop {
                 tokio::time::sleep(pause).await;
                 let Some(adapter) = adapter.upgrade() else { return };
+                adapter.ctr.engine.adapters.departures.notify_waiters();
                 adapter.reconcile().await;
                 // A socket that disconnected during the pause may only now be leaving its rooms.
                 match adapter.disconnects.compare_exchange(seen, 0, Ordering::AcqRel, Ordering::Acquire) {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::task::unconstrained;
 
-use crate::engine::backlog::session_key::KeyHold;
+use crate::engine::backlog::Backlog;
 
 thread_local! {
     /// Whether this thread runs the start of a handler, while socketioxide holds the lock of that socket's handlers.
@@ -32,6 +32,15 @@ pub(super) fn is_starting() -> bool {
 pub fn in_order(
     handler: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = ()> + Send + 'static {
+    start(handler, None)
+}
+
+/// A handler that knows its client keeps that client's server and key from ending, and no others.
+fn start<H>(handler: H, client: Option<&Backlog>) -> impl Future<Output = ()> + Send + use<H>
+where
+    H: Future<Output = ()> + Send + 'static,
+{
+    let work = client.map(|client| (client.all.handlers.enter(), client.key.hold()));
     let mut handler = Box::pin(handler);
     let mut context = Context::from_waker(Waker::noop());
     let was_starting = IS_STARTING.replace(true);
@@ -39,10 +48,12 @@ pub fn in_order(
     let begun = catch_unwind(AssertUnwindSafe(|| pin!(unconstrained(handler.as_mut())).poll(&mut context)));
     IS_STARTING.set(was_starting);
     #[cfg(feature = "status")]
-    let running = matches!(begun, Ok(Poll::Pending)).then(crate::base::socket_handlers::Running::begin);
+    let running = (work.is_none() && matches!(begun, Ok(Poll::Pending)))
+        .then(crate::base::socket_handlers::Running::begin);
     async move {
         #[cfg(feature = "status")]
         let _running = running;
+        let _work = work;
         match begun {
             Ok(Poll::Ready(())) => {}
             // The task polls the handler again, with its own waker.
@@ -54,10 +65,6 @@ pub fn in_order(
 }
 
 /// Runs a handler [`in_order`], and keeps its client's key in use until it ends.
-pub(super) fn spawn_in_order(key: Option<KeyHold>, handler: impl Future<Output = ()> + Send + 'static) {
-    let handler = in_order(handler);
-    tokio::spawn(async move {
-        handler.await;
-        drop(key);
-    });
+pub(super) fn spawn_in_order(client: Option<&Backlog>, handler: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(start(handler, client));
 }

@@ -97,6 +97,7 @@ mod backlog;
 mod batches;
 mod callers;
 mod connection;
+mod disconnect;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod in_order;

@@ -7,7 +7,7 @@ use ::socketioxide::handler::{FromMessage, FromMessageParts, MessageHandler, Val
 use ::socketioxide::socket::Socket;
 
 use super::in_order::spawn_in_order;
-use super::socket::hold_key;
+use super::socket::backlog_of;
 
 /// Makes an async event handler keep the order of a client's events, as one does in Node.js: it runs until it first yields, and only then is
 /// the next event read. A graceful shutdown waits for it. It takes the extractors of any socketioxide handler.
@@ -38,7 +38,7 @@ where
     R: Future<Output = ()> + Send + 'static,
 {
     fn call(&self, socket: Arc<Socket<A>>, _: Value, _: Option<i64>) {
-        spawn_in_order(hold_key(&socket), self.0.clone()());
+        spawn_in_order(backlog_of(&socket).map(|it| &**it), self.0.clone()());
     }
 }
 
@@ -55,9 +55,9 @@ macro_rules! impl_handlers {
             fn call(&self, socket: Arc<Socket<A>>, mut value: Value, ack: Option<i64>) {
                 let _value = &mut value;
                 $(let Ok($part) = $Part::from_message_parts(&socket, _value, &ack) else { return };)*
-                let key = hold_key(&socket);
+                let client = backlog_of(&socket).cloned();
                 let Ok(last) = Last::from_message(socket, value, ack) else { return };
-                spawn_in_order(key, self.0.clone()($($part,)* last));
+                spawn_in_order(client.as_deref(), self.0.clone()($($part,)* last));
             }
         }
     };

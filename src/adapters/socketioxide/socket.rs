@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep};
 use super::admission::Admission;
 use super::callers::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
+use super::disconnect::NotifyingHandler;
 use super::in_order::{is_starting, spawn_in_order};
 use super::preparing::{Deferred, Preparing};
 use super::replay::room_names;
@@ -280,7 +281,7 @@ impl<A: Adapter> SocketRef<A> {
     where
         R: Future<Output = ()> + Send + 'static,
     {
-        let start = move |socket: Self| spawn_in_order(hold_key(&socket), handler(socket));
+        let start = move |socket: Self| spawn_in_order(socket.backlog().cloned().as_deref(), handler(socket));
         if let Some(preparing) = self.extensions.get::<Preparing<Self>>()
             && let Some(deferred) = &mut *preparing.lock()
         {
@@ -291,12 +292,15 @@ impl<A: Adapter> SocketRef<A> {
     }
 
     /// Sets the disconnect handler. While it runs, the socket is still in its rooms, but is excluded from lists and counts.
+    ///
+    /// If the client has a [key](crate::Keys), and its release or a forwarding server's shutdown has closed it, the reason is
+    /// [`ClosingServer`](DisconnectReason::ClosingServer). In a release, the handler runs after the release function.
     pub fn on_disconnect<C, T>(&self, callback: C)
     where
         C: DisconnectHandler<A, T> + Send + Sync + 'static,
         T: Send + Sync + 'static,
     {
-        self.socket.on_disconnect(NotifyingHandler(callback));
+        self.socket.on_disconnect(NotifyingHandler::new(self, callback));
     }
 
     /// Disconnects the socket from its namespace. If broadcasts wait beyond its buffer, also for a replay, that follows them, within 2 s.
@@ -391,7 +395,7 @@ impl<A: Adapter> SocketRef<A> {
 
     /// Removes a disconnecting socket from the member lists of its rooms. socketioxide keeps it in the rooms until the handler returns,
     /// and forever if the handler panics.
-    fn record_disconnecting(&self, socket: &Arc<Socket<A>>) {
+    pub(super) fn record_disconnecting(&self, socket: &Arc<Socket<A>>) {
         if let Some(adapter) = self.adapter() {
             adapter.backlogs.get(self.id).inspect(|recipient| _ = recipient.left_at.set(Instant::now()));
             let (socket, mut members): (Weak<Socket<A>>, _) =
@@ -488,9 +492,8 @@ impl<A: Adapter> SocketRef<A> {
         adapter.members.lock().known.get(&self.id).is_some_and(is_other)
     }
 
-    /// The backlog that the `any_server` layer has attached to the session.
     fn backlog(&self) -> Option<&Arc<Backlog>> {
-        self.req_parts().extensions.get()
+        backlog_of(self)
     }
 
     /// The socket's adapter. `None` if it has another type, or if the namespace is closed.
@@ -500,9 +503,14 @@ impl<A: Adapter> SocketRef<A> {
     }
 }
 
+/// The backlog that the `any_server` layer has attached to a socket's session.
+pub(super) fn backlog_of<A: Adapter>(socket: &Socket<A>) -> Option<&Arc<Backlog>> {
+    socket.req_parts().extensions.get()
+}
+
 /// Keeps the client's key in use, if it has one.
 pub(super) fn hold_key<A: Adapter>(socket: &Socket<A>) -> Option<KeyHold> {
-    socket.req_parts().extensions.get::<Arc<Backlog>>()?.key.hold()
+    backlog_of(socket)?.key.hold()
 }
 
 fn check_name(event: &str) -> Result<(), ParserError> {
@@ -569,28 +577,6 @@ impl<A: Adapter> PartialEq for SocketRef<A> {
 impl<A: Adapter> fmt::Debug for SocketRef<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.socket, f)
-    }
-}
-
-/// A disconnect handler that first notifies the adapter.
-struct NotifyingHandler<C>(C);
-
-impl<A: Adapter, T, C: DisconnectHandler<A, T>> DisconnectHandler<A, T> for NotifyingHandler<C> {
-    fn call_with_defer(&self, socket: Arc<Socket<A>>, reason: DisconnectReason, defer: fn(Arc<Socket<A>>)) {
-        let socket_ref = SocketRef::from(Inner::from(Arc::clone(&socket)));
-        socket_ref.record_disconnecting(&socket);
-        let Some(adapter) = socket_ref.adapter() else {
-            return self.0.call_with_defer(socket, reason, defer);
-        };
-        let (weak, key) = (Arc::downgrade(&socket), hold_key(&socket));
-        adapter.expect_removal(Arc::as_ptr(&socket).addr(), move || {
-            weak.upgrade().into_iter().for_each(defer);
-            drop(key);
-        });
-        self.0.call_with_defer(socket, reason, |socket| {
-            let key = Arc::as_ptr(&socket).addr();
-            SocketRef::from(Inner::from(socket)).adapter().inspect(|adapter| adapter.finish_removal(key));
-        });
     }
 }
 

@@ -50,17 +50,19 @@ impl HeldKey {
 
     /// Whether the key's release has begun.
     pub fn is_ending(&self) -> bool {
-        self.0.is_ending()
+        self.0.scope.closing().is_cancelled()
     }
 
     /// Whether the release has stopped waiting for this use.
     pub fn has_expired(&self) -> bool {
-        self.0.has_expired()
+        self.0.scope.aborted().is_cancelled()
     }
 
     /// `is_proof` is true for a client, and for a request that has succeeded.
     pub fn end(mut self, is_proof: bool) {
-        self.0.is_proof = is_proof;
+        if is_proof {
+            self.0.prove();
+        }
     }
 }
 

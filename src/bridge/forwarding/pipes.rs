@@ -50,6 +50,12 @@ impl Pipe {
         self.admission.as_ref().is_some_and(|admission| admission.admit(name, is_upgrade))
     }
 
+    /// The server that forwards this connection, for [`Keys::is_leaving`](crate::bridge::Keys::is_leaving). It has 48 bits.
+    pub fn forwarder(&self) -> Option<u64> {
+        let [a, b, c, d, e, f] = self.admission.as_ref()?.forwarder?.0;
+        Some(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
+    }
+
     /// Moves the available data into `memory`, and returns its length, or `None` at EOF or an error. After other calls, the binding must
     /// wait for a signal.
     pub fn read(&mut self, memory: &mut [u8]) -> Option<usize> {

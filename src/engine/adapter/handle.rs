@@ -41,6 +41,7 @@ impl AdapterHandle {
     /// Removes the adapter. A second call does nothing.
     pub(crate) fn end(&self) {
         self.engine.adapters.remove(&self.ns, self.id);
+        self.engine.adapters.departures.notify_waiters();
     }
 
     /// The other adapters of the namespace on this server.
@@ -51,6 +52,7 @@ impl AdapterHandle {
     /// Records whether this adapter has clients. Must only be called when that changes.
     pub(crate) fn has_clients(&self, has_some: bool) {
         self.advertise(Occupancy { clients: if has_some { 1 } else { -1 }, servers: 0 });
+        self.engine.adapters.departures.notify_waiters();
     }
 
     /// Records whether this adapter counts as a server of the namespace, with or without clients. Must only be called when that changes.

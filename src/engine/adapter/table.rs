@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Adapter;
@@ -23,6 +24,8 @@ pub(crate) struct AdapterTable {
     pub(crate) opening: Mutex<()>,
     /// When a Socket.IO server last closed. Its disconnect handlers may still emit after that.
     pub(crate) closed: Mutex<Option<Instant>>,
+    /// Its waiters are woken when a client has gone. That may take some milliseconds.
+    pub(crate) departures: Notify,
     /// By the room of each namespace.
     pub(super) occupancy: Mutex<HashMap<RoomKey, Occupancy>>,
 }
@@ -59,6 +62,7 @@ impl AdapterTable {
             limit,
             opening: Mutex::default(),
             closed: Mutex::default(),
+            departures: Notify::new(),
             occupancy: Mutex::default(),
         }
     }

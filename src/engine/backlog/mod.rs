@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep};
 
 use self::fill::Fill;
 use crate::base::hash::HashMap;
+use crate::base::scope::Scope;
 use crate::engine::rebalance::sessions::Registration;
 use crate::engine::router::Router;
 use crate::engine::stats::counters::Warning;
@@ -84,6 +85,8 @@ pub(crate) struct Backlogs {
     upgrades: Mutex<WeakMap<task::Id, Backlog>>,
     /// Whether the writer of a WebSocket has ever taken a backlog over.
     has_websockets: AtomicBool,
+    /// The running handlers of these clients that a shutdown awaits.
+    pub(crate) handlers: Scope,
     warning: Warning,
 }
 
@@ -95,7 +98,7 @@ pub(crate) struct Lease {
 
 /// The messages that are queued for the client of one Engine.IO session.
 pub(crate) struct Backlog {
-    all: Arc<Backlogs>,
+    pub(crate) all: Arc<Backlogs>,
     queue: Mutex<Queue>,
     /// Whether `ready_since` is `None`, for readers without the lock.
     is_behind: AtomicBool,
@@ -157,6 +160,7 @@ impl Backlogs {
             all: Default::default(),
             upgrades: Default::default(),
             has_websockets: Default::default(),
+            handlers: Default::default(),
             warning: Default::default(),
         })
     }
@@ -471,7 +475,7 @@ impl Backlog {
         drop(queue);
         if was_upgraded {
             self.registration.get().inspect(|registration| registration.end());
-            self.end_key_use();
+            self.key.end();
         }
     }
 

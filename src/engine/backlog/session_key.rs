@@ -3,49 +3,49 @@
 //! A session's memory proves nothing: socketioxide keeps a refused client's session for 45 s, and a handler that captures its socket for good.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use super::Backlog;
-use crate::base::tasks;
-
-/// The time in which a session's end reaches its disconnect handlers, which then hold the key themselves.
-const HANDOVER_TIME: Duration = Duration::from_millis(250);
+use crate::base::ids::InstanceId;
+use crate::base::scope::Scope;
+use crate::engine::keys::KeyUse;
 
 /// The key is in use until all clones are dropped.
-pub(crate) type KeyHold = Arc<dyn Send + Sync>;
+pub(crate) type KeyHold = Arc<ClientKey>;
+
+pub(crate) struct ClientKey {
+    pub(crate) key_use: KeyUse,
+    /// The disconnect handlers that have not been called. The session keeps the key until they have taken it over.
+    pub(crate) uncalled: Scope,
+}
 
 #[derive(Default)]
 pub(crate) struct SessionKey {
-    shared: OnceLock<Weak<dyn Send + Sync>>,
-    /// `None` once the session has ended.
-    own: Mutex<Option<KeyHold>>,
+    client: OnceLock<(Weak<ClientKey>, CancellationToken)>,
+    /// The server that has forwarded the session's WebSocket or its latest poll.
+    pub(crate) forwarder: Mutex<Option<InstanceId>>,
 }
 
 impl SessionKey {
-    pub(crate) fn set(&self, hold: KeyHold) {
-        if self.shared.set(Arc::downgrade(&hold)).is_ok() {
-            *self.own.lock() = Some(hold);
-        }
+    /// Returns a token that is cancelled at the session's end. The caller keeps `hold` until then.
+    pub(crate) fn set(&self, hold: &KeyHold) -> CancellationToken {
+        self.client.get_or_init(|| (Arc::downgrade(hold), CancellationToken::new())).1.clone()
     }
 
     /// `None` if the client has no key, or no longer uses it.
     pub(crate) fn hold(&self) -> Option<KeyHold> {
-        self.shared.get()?.upgrade()
+        self.client.get()?.0.upgrade()
+    }
+
+    /// Call it when the session has ended.
+    pub(crate) fn end(&self) {
+        self.client.get().inspect(|(_, ended)| ended.cancel());
     }
 }
 
-impl Backlog {
-    /// Call it when the session has ended.
-    pub(crate) fn end_key_use(self: &Arc<Self>) {
-        let Some(runtime) = self.key.shared.get().and_then(|_| Handle::try_current().ok()) else { return };
-        let backlog = Arc::downgrade(self);
-        tasks::spawn_on(&runtime, async move {
-            sleep(HANDOVER_TIME).await;
-            let _hold = backlog.upgrade().and_then(|backlog| backlog.key.own.lock().take());
-        });
+impl Drop for SessionKey {
+    fn drop(&mut self) {
+        self.end();
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::session_id::SessionIds;
+use crate::base::ids::InstanceId;
 use crate::quic::wire::keys::KeyId;
 
 /// Identifies a session in a preamble, whatever the length of its id: the start of the id's SHA-256.
@@ -27,6 +28,8 @@ pub(crate) struct Admission {
     /// Whether the stream carries only one request.
     is_single: bool,
     is_spent: AtomicBool,
+    /// The server that has opened it.
+    pub(crate) forwarder: Option<InstanceId>,
 }
 
 #[derive(Debug)]
@@ -38,11 +41,16 @@ enum Target {
 
 impl Admission {
     pub(crate) fn of_session(session: Option<SessionDigest>, is_upgrade: bool, ids: Arc<SessionIds>) -> Self {
-        Self { target: Target::Session(session, ids), is_single: is_upgrade, is_spent: false.into() }
+        Self {
+            target: Target::Session(session, ids),
+            is_single: is_upgrade,
+            is_spent: false.into(),
+            forwarder: None,
+        }
     }
 
     pub(super) fn of_key(key: Arc<str>) -> Self {
-        Self { target: Target::Key(key), is_single: true, is_spent: false.into() }
+        Self { target: Target::Key(key), is_single: true, is_spent: false.into(), forwarder: None }
     }
 
     pub(crate) fn is_keyed(&self) -> bool {

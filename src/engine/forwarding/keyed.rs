@@ -17,6 +17,8 @@ use crate::engine::keys::{Key, KeyError, KeyUse, Keys};
 
 /// The holder's answer to an offer. Any other server ends the stream instead.
 const ACCEPTED: u8 = 1;
+/// After this many offers in vain, a server takes a free key itself. A holder that releases the key also declines.
+const MAX_DECLINES: u32 = 4;
 
 pub(crate) enum Route {
     Here(KeyUse),
@@ -34,6 +36,7 @@ impl Forwarder {
     ) -> Result<Route, KeyError> {
         let mut search = self.keys.search(key.clone(), purpose);
         let route = async {
+            let mut declines = 0;
             loop {
                 let holder = match search.place().await? {
                     Place::Here(key_use) => return Ok(Route::Here(key_use)),
@@ -43,7 +46,13 @@ impl Forwarder {
                     biased;
                     offered = self.offer(holder, &key, purpose, client) => match offered {
                         Some(stream) => return Ok(Route::Elsewhere(holder, stream)),
-                        None => search.pause().await?,
+                        None => {
+                            declines += 1;
+                            if declines == MAX_DECLINES {
+                                search.stop_spreading();
+                            }
+                            search.pause().await?;
+                        }
                     },
                     silent = search.until_silent(holder) => silent?,
                 }
@@ -85,6 +94,7 @@ pub(super) async fn admit(keys: &Arc<Keys>, stream: &mut Stream) -> io::Result<K
         return Err(declined());
     }
     let mut search = keys.search(key, if is_client == 1 { Purpose::Client } else { Purpose::Request });
+    search.stop_spreading();
     let place = tokio::select! {
         biased;
         place = search.place() => place,

@@ -353,7 +353,7 @@ impl Forwarder {
         let serve = |channel| {
             let (polls, flushes) = (Arc::clone(&self.polls), Arc::clone(&self.flushes));
             let dispatched = dispatch(
-                channel,
+                (channel, InstanceId::new(&peer.id, peer.incarnation)),
                 Arc::clone(&self.ids),
                 self.acceptors(),
                 polls,
@@ -418,7 +418,7 @@ impl Forwarder {
 /// Hands a stream to the first open listener, preferably one with sessions. A server that has never had a listener refuses the stream. One whose listeners have closed
 /// is shutting down, and only resets it.
 async fn dispatch(
-    channel: Channel,
+    (channel, forwarder): (Channel, InstanceId),
     ids: Arc<SessionIds>,
     acceptors: Vec<Acceptor>,
     polls: Arc<DuplicatePollDetector>,
@@ -427,7 +427,7 @@ async fn dispatch(
 ) {
     let Ok((mut stream, preamble)) = Stream::accept(channel, &polls).await else { return };
     let Preamble { client, is_flush, is_keyed, session, is_upgrade, .. } = preamble;
-    let admission = if is_keyed {
+    let mut admission = if is_keyed {
         let Ok(key_use) = keyed::admit(&keys, &mut stream).await else { return };
         let admission = Admission::of_key(Arc::clone(&key_use.key.name));
         stream.key_use = Some(Box::new(key_use));
@@ -435,6 +435,7 @@ async fn dispatch(
     } else {
         Admission::of_session(session, is_upgrade, ids)
     };
+    admission.forwarder = Some(forwarder);
     stream.admission = Some(Arc::new(admission));
     let open = acceptors.iter().filter(|it| !it.streams.is_closed());
     if is_flush {

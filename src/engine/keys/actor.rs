@@ -11,6 +11,7 @@ use parking_lot::RwLock;
 
 use super::claims::{ClaimTable, Input, Now, Output};
 use super::electorate::{Own, Sighting};
+use super::spread::Mover;
 use super::{Keys, ReleaseReason};
 use crate::base::ids::{Incarnation, InstanceId, PeerSlot};
 use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone, servers};
@@ -41,6 +42,7 @@ pub(crate) struct KeyActor {
     /// The latest peer of each member, which keeps its evidence after the router has dropped it.
     peers: BTreeMap<InstanceId, Arc<Peer>>,
     is_ticking: bool,
+    mover: Mover,
 }
 
 /// The application's wishes, or this server's role, have changed.
@@ -105,6 +107,7 @@ impl KeyActor {
                 standing: Box::new(standing),
                 peers: BTreeMap::new(),
                 is_ticking: false,
+                mover: Mover::default(),
             }
         });
         let _ = keys.actor.set((address.clone(), table));
@@ -116,7 +119,25 @@ impl KeyActor {
         self.is_ticking = true;
         self.survey(&keys);
         keys.release_idle();
+        self.rebalance(&keys);
         ctx.run_later(keys.router.clock.until_tick(TICK), Self::tick);
+    }
+
+    fn rebalance(&mut self, keys: &Arc<Keys>) {
+        let Some(settings) = keys.settings.get().filter(|it| it.rebalances) else { return };
+        let (counts, is_complete) = {
+            let table = self.table.read();
+            (table.counts(), table.electorate().is_complete())
+        };
+        let is_healthy = is_complete && keys.role() == Role::Serving && settings.host.can_move_clients();
+        let is_moving = || keys.state.lock().holdings.is_rebalancing();
+        let count = self.mover.tick(&counts, is_healthy, is_moving, keys.router.clock.now_ms());
+        if count > 0 {
+            let state = &mut *keys.state.lock();
+            for key in state.holdings.movable(count) {
+                keys.begin_release(state, key, ReleaseReason::Rebalance);
+            }
+        }
     }
 
     /// Gives the table this server's state, and all peers.
@@ -176,6 +197,7 @@ impl KeyActor {
                 Output::Violation => count(&keys.router.counters.violations, 1),
             }
         }
+        keys.table_changed.notify_waiters();
         for (to, messages) in frames {
             messages.chunks(FRAME_MESSAGES).for_each(|messages| self.send(to, messages));
         }

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::electorate::{Change, Electorate, Own, Sighting};
 use super::holdings::MAX_KEYS;
+use super::spread::Counts;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
 use crate::quic::wire::keys::{KeyId, KeyMessage};
@@ -163,6 +164,20 @@ impl ClaimTable {
     /// The server to which a closing one sends the requests for a free key.
     pub(super) fn successor(&self, key: KeyId) -> Option<InstanceId> {
         self.electorate.serving().max_by_key(|instance| rank(key, *instance))
+    }
+
+    /// The server that takes a free key, because this one has clearly more.
+    pub(super) fn emptier(&self, key: KeyId) -> Option<InstanceId> {
+        self.counts().emptier().max_by_key(|instance| rank(key, *instance))
+    }
+
+    /// Claims count too.
+    pub(super) fn counts(&self) -> Counts {
+        let count = |server| (server, self.remotes.get(&server).map_or(0, |remote| remote.keys.len()));
+        Counts {
+            own: self.held.len() + self.claims.len(),
+            others: self.electorate.serving().map(count).collect(),
+        }
     }
 
     pub(super) fn electorate(&self) -> &Electorate {

@@ -73,6 +73,7 @@ struct Member {
     was_responsive: bool,
     is_synced: bool,
     view: View,
+    has_served: bool,
     /// The versions of this server's view that it was sent, and has confirmed.
     sent_version: u64,
     seen_version: u64,
@@ -141,6 +142,7 @@ impl Electorate {
             }
         }
         if let Some(member) = self.members.get_mut(&from) {
+            member.has_served |= view.role == Role::Serving;
             member.view = view;
         }
     }
@@ -236,6 +238,22 @@ impl Electorate {
     pub(super) fn serving(&self) -> impl Iterator<Item = InstanceId> {
         let serves = |it: &Member| it.is_addressed && it.is_responsive && it.view.role == Role::Serving;
         self.members.iter().filter(move |(_, member)| serves(member)).map(|(instance, _)| *instance)
+    }
+
+    /// Whether a member has stopped taking requests.
+    pub(super) fn is_leaving(&self, instance: InstanceId) -> bool {
+        self.members.get(&instance).is_some_and(|it| it.has_served && it.view.role != Role::Serving)
+    }
+
+    /// Whether this server takes no requests, and all responsive members have read that.
+    pub(super) fn has_announced_leaving(&self) -> bool {
+        let mut readers = self.members.values().filter(|it| it.is_addressed && it.is_responsive);
+        self.own.role != Role::Serving && readers.all(|it| it.seen_version >= self.version)
+    }
+
+    /// Whether all servers that may hold keys respond, and this one knows their keys.
+    pub(super) fn is_complete(&self) -> bool {
+        self.members.values().all(|it| it.standing == Standing::Absent || (it.is_responsive && it.is_synced))
     }
 
     /// Whether a claim that these servers have granted may take its key.

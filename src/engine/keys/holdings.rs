@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::hash::HashMap;
+use crate::base::scope::Scope;
 use crate::quic::wire::keys::KeyId;
 
 /// From this many keys on, each new one releases an idle one. Cost: about 200 bytes for each key, and its text.
 pub(super) const MAX_KEYS: usize = 100_000;
 /// The keys beyond [`MAX_KEYS`] that a server holds while such releases run.
 const MAX_EXCESS: usize = 10_000;
+/// The least idle time of a key that has only been claimed, so that a daily timer stays in one process.
+const CLAIMED_IDLE_MS: u64 = 25 * 3_600_000;
 
 /// Why a process gives a key up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,37 +24,57 @@ pub enum ReleaseReason {
     Shutdown,
     /// Another process has taken the key during a long outage. Do not save the key's state, which is outdated.
     Conflict,
+    /// This process has clearly more keys than others, and [rebalancing](crate::KeysBuilder::rebalance) is on.
+    Rebalance,
 }
 
 impl ReleaseReason {
-    /// `idle`, `shutdown` or `conflict`.
+    /// `idle`, `shutdown`, `conflict` or `rebalance`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Idle => "idle",
             Self::Shutdown => "shutdown",
             Self::Conflict => "conflict",
+            Self::Rebalance => "rebalance",
         }
     }
+
+    /// Whether the key stays if the release function fails.
+    pub(super) fn can_wait(self) -> bool {
+        matches!(self, Self::Idle | Self::Rebalance)
+    }
+}
+
+/// What a use shows about its key. A key has the highest value of its uses so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Proof {
+    /// Anybody can make a server hold such a key.
+    None,
+    Claim,
+    /// A client, a successful request or an adoption.
+    Service,
 }
 
 pub(super) struct Holding {
     pub(super) name: Arc<str>,
-    /// Tells its current uses from expired ones.
-    pub(super) number: u64,
+    /// The scope of its current uses.
+    pub(super) scope: Scope,
+    /// See [`KeyUse::disconnects`](super::KeyUse::disconnects).
+    pub(super) disconnects: Scope,
     pub(super) uses: usize,
+    /// The uses that are HTTP requests.
+    requests: usize,
     /// Set during its release.
     pub(super) release: Option<ReleaseReason>,
-    /// Whether it has had a client, a successful request or a claim. Anybody can make a server hold keys without that.
-    is_proven: bool,
+    proof: Proof,
     idle_since_ms: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Holdings {
     all: HashMap<KeyId, Holding>,
-    /// The keys without a use or a release, oldest first: the unproven ones, and the proven ones.
-    idle: [BTreeSet<(u64, KeyId)>; 2],
-    last_number: u64,
+    /// The keys without a use or a release, oldest first, for each [`Proof`].
+    idle: [BTreeSet<(u64, KeyId)>; 3],
 }
 
 impl Holdings {
@@ -78,11 +101,19 @@ impl Holdings {
             return None;
         }
         let spare = self.spare().filter(|_| self.len() >= MAX_KEYS);
-        self.last_number += 1;
-        let number = self.last_number;
+        let (scope, disconnects, proof) = (Scope::default(), Scope::default(), Proof::None);
         self.all.insert(
             key,
-            Holding { name, number, uses: 0, release: None, is_proven: false, idle_since_ms: now_ms },
+            Holding {
+                name,
+                scope,
+                disconnects,
+                uses: 0,
+                requests: 0,
+                release: None,
+                proof,
+                idle_since_ms: now_ms,
+            },
         );
         self.idle[0].insert((now_ms, key));
         spare
@@ -93,14 +124,18 @@ impl Holdings {
         self.all.remove(&key);
     }
 
-    pub(super) fn begin_use(&mut self, key: KeyId) {
-        self.change(key, |holding| holding.uses += 1);
+    pub(super) fn begin_use(&mut self, key: KeyId, is_request: bool) {
+        self.change(key, |holding| {
+            holding.uses += 1;
+            holding.requests += usize::from(is_request);
+        });
     }
 
-    pub(super) fn end_use(&mut self, key: KeyId, is_proof: bool, now_ms: u64) {
+    pub(super) fn end_use(&mut self, key: KeyId, is_request: bool, proof: Proof, now_ms: u64) {
         self.change(key, |holding| {
             holding.uses -= 1;
-            holding.is_proven |= is_proof;
+            holding.requests -= usize::from(is_request);
+            holding.proof = holding.proof.max(proof);
             holding.idle_since_ms = now_ms;
         });
     }
@@ -108,17 +143,18 @@ impl Holdings {
     /// Returns whether a release begins. A running one gets the more serious reason.
     pub(super) fn begin_release(&mut self, key: KeyId, reason: ReleaseReason) -> bool {
         let begins = self.get(key).is_some_and(|holding| holding.release.is_none());
-        self.change(key, |holding| holding.release = holding.release.max(Some(reason)));
+        self.change(key, |holding| {
+            holding.release =
+                holding.release.into_iter().chain([reason]).max_by_key(|it| (!it.can_wait(), *it));
+        });
         begins
     }
 
     /// Forgets the uses for which a release has stopped waiting.
-    pub(super) fn expire_uses(&mut self, key: KeyId) {
-        self.last_number += 1;
-        let number = self.last_number;
+    pub(super) fn renew_scope(&mut self, key: KeyId) {
         self.change(key, |holding| {
-            holding.number = number;
-            holding.uses = 0;
+            (holding.scope, holding.disconnects) = Default::default();
+            (holding.uses, holding.requests) = (0, 0);
         });
     }
 
@@ -130,23 +166,40 @@ impl Holdings {
         });
     }
 
-    /// The keys that have been idle since this time.
-    pub(super) fn idle_since(&self, latest_ms: u64) -> Vec<KeyId> {
-        let old = self.idle.iter().flat_map(|keys| keys.iter().take_while(|(at_ms, _)| *at_ms <= latest_ms));
-        old.map(|(_, key)| *key).collect()
+    /// The keys whose idle time has passed.
+    pub(super) fn idle(&self, now_ms: u64, idle_ms: u64) -> impl Iterator<Item = KeyId> {
+        let times_ms = [idle_ms, idle_ms.max(CLAIMED_IDLE_MS), idle_ms];
+        let old = self.idle.iter().zip(times_ms).flat_map(move |(keys, idle_ms)| {
+            keys.iter().take_while(move |(since_ms, _)| since_ms.saturating_add(idle_ms) <= now_ms)
+        });
+        old.map(|(_, key)| *key)
     }
 
+    /// Keys that rebalancing may move: they have clients, and no request that a release could cut off. Those with the fewest go first.
+    pub(super) fn movable(&self, count: usize) -> Vec<KeyId> {
+        let live = self.iter().filter(|(_, it)| it.uses > 0 && it.requests == 0 && it.release.is_none());
+        let mut live: Vec<_> = live.map(|(key, holding)| (holding.uses, key)).collect();
+        live.sort_unstable();
+        live.into_iter().take(count).map(|(_, key)| key).collect()
+    }
+
+    pub(super) fn is_rebalancing(&self) -> bool {
+        self.all.values().any(|holding| holding.release == Some(ReleaseReason::Rebalance))
+    }
+
+    /// A timer's key goes last, because its work would run twice.
     fn spare(&self) -> Option<KeyId> {
-        self.idle.iter().find_map(BTreeSet::first).map(|(_, key)| *key)
+        let order = [Proof::None, Proof::Service, Proof::Claim];
+        order.iter().find_map(|proof| self.idle[*proof as usize].first()).map(|(_, key)| *key)
     }
 
     /// Changes a holding, and its place among the idle keys.
     fn change(&mut self, key: KeyId, change: impl FnOnce(&mut Holding)) {
         let Some(holding) = self.all.get_mut(&key) else { return };
-        self.idle[usize::from(holding.is_proven)].remove(&(holding.idle_since_ms, key));
+        self.idle[holding.proof as usize].remove(&(holding.idle_since_ms, key));
         change(holding);
         if holding.uses == 0 && holding.release.is_none() {
-            self.idle[usize::from(holding.is_proven)].insert((holding.idle_since_ms, key));
+            self.idle[holding.proof as usize].insert((holding.idle_since_ms, key));
         }
     }
 }
@@ -164,17 +217,17 @@ mod tests {
         let (mut holdings, name) = (Holdings::default(), Arc::<str>::from(""));
         for number in 0..MAX_KEYS {
             assert_eq!(holdings.insert(key(number), Arc::clone(&name), 0), None);
-            holdings.begin_use(key(number));
+            holdings.begin_use(key(number), false);
         }
         assert!(!holdings.has_room());
-        holdings.end_use(key(1), true, 10);
-        holdings.end_use(key(2), false, 20);
-        assert_eq!((holdings.idle_since(9), holdings.idle_since(10)), (vec![], vec![key(1)]));
+        holdings.end_use(key(1), false, Proof::Service, 10);
+        holdings.end_use(key(2), false, Proof::None, 20);
+        assert_eq!([14, 15].map(|now_ms| Vec::from_iter(holdings.idle(now_ms, 5))), [vec![], vec![key(1)]]);
         for (new, spare) in [(MAX_KEYS, 2), (MAX_KEYS + 1, 1)] {
             assert!(holdings.has_room());
             assert_eq!(holdings.insert(key(new), Arc::clone(&name), 30), Some(key(spare)));
             assert!(holdings.begin_release(key(spare), ReleaseReason::Idle));
-            holdings.begin_use(key(new));
+            holdings.begin_use(key(new), false);
         }
         assert!(!holdings.has_room());
         // Releases that fail leave the keys in place.
@@ -184,5 +237,33 @@ mod tests {
             holdings.insert(key(number), Arc::clone(&name), 50);
         }
         assert!(!holdings.has_room());
+    }
+
+    #[test]
+    fn a_key_that_has_only_been_claimed_outlasts_a_day() {
+        let mut holdings = Holdings::default();
+        let uses =
+            [[Proof::Claim, Proof::None], [Proof::Claim, Proof::Service], [Proof::Service, Proof::Claim]];
+        for (number, proofs) in uses.into_iter().enumerate() {
+            holdings.insert(key(number), "".into(), 0);
+            for proof in proofs {
+                holdings.begin_use(key(number), false);
+                holdings.end_use(key(number), false, proof, 0);
+            }
+        }
+        assert_eq!(Vec::from_iter(holdings.idle(24 * 3_600_000, 60_000)), [key(1), key(2)]);
+        assert_eq!(holdings.idle(CLAIMED_IDLE_MS, 60_000).count(), 3);
+        assert_eq!(holdings.idle(CLAIMED_IDLE_MS, CLAIMED_IDLE_MS + 1).count(), 0);
+    }
+
+    #[test]
+    fn only_keys_with_clients_and_without_requests_move() {
+        let mut holdings = Holdings::default();
+        let uses: [&[bool]; 4] = [&[false, false], &[false, true], &[], &[false]];
+        for (number, are_requests) in uses.into_iter().enumerate() {
+            holdings.insert(key(number), "".into(), 0);
+            are_requests.iter().for_each(|is_request| holdings.begin_use(key(number), *is_request));
+        }
+        assert_eq!((holdings.movable(9), holdings.movable(1)), (vec![key(3), key(0)], vec![key(3)]));
     }
 }

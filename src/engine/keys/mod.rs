@@ -1,19 +1,21 @@
 //! Keys: at most one process of the cluster holds each, and gets all its clients and requests.
 //!
 //! The [`actor`] owns the table of [`claims`], in which the servers agree on the holders. This file has the application's side: the
-//! [`holdings`] with their uses and releases. A request finds its holder with a [`search`].
+//! [`holdings`] with their uses. A request finds its holder with a [`search`], which also [spreads](spread) the keys. A [`release`] ends a
+//! holding.
 //!
-//! Invariant: a key is among the holdings only while the claim table holds it, apart from the moment after its adoption. It leaves them when
-//! the application's release function has ended.
+//! Invariant: a key is among the holdings only while the claim table holds it, apart from the moment after its adoption. It leaves them at
+//! the end of its release.
 
 pub(crate) mod actor;
 mod claims;
 mod electorate;
 mod holdings;
+pub(crate) mod release;
 pub(crate) mod search;
+mod spread;
 
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,17 +23,19 @@ use std::time::Duration;
 use actix::Addr;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, Semaphore};
 
 use self::actor::{KeyActor, Wake};
 use self::claims::{ClaimTable, Status, Wish};
-use self::holdings::Holdings;
 pub use self::holdings::ReleaseReason;
+use self::holdings::{Holdings, Proof};
+use self::release::{Call, MAX_SAVES};
 use self::search::Waiters;
 use super::router::Router;
 use super::stats::counters::Warning;
-use crate::base::hash::{HashMap, HashSet};
+use crate::base::hash::HashSet;
 use crate::base::ids::InstanceId;
+use crate::base::scope::{Scope, Work};
 use crate::base::tasks;
 use crate::peers::peer::count;
 use crate::quic::wire::keys::{KeyId, Role};
@@ -39,11 +43,8 @@ use crate::quic::wire::keys::{KeyId, Role};
 /// The longest key, in bytes of UTF-8.
 pub(crate) const MAX_KEY_BYTES: usize = 256;
 
-/// In a shutdown, the requests for a key have this many drain timeouts from its start. That is the time of the clients' batches, which leaves
-/// enough for the release function before the process is killed.
-const SHUTDOWN_TIMEOUTS: u32 = 3;
-/// A release that takes this long causes a warning.
-const SLOW_RELEASE: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for the other servers to learn of it, before it closes the clients that it forwards to them.
+const ANNOUNCE_TIME: Duration = Duration::from_millis(250);
 
 /// Why a key has no holder for a request or a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +71,9 @@ pub enum KeyError {
     /// The node has keys already.
     #[error("keys belong to the cluster, so a process sets them up only once")]
     Repeated,
+    /// The function of [`key_of_async`](crate::KeysBuilder::key_of_async) has failed, or taken 20 s.
+    #[error("the lookup of the key has failed")]
+    Lookup,
 }
 
 impl KeyError {
@@ -93,24 +97,27 @@ impl Key {
     }
 }
 
-/// The result of the application's release function.
-pub(crate) type Released = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
-
 /// The application of a server with keys. No lock is held during these calls.
 pub(crate) trait KeyHost: Send + Sync {
     /// Whether it routes requests by key, and has completed its start.
     fn takes_requests(&self) -> bool;
 
-    /// Begins to close the clients and event streams of a key, which end their uses. Must not wait.
-    fn close_clients(&self, key: &Arc<str>);
+    /// Whether clients can reconnect to other servers without harm.
+    fn can_move_clients(&self) -> bool;
+
+    /// The key's scope is closing. A host that cannot wait for that begins to close the key's clients and event streams now, and enters
+    /// [`disconnects`](KeyUse::disconnects). Must not wait.
+    fn close_clients(&self, _key: &Arc<str>, _disconnects: &Scope) {}
 
     /// Aborts what still uses the key, and calls the application's release function.
-    fn release(&self, key: &Arc<str>, reason: ReleaseReason) -> Released;
+    fn release(&self, key: &Arc<str>, reason: ReleaseReason) -> Call;
 }
 
 pub(crate) struct KeySettings {
     pub(crate) host: Arc<dyn KeyHost>,
     pub(crate) idle_time: Duration,
+    /// Whether it releases live keys to level them out.
+    pub(crate) rebalances: bool,
     /// How long a release waits for the key's clients and requests.
     pub(crate) drain_timeout: Duration,
     pub(crate) runtime: Handle,
@@ -137,8 +144,6 @@ struct State {
     waiters: Waiters,
     /// The keys whose [`Wish`] the actor has yet to read.
     changed: HashSet<KeyId>,
-    /// The releases that wait for the last use of their key.
-    draining: HashMap<KeyId, oneshot::Sender<()>>,
 }
 
 /// The keys of one server. It does nothing until it is [enabled](Self::enable), or another server asks it.
@@ -151,8 +156,13 @@ pub(crate) struct Keys {
     state: Mutex<State>,
     /// The servers whose messages have not fitted into the actor's mailbox.
     overflows: Mutex<HashSet<InstanceId>>,
-    /// Each running release has a receiver.
-    releases: watch::Sender<()>,
+    /// The running releases, and the tasks that begin further ones.
+    pub(crate) releases: Scope,
+    /// The turns of the release functions.
+    turns: Arc<Semaphore>,
+    has_lost_work: AtomicBool,
+    /// Wakes [`announced`](Self::announced).
+    table_changed: Notify,
     /// Set once this server knows all servers that may hold keys. No claim succeeds before.
     has_met_cluster: AtomicBool,
     has_awaited_host: AtomicBool,
@@ -162,48 +172,54 @@ pub(crate) struct Keys {
     slowness_warning: Warning,
 }
 
-/// A client, a request or a claim of a key that this server holds. The key is not idle until all are dropped, and a release waits for them.
+/// A client, a handler, a request or a claim of a key that this server holds. The key is not idle until all are dropped, and a release waits
+/// for them.
 pub(crate) struct KeyUse {
-    keys: Arc<Keys>,
+    pub(crate) keys: Arc<Keys>,
     pub(crate) key: Key,
-    holding: u64,
-    /// Set for a client, a successful request or a claim. At the limit, keys without one are released first.
-    pub(crate) is_proof: bool,
+    /// It closes when the key's release begins, and aborts when that stops waiting. The application must not serve this use afterwards.
+    pub(crate) scope: Scope,
+    /// The disconnect handlers of the clients that the release has closed. They run when this closes, after the release function.
+    pub(crate) disconnects: Scope,
+    _work: Work,
+    is_request: bool,
+    proof: Proof,
 }
 
 impl KeyUse {
-    /// Whether the key's release has begun, so that a new client has to be closed.
-    pub(crate) fn is_ending(&self) -> bool {
-        let state = self.keys.state.lock();
-        state.holdings.get(self.key.id).is_none_or(|it| it.number != self.holding || it.release.is_some())
+    fn begin(
+        keys: &Arc<Keys>,
+        holdings: &mut Holdings,
+        key: &Key,
+        [scope, disconnects]: [Scope; 2],
+        is_request: bool,
+    ) -> Self {
+        if holdings.get(key.id).is_some_and(|it| it.scope.is_same(&scope)) {
+            holdings.begin_use(key.id, is_request);
+        }
+        let (keys, _work) = (Arc::clone(keys), scope.enter());
+        Self { keys, key: key.clone(), scope, disconnects, _work, is_request, proof: Proof::None }
     }
 
-    /// Whether the release has stopped waiting for this use, so that the application must not serve it.
-    pub(crate) fn has_expired(&self) -> bool {
-        self.keys.state.lock().holdings.get(self.key.id).is_none_or(|it| it.number != self.holding)
+    /// Call it for a client and for a successful request. At the limit, keys without one are released first.
+    pub(crate) fn prove(&mut self) {
+        self.proof = Proof::Service;
     }
 }
 
+/// The clone is no request, but a client or a handler.
 impl Clone for KeyUse {
     fn clone(&self) -> Self {
-        let holdings = &mut self.keys.state.lock().holdings;
-        if holdings.get(self.key.id).is_some_and(|it| it.number == self.holding) {
-            holdings.begin_use(self.key.id);
-        }
-        Self { keys: Arc::clone(&self.keys), key: self.key.clone(), holding: self.holding, is_proof: false }
+        let scopes = [self.scope.clone(), self.disconnects.clone()];
+        Self::begin(&self.keys, &mut self.keys.state.lock().holdings, &self.key, scopes, false)
     }
 }
 
 impl Drop for KeyUse {
     fn drop(&mut self) {
-        let (mut state, id) = (self.keys.state.lock(), self.key.id);
-        let Some(uses) = state.holdings.get(id).filter(|it| it.number == self.holding).map(|it| it.uses)
-        else {
-            return;
-        };
-        state.holdings.end_use(id, self.is_proof, self.keys.router.clock.now_ms());
-        if uses == 1 {
-            state.draining.remove(&id);
+        let holdings = &mut self.keys.state.lock().holdings;
+        if holdings.get(self.key.id).is_some_and(|it| it.scope.is_same(&self.scope)) {
+            holdings.end_use(self.key.id, self.is_request, self.proof, self.keys.router.clock.now_ms());
         }
     }
 }
@@ -222,7 +238,10 @@ impl Keys {
             actor: OnceLock::new(),
             state: Mutex::default(),
             overflows: Mutex::default(),
-            releases: watch::Sender::default(),
+            releases: Scope::default(),
+            turns: Arc::new(Semaphore::new(MAX_SAVES)),
+            has_lost_work: AtomicBool::new(false),
+            table_changed: Notify::new(),
             has_met_cluster: AtomicBool::new(false),
             has_awaited_host: AtomicBool::new(false),
             refusal_warning: Warning::default(),
@@ -276,52 +295,37 @@ impl Keys {
             None if !state.holdings.has_room() => return Err(KeyError::Full),
             None => self.hold(&mut state, key),
         }
-        state.holdings.begin_use(key.id);
-        state.holdings.end_use(key.id, true, self.router.clock.now_ms());
+        state.holdings.begin_use(key.id, false);
+        state.holdings.end_use(key.id, false, Proof::Service, self.router.clock.now_ms());
         Ok(())
+    }
+
+    /// Whether this process is the holder, which it stays until the end of a release.
+    pub(crate) fn holds(&self, key: &Key) -> bool {
+        self.state.lock().holdings.get(key.id).is_some()
     }
 
     /// Sends free keys to other servers from now on.
     pub(crate) fn begin_closing(&self) {
         self.enter(Phase::Closing);
-    }
-
-    /// Call it when the server begins to close its clients.
-    pub(crate) fn begin_releasing(&self) {
-        self.enter(Phase::Releasing);
-    }
-
-    /// How much longer a request for a key may run: the drain timeout, or the rest of its time in a shutdown.
-    pub(crate) fn request_time(&self) -> Duration {
-        let Some(KeySettings { drain_timeout, .. }) = self.settings.get() else { return Duration::ZERO };
-        let since_ms = self.state.lock().closing_since_ms;
-        let elapsed = since_ms.map(|since_ms| Duration::from_millis(self.router.clock.now_ms() - since_ms));
-        let of_shutdown =
-            elapsed.map(|elapsed| drain_timeout.saturating_mul(SHUTDOWN_TIMEOUTS).saturating_sub(elapsed));
-        of_shutdown.unwrap_or_default().max(*drain_timeout)
-    }
-
-    /// Begins the shutdown's release of one key, unless it has begun.
-    pub(crate) fn release(self: &Arc<Self>, key: &Key) {
-        self.begin_release(&mut self.state.lock(), key.id, ReleaseReason::Shutdown);
-    }
-
-    /// The names of the held keys.
-    pub(crate) fn held(&self) -> Vec<Arc<str>> {
-        self.state.lock().holdings.iter().map(|(_, holding)| Arc::clone(&holding.name)).collect()
-    }
-
-    /// Waits until no release is running. Cancel safe.
-    pub(crate) async fn released(&self) {
-        self.releases.closed().await;
-    }
-
-    /// Releases all keys, and takes no more. It waits for the application without a limit, because the next holder must not begin earlier.
-    pub(crate) async fn close(self: &Arc<Self>) {
-        self.enter(Phase::Closed);
-        self.release_all(ReleaseReason::Shutdown);
-        self.released().await;
         self.wake_actor();
+    }
+
+    /// Waits until the other servers know that this one [is leaving](Self::is_leaving), but not long for a silent one.
+    pub(crate) async fn announced(&self) {
+        let is_known = || self.read(|table| table.electorate().has_announced_leaving()) != Some(false);
+        if self.is_enabled() {
+            self.router
+                .clock
+                .active
+                .timeout(ANNOUNCE_TIME, tasks::until(&self.table_changed, is_known))
+                .await;
+        }
+    }
+
+    /// Whether another server with keys shuts down. The end of a connection that it has forwarded is then not the client's choice.
+    pub(crate) fn is_leaving(&self, server: InstanceId) -> bool {
+        self.read(|table| table.electorate().is_leaving(server)) == Some(true)
     }
 
     /// Takes no more keys, because the server has stopped.
@@ -332,7 +336,9 @@ impl Keys {
     /// Counts a request that gets an error instead of its holder.
     pub(crate) fn count_refusal(&self, error: KeyError) {
         count(&self.router.counters.key_refusals, 1);
-        if !matches!(error, KeyError::Invalid | KeyError::Closing) && self.refusal_warning.is_due() {
+        if !matches!(error, KeyError::Invalid | KeyError::Closing | KeyError::Lookup)
+            && self.refusal_warning.is_due()
+        {
             tracing::warn!(node = %self.router.id, %error,
                 "refused a request or a claim for a key; the metric roomcast_key_refusals_total counts further ones");
         }
@@ -371,88 +377,6 @@ impl Keys {
         self.note_change(state, key.id);
         state.waiters.wake(Some(key.id));
     }
-
-    fn release_all(self: &Arc<Self>, reason: ReleaseReason) {
-        let mut state = self.state.lock();
-        for key in Vec::from_iter(state.holdings.iter().map(|(key, _)| key)) {
-            self.begin_release(&mut state, key, reason);
-        }
-    }
-
-    fn begin_release(self: &Arc<Self>, state: &mut State, id: KeyId, reason: ReleaseReason) {
-        let (Some(settings), Some(holding)) = (self.settings.get(), state.holdings.get(id)) else { return };
-        let (key, is_used) = (Key { name: Arc::clone(&holding.name), id }, holding.uses > 0);
-        if reason == ReleaseReason::Conflict && holding.release != Some(reason) {
-            count(&self.router.counters.key_conflicts, 1);
-            if self.conflict_warning.is_due() {
-                tracing::warn!(node = %self.router.id, key = ?key.name,
-                    "another process has taken a key of this one, whose unsaved changes are lost; the metric \
-                     roomcast_key_conflicts_total counts further keys");
-            }
-        }
-        if !state.holdings.begin_release(id, reason) {
-            return;
-        }
-        let unused = is_used.then(|| {
-            let (last_use, unused) = oneshot::channel();
-            state.draining.insert(id, last_use);
-            unused
-        });
-        let (keys, running) = (Arc::clone(self), self.releases.subscribe());
-        tasks::spawn_on(&settings.runtime, async move {
-            keys.run_release(&key, unused).await;
-            drop(running);
-        });
-    }
-
-    async fn run_release(&self, key: &Key, unused: Option<oneshot::Receiver<()>>) {
-        let Some(KeySettings { host, .. }) = self.settings.get() else { return };
-        if let Some(unused) = unused {
-            host.close_clients(&key.name);
-            self.router.clock.active.timeout(self.request_time(), unused).await;
-        }
-        self.state.lock().holdings.expire_uses(key.id);
-        let reason_in = |state: &State| state.holdings.get(key.id).and_then(|holding| holding.release);
-        loop {
-            let Some(reason) = reason_in(&self.state.lock()) else { return };
-            let result = self.warn_if_slow(key, host.release(&key.name, reason)).await;
-            if let Err(error) = &result {
-                self.count_failure(key, reason, error);
-            }
-            let mut state = self.state.lock();
-            if result.is_ok() || reason != ReleaseReason::Idle {
-                state.holdings.remove(key.id);
-            } else if reason_in(&state) == Some(reason) {
-                state.holdings.cancel_release(key.id, self.router.clock.now_ms());
-            } else {
-                continue;
-            }
-            state.draining.remove(&key.id);
-            self.note_change(&mut state, key.id);
-            return state.waiters.wake(Some(key.id));
-        }
-    }
-
-    async fn warn_if_slow(&self, key: &Key, mut release: Released) -> Result<(), String> {
-        if let Some(result) = self.router.clock.active.timeout(SLOW_RELEASE, &mut release).await {
-            return result;
-        }
-        if self.slowness_warning.is_due() {
-            tracing::warn!(node = %self.router.id, key = ?key.name,
-                "the release function has not ended, so the key's clients and a shutdown wait: give its calls a timeout");
-        }
-        release.await
-    }
-
-    fn count_failure(&self, key: &Key, reason: ReleaseReason, error: &str) {
-        count(&self.router.counters.key_release_failures, 1);
-        let (node, key) = (&self.router.id, &key.name);
-        if reason != ReleaseReason::Idle {
-            tracing::warn!(%node, ?key, reason = reason.name(), error, "the release function has failed, and the key is freed regardless");
-        } else if self.failure_warning.is_due() {
-            tracing::warn!(%node, ?key, error, "the release function has failed, so the idle key stays in this process");
-        }
-    }
 }
 
 /// The actor's side.
@@ -483,19 +407,6 @@ impl Keys {
         match state.waiters.take_wanted(id).filter(|_| state.phase < Phase::Closed) {
             Some(key) => self.hold(&mut state, &key),
             None => self.note_change(&mut state, id),
-        }
-    }
-
-    fn release_idle(self: &Arc<Self>) {
-        let Some(settings) = self.settings.get() else { return };
-        let idle_ms = u64::try_from(settings.idle_time.as_millis()).unwrap_or(u64::MAX);
-        let Some(latest_ms) = self.router.clock.now_ms().checked_sub(idle_ms) else { return };
-        let mut state = self.state.lock();
-        for key in state.holdings.idle_since(latest_ms) {
-            // A request may have waited for the claim, and not have run yet.
-            if !state.waiters.contains(key) {
-                self.begin_release(&mut state, key, ReleaseReason::Idle);
-            }
         }
     }
 }

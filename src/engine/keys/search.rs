@@ -7,15 +7,16 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::claims::Status;
+use super::holdings::Proof;
 use super::{Key, KeyError, KeyUse, Keys, Phase, ReleaseReason, State};
 use crate::base::hash::HashMap;
 use crate::base::ids::InstanceId;
 use crate::quic::wire::keys::KeyId;
 
 /// How long a request waits for a holder. It outlasts the keys of a silent server, and equals the official client's connect timeout.
-const WAIT_MS: u64 = 20_000;
+pub(crate) const WAIT_MS: u64 = 20_000;
 /// The most searches that wait at a time. Further ones fail.
-pub(super) const MAX_WAITING: usize = 10_000;
+pub(crate) const MAX_WAITING: usize = 10_000;
 /// A search looks again after a pause that doubles from the first to the last value, because a claim can yield to one that this server never
 /// hears of. The first is also the shortest interval between two claims of a key.
 const FIRST_PAUSE_MS: u64 = 10;
@@ -82,6 +83,8 @@ pub(crate) struct Search {
     keys: Arc<Keys>,
     key: Key,
     purpose: Purpose,
+    /// Whether a free key may go to an emptier server.
+    spreads: bool,
     deadline_ms: u64,
     pause_ms: u64,
     /// Set once it has had to wait.
@@ -91,7 +94,16 @@ pub(crate) struct Search {
 impl Keys {
     pub(crate) fn search(self: &Arc<Self>, key: Key, purpose: Purpose) -> Search {
         let deadline_ms = self.router.clock.now_ms() + WAIT_MS;
-        Search { keys: Arc::clone(self), key, purpose, deadline_ms, pause_ms: FIRST_PAUSE_MS, changed: None }
+        let spreads = purpose != Purpose::Claim;
+        Search {
+            keys: Arc::clone(self),
+            key,
+            purpose,
+            spreads,
+            deadline_ms,
+            pause_ms: FIRST_PAUSE_MS,
+            changed: None,
+        }
     }
 
     /// Whether this process holds the key, after a claim if it was free. That renews its idle time.
@@ -108,6 +120,11 @@ impl Keys {
 }
 
 impl Search {
+    /// Takes a free key whatever the counts: another server has chosen this one, or the chosen one has declined.
+    pub(crate) fn stop_spreading(&mut self) {
+        self.spreads = false;
+    }
+
     /// Cancel safe.
     pub(crate) async fn place(&mut self) -> Result<Place, KeyError> {
         loop {
@@ -129,16 +146,18 @@ impl Search {
         if state.phase >= Phase::Releasing && self.purpose == Purpose::Client {
             keys.begin_release(state, id, ReleaseReason::Shutdown);
         }
-        match state.holdings.get(id).map(|holding| (holding.number, holding.release)) {
-            Some((holding, None)) => {
-                state.holdings.begin_use(id);
-                let is_proof = self.purpose == Purpose::Claim;
-                Ok(Some(Place::Here(KeyUse {
-                    keys: Arc::clone(keys),
-                    key: self.key.clone(),
-                    holding,
-                    is_proof,
-                })))
+        match state
+            .holdings
+            .get(id)
+            .map(|holding| ([holding.scope.clone(), holding.disconnects.clone()], holding.release))
+        {
+            Some((scopes, None)) => {
+                let is_request = self.purpose == Purpose::Request;
+                let mut key_use = KeyUse::begin(keys, &mut state.holdings, &self.key, scopes, is_request);
+                if self.purpose == Purpose::Claim {
+                    key_use.proof = Proof::Claim;
+                }
+                Ok(Some(Place::Here(key_use)))
             }
             Some(_) if is_closing && self.purpose == Purpose::Claim => Err(KeyError::Closing),
             Some(_) => Ok(None),
@@ -176,7 +195,14 @@ impl Search {
                 Ok(Some(Place::Elsewhere(holder)))
             }
             Status::Held(_) | Status::Claimed => Ok(None),
-            Status::Free if state.phase == Phase::Serving => self.want(state),
+            Status::Free if state.phase == Phase::Serving => {
+                // A claim that this server has begun goes on.
+                let spreads = self.spreads && state.waiters.wanted(id).is_none();
+                match spreads.then(|| table.emptier(id)).flatten() {
+                    Some(emptier) => Ok(Some(Place::Elsewhere(emptier))),
+                    None => self.want(state),
+                }
+            }
             Status::Free => match table.successor(id) {
                 Some(successor) => Ok(Some(Place::Elsewhere(successor))),
                 None if state.phase < Phase::Closed && self.purpose == Purpose::Request => self.want(state),

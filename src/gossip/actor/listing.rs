@@ -77,7 +77,13 @@ impl Membership {
         let is_inherited = || self.router().rooms.routes.is_open(servers().room(MISSES_HOSTS));
         self.misses_hosts = !silent.is_empty()
             && (self.misses_hosts || is_inherited() || self.unlinked().iter().any(is_missed));
-        if *self.deps.readiness.borrow() == Readiness::Ready {
+        let is_due = match *self.deps.readiness.borrow() {
+            Readiness::Ready => true,
+            // It may not be ready for minutes, but not every load balancer asks.
+            Readiness::Unanswered(_) => self.now_ms() >= ISLAND_MS,
+            _ => false,
+        };
+        if is_due {
             self.check_holders();
         }
         let hosting = self.deps.discovery.hosting;

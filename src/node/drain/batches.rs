@@ -19,7 +19,7 @@ pub struct ClientSlices {
 }
 
 impl ClientSlices {
-    pub(in crate::node) fn new(config: &DrainConfig, clients: usize) -> Self {
+    pub(crate) fn new(config: &DrainConfig, clients: usize) -> Self {
         let most = config.clients_timeout.as_nanos() / config.interval.as_nanos().max(1);
         let most = usize::try_from(most).unwrap_or(usize::MAX).max(1);
         let size = clients.div_ceil(most).max(config.clients_per_slice).max(1);

@@ -7,10 +7,14 @@ pub(crate) mod batches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::batches::ClientSlices;
 use super::Node;
+use super::config::DrainConfig;
 use crate::base::ids::Seq;
+use crate::base::tasks;
 use crate::engine::router::Pushes;
 use crate::gossip::actor::Stage;
 use crate::peers::close::{CloseCode, ExitKind};
@@ -19,6 +23,8 @@ use crate::peers::peer::{LinkState, Peer};
 
 /// How long disconnect handlers may still emit after a Socket.IO server has closed.
 const DISCONNECT_GRACE: Duration = Duration::from_millis(100);
+/// A shutdown begins all releases of keys with clients within this time, because Docker kills a process after 10 s.
+const RELEASES_TIME: Duration = Duration::from_secs(5);
 /// The time allowed for closing the links gracefully once all messages are received.
 const CLOSING_TIME: Duration = Duration::from_millis(500);
 
@@ -80,6 +86,27 @@ impl Node {
         let _ = timeout_at(deadline - closing_time, self.last_survey()).await;
         self.close_links(deadline).await;
         *has_drained = true;
+    }
+
+    /// Begins the shutdown's releases. Each batch has whole keys, with about as many clients as `pace` allows. The result ends after the last batch.
+    pub(crate) fn release_keys(&self, pace: &DrainConfig) -> JoinHandle<()> {
+        let keys = Arc::clone(&self.engine().keys);
+        let (mut used, running) = (keys.begin_releasing(), keys.releases.enter());
+        let pace = DrainConfig { clients_timeout: pace.clients_timeout.min(RELEASES_TIME), ..pace.clone() };
+        let mut slices = ClientSlices::new(&pace, used.iter().map(|(_, uses)| uses).sum());
+        tasks::spawn(async move {
+            let (mut due, mut closed) = (0, 0);
+            while !used.is_empty()
+                && let Some(slice) = slices.next().await
+            {
+                due += slice;
+                while let Some((key, uses)) = used.pop_if(|_| closed < due) {
+                    keys.release(&key);
+                    closed += uses;
+                }
+            }
+            drop(running);
+        })
     }
 
     /// For a process that exits without a drain: hands the replay log over, and waits for the other servers to receive everything.

@@ -63,6 +63,7 @@ export interface NativeLog {
 export interface NativePipe {
   read(memory: Buffer): number | null;
   write(data: Buffer): number;
+  forwarder(): number | null;
   admit(name: string, isUpgrade: boolean): boolean;
   shutDown(): void;
   close(): void;
@@ -118,14 +119,17 @@ export interface NativeKeys {
   claim(id: number, key: string): void;
   adopt(key: string): void;
   requestMs(): number;
-  beginReleasing(): string[];
-  release(key: string): void;
+  holds(key: string): boolean;
+  isLeaving(forwarder: number): boolean;
+  beginReleasing(id: number, clientsPerSlice: number, intervalMs: number, timeoutMs: number): void;
+  hasLostWork(): boolean;
+  beginRelease(release: number): void;
   endRelease(release: number, error?: string): void;
   awaitReleases(id: number, isFinal: boolean): void;
 }
 
 export interface NativeNode {
-  enableKeys(idleMs: number, hasRoutes: boolean): NativeKeys;
+  enableKeys(idleMs: number, hasRoutes: boolean, rebalances: boolean): NativeKeys;
   passing?(): NativePassing | null;
   sessionTable(): NativeSessionTable | null;
   id(): string;

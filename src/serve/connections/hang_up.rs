@@ -17,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::backlog_end::{BacklogEnd, PERIOD};
 use super::frames::{Pongs, Position, Token, ping};
+use crate::base::scope::{Scope, Work};
 use crate::engine::forwarding::flush::Flush;
 use crate::node::config::Config;
 
@@ -32,12 +33,21 @@ pub fn hang_up_timeout(config: &Config) -> Duration {
     config.drain_timeout.min(MAX_TIMEOUT)
 }
 
-/// Asks a [`Closable`] to end gracefully. Its clones count the connections that have not ended yet.
-#[derive(Clone, Debug)]
+/// Asks a [`Closable`] to end gracefully. Each clone stands for a connection that has not ended yet.
+#[derive(Debug)]
 pub(crate) struct HangUp {
     timeout: Duration,
     /// The WebSockets that have ended without a pong.
     unconfirmed: Arc<AtomicUsize>,
+    pub(super) connections: Scope,
+    _work: Option<Work>,
+}
+
+impl Clone for HangUp {
+    fn clone(&self) -> Self {
+        let (unconfirmed, connections) = (Arc::clone(&self.unconfirmed), self.connections.clone());
+        Self { timeout: self.timeout, unconfirmed, _work: Some(connections.enter()), connections }
+    }
 }
 
 /// A connection whose reads return EOF once it has ended: at once if its sender is dropped, or gracefully after a [`HangUp`]. The reads
@@ -90,11 +100,7 @@ impl Default for HangUp {
 
 impl HangUp {
     pub(crate) fn new(timeout: Duration) -> Self {
-        Self { timeout, unconfirmed: Arc::default() }
-    }
-
-    pub(super) fn is_pending(&self) -> bool {
-        Arc::strong_count(&self.unconfirmed) > 1
+        Self { timeout, unconfirmed: Arc::default(), connections: Scope::default(), _work: None }
     }
 
     pub(crate) fn unconfirmed(&self) -> usize {
@@ -410,12 +416,12 @@ mod tests {
         backlog.await.unwrap().write_all(&frame(1)).await.unwrap();
         client.write_all(b"typing").await.unwrap();
         sleep(Duration::from_secs(1)).await;
-        assert!(hang_up.is_pending());
+        assert!((hang_up.connections.len() > 0));
         client.write_all(&pong).await.unwrap();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "nothing follows the ping");
         let (received, time) = reader.await.unwrap();
         assert!(received.starts_with(b"typing") && time < MAX_TIMEOUT);
-        assert_eq!((hang_up.is_pending(), hang_up.unconfirmed()), (false, 0));
+        assert_eq!(((hang_up.connections.len() > 0), hang_up.unconfirmed()), (false, 0));
     }
 
     #[tokio::test(start_paused = true)]
@@ -432,7 +438,7 @@ mod tests {
     async fn a_silent_websocket_ends_at_the_timeout_and_is_counted() {
         let Scene { client: _client, reader, hang_up, .. } = hanging_up(HEAD).await;
         assert_eq!(reader.await.unwrap().1, MAX_TIMEOUT);
-        assert_eq!((hang_up.is_pending(), hang_up.unconfirmed()), (false, 1));
+        assert_eq!(((hang_up.connections.len() > 0), hang_up.unconfirmed()), (false, 1));
     }
 
     #[tokio::test(start_paused = true)]

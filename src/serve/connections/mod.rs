@@ -35,28 +35,26 @@ mod halves;
 pub(crate) mod hang_up;
 mod listener;
 mod read_progress;
+mod shutdown;
 mod tls;
 mod turns;
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::serve::Listener;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::halves::{Connection, Reader, Writer};
 use self::halves::{Io, Source};
-use self::hang_up::{HangUp, hang_up_timeout};
+use self::hang_up::HangUp;
 pub use self::listener::Tracked;
 use self::turns::Line;
 use super::WebServer;
 use super::running::RunningHandlers;
-use crate::base::socket_handlers;
 use crate::engine::Engine;
 use crate::engine::forwarding::Forwarder;
 use crate::engine::router::Router;
@@ -69,9 +67,6 @@ use crate::peers::peer::count;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// With a shorter timeout, the process could not distinguish a stalled client from a stall of its own.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long [`Connections::close_in_slices`] waits for the last clients' disconnect handlers, and how often it polls.
-const HANDLERS_TIME: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open connections of one or several listeners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -208,94 +203,6 @@ impl Connections {
         self.take_closers(count).len()
     }
 
-    /// Drains all connections in batches, according to [`Config::drain`](crate::Config::drain). Connections opened in the meantime are
-    /// closed last, and so are the long-polling sessions of the [`any_server`](crate::any_server) layer. Disconnect handlers, and those in
-    /// `in_order`, may run until [`Config::drain_timeout`](crate::Config::drain_timeout) after the last batch.
-    ///
-    /// A WebSocket ends when its client has read the queued messages, which a ping confirms. That may take 5 s, or
-    /// [`Config::drain_timeout`](crate::Config::drain_timeout) if it is shorter.
-    ///
-    /// With [`any_server`](crate::any_server), it first waits up to a second for clients of other servers to finish their WebSocket
-    /// upgrades. With that layer and [`of`](Self::of), a connection also stays open until its running HTTP handler has responded, so the
-    /// handler can still emit. It is aborted [`Config::drain_timeout`](crate::Config::drain_timeout) after the last batch. A request
-    /// with a [key](crate::Keys) has at least three times that timeout from [`Node::leave`].
-    #[doc(alias = "drain")]
-    #[doc(alias = "batch")]
-    pub async fn close_in_slices(&self, node: &Node) {
-        let WebServer { handlers, posts, has_warned_of_handlers, .. } = &*WebServer::of(node);
-        let (_grace, began) = (handlers.begin_grace(), Instant::now());
-        let disconnecting = || node.engine().disconnecting(began.elapsed() + node.config().drain_timeout);
-        if node.is_draining() {
-            node.engine().keys.begin_releasing();
-        }
-        let keyed_end = began + node.engine().keys.request_time();
-        node.forwarder().upgrades.end().await;
-        let limit = hang_up_timeout(node.config());
-        let hang_up = HangUp::new(limit);
-        let mut slices = node.client_slices(self.count());
-        // For all batches together, because an owner may be stalled.
-        let mut patience = limit;
-        while let Some(slice) = slices.next().await {
-            let deadline = Instant::now() + patience;
-            let _ = timeout_at(deadline, until(posts.watch())).await;
-            patience = deadline.saturating_duration_since(Instant::now());
-            let clients = self.hang_up(slice, &hang_up);
-            tracing::info!(node = %node.id(), clients, left = self.count(), "closed a batch of clients");
-        }
-        if *self.closed.borrow() {
-            // A listener that nobody polls never closes.
-            let _ = timeout(HANDLERS_TIME, self.closed.closed()).await;
-        }
-        self.hang_up(usize::MAX, &hang_up);
-        let handlers_end = Instant::now() + node.config().drain_timeout;
-        let have_ended = || !hang_up.is_pending() && !self.open.lock().flushing.is_pending();
-        let gone = async {
-            // Pending polls can still take messages, and until the last connection has ended, clients can open sessions.
-            for time in [HANDLERS_TIME.min(limit), limit.saturating_sub(HANDLERS_TIME) + POLL_INTERVAL] {
-                let _ = timeout(time, until(have_ended)).await;
-                node.engine().backlogs.close_polling_sessions();
-            }
-            let gone = timeout(HANDLERS_TIME, until(|| node.engine().clients() == 0)).await;
-            let _ = timeout_at(handlers_end, until(|| disconnecting() == 0)).await;
-            // No client is left that could start another one.
-            let running = socket_handlers::watch();
-            let _ = timeout_at(handlers_end, until(|| running() == 0)).await;
-            let (clients, in_order) = (disconnecting(), running());
-            if clients + in_order > 0 && !has_warned_of_handlers.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    node = %node.id(), clients, in_order,
-                    "event or disconnect handlers are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
-                );
-            }
-            gone
-        };
-        let responded = async {
-            // A handler can start until its connection has ended.
-            let is_over = || !hang_up.is_pending() && handlers.count() == 0;
-            let _ = timeout(node.config().drain_timeout, until(is_over)).await;
-            // No load balancer can keep these away from a holder, so they may have begun just before the signal.
-            let _ = timeout_at(keyed_end, until(|| !handlers.has_keyed())).await;
-            handlers.count() == 0
-        };
-        let (gone, has_responded) = tokio::join!(gone, responded);
-        if let clients @ 1.. = hang_up.unconfirmed() {
-            tracing::info!(node = %node.id(), clients, "closed clients that have not confirmed their last messages");
-        }
-        if !has_responded {
-            tracing::warn!(
-                node = %node.id(), requests = handlers.count(),
-                "aborting HTTP requests that are still running: raise ROOMCAST_DRAIN_TIMEOUT if they need more time",
-            );
-        }
-        if gone.is_err() && self.open.lock().next == 0 {
-            tracing::warn!(
-                node = %node.id(), clients = node.engine().clients(),
-                "clients are still connected and may miss messages, because this `Connections` has never tracked a connection: \
-                 call `close_in_slices` on the one that wraps the listener",
-            );
-        }
-    }
-
     /// Begins the graceful end of up to `count` connections. Returns how many.
     fn hang_up(&self, count: usize, hang_up: &HangUp) -> usize {
         let closers = self.take_closers(count);
@@ -348,12 +255,6 @@ impl Connections {
     }
 }
 
-async fn until(holds: impl Fn() -> bool) {
-    while !holds() {
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     mod serve;
@@ -364,7 +265,7 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::net::{TcpListener, TcpStream};
-    use tokio::time::advance;
+    use tokio::time::{Instant, advance, sleep, timeout};
 
     use super::*;
 

@@ -3,6 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, UPGRADE};
+use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use hyper::upgrade::on as upgrade_of;
@@ -22,15 +23,16 @@ impl AnyServer {
         let Some(routing) = self.server.keys.get() else {
             return self.serve_here(request, next, is_handshake, None).await;
         };
-        let (head, body) = request.into_parts();
-        let (key, mut request) = (routing.key_of(&head), Request::from_parts(head, body));
+        let (mut head, body) = request.into_parts();
+        let key = match head.extensions.remove::<Key>() {
+            Some(admitted) => Ok(Some(admitted)),
+            None => routing.key_of(&head).await,
+        };
+        let mut request = Request::from_parts(head, body);
         let key = match key {
             Ok(Some(key)) => key,
             Ok(None) => return self.serve_here(request, next, is_handshake, None).await,
-            Err(error) => {
-                routing.keys.count_refusal(error);
-                return refusal(error);
-            }
+            Err(error) => return refusal(error),
         };
         self.server.handlers.mark_keyed();
         let is_client = is_handshake || request.headers().contains_key(UPGRADE);
@@ -38,7 +40,7 @@ impl AnyServer {
         let client = client_of(&request);
         match Box::pin(self.forwarder.route(key, purpose, client)).await {
             Ok(Route::Here(key_use)) => {
-                let visit = routing.holder.visit(key_use);
+                let visit = Visit { key_use, drain_timeout: routing.drain_timeout };
                 let response =
                     visit.run(Box::pin(self.serve_here(request, next, is_handshake, Some(&visit)))).await;
                 visit.until_written(response)
@@ -57,20 +59,15 @@ impl AnyServer {
     }
 
     /// Whether a request has a key and a session id, but is not for that session. Any client could add an id to the URL of a route.
-    pub(super) fn evades_key(&self, request: &Request, session: &str) -> bool {
+    pub(super) async fn evades_key(&self, request: &Parts, session: &str) -> bool {
         self.server.keys.get().is_some()
-            && !self.sessions.has(session, request.uri().path())
-            && !matches!(self.key_of(request), Ok(None))
+            && !self.sessions.has(session, request.uri.path())
+            && !matches!(self.key_of(request).await, Ok(None))
     }
 
-    pub(super) fn key_of(&self, request: &Request) -> Result<Option<Key>, KeyError> {
+    pub(super) async fn key_of(&self, request: &Parts) -> Result<Option<Key>, KeyError> {
         let Some(routing) = self.server.keys.get() else { return Ok(None) };
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.method = request.method().clone();
-        head.uri = request.uri().clone();
-        head.headers = request.headers().clone();
-        head.extensions = request.extensions().clone();
-        routing.key_of(&head)
+        routing.key_of(request).await
     }
 
     async fn serve_here(
@@ -98,7 +95,7 @@ impl AnyServer {
     }
 }
 
-fn refusal(error: KeyError) -> Response {
+pub(super) fn refusal(error: KeyError) -> Response {
     let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
     (status, error.to_string()).into_response()
 }

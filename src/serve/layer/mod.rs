@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
+use axum::http::Extensions;
 use axum::http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, UPGRADE};
+use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, Version};
 use axum::middleware::{FromFn, Next, from_fn_with_state};
@@ -32,6 +34,7 @@ use super::keys::holder::Visit;
 use crate::base::ids::InstanceId;
 use crate::base::tasks;
 use crate::engine::Engine;
+use crate::engine::backlog::Backlog;
 use crate::engine::forwarding::address::ClientAddress;
 use crate::engine::forwarding::admission::Admission;
 use crate::engine::forwarding::duplicate_polls::PollCheck;
@@ -40,6 +43,7 @@ use crate::engine::forwarding::receipts::confirm_when_written;
 use crate::engine::forwarding::requests::{is_poll, parameter};
 use crate::engine::forwarding::upgrades::PendingUpgrade;
 use crate::engine::forwarding::{Forwarder, STALL_TIME, count_stalled, splice};
+use crate::engine::keys::KeyError;
 use crate::node::Node;
 
 /// The maximum size of a handshake response, in bytes. engineioxide's has about 120.
@@ -102,6 +106,15 @@ pub struct AnyServer {
 #[derive(Clone, Copy, PartialEq)]
 struct Passed(InstanceId);
 
+/// Marks a request that another server has forwarded.
+#[derive(Clone, Copy)]
+struct Forwarded(Option<InstanceId>);
+
+/// Records from where a session gets the request that carries its messages.
+fn note_forwarder(backlog: &Backlog, request: &Extensions) {
+    *backlog.key.forwarder.lock() = request.get().and_then(|Forwarded(server)| *server);
+}
+
 type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Handler = fn(State<AnyServer>, Request, Next) -> ResponseFuture;
 
@@ -131,10 +144,13 @@ impl AnyServer {
             return self.serve(request, next).await;
         };
         let is_upgrade = request.headers().contains_key(UPGRADE);
-        let mut response = if self.admit(&admission, &request, is_upgrade) {
-            self.serve(request, next).await
-        } else {
-            (StatusCode::BAD_REQUEST, "the servers read this request differently").into_response()
+        let (mut head, body) = request.into_parts();
+        let mut response = match self.admit(&admission, &mut head, is_upgrade).await {
+            Ok(true) => self.serve(Request::from_parts(head, body), next).await,
+            Ok(false) => {
+                (StatusCode::BAD_REQUEST, "the servers read this request differently").into_response()
+            }
+            Err(error) => keyed::refusal(error),
         };
         if is_upgrade && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -142,18 +158,26 @@ impl AnyServer {
         response
     }
 
-    /// Whether a forwarded request is for the session or the key of its stream.
-    fn admit(&self, admission: &Admission, request: &Request, is_upgrade: bool) -> bool {
+    /// Whether a forwarded request is for the session or the key of its stream. Adds its forwarder and its key to its extensions.
+    async fn admit(
+        &self,
+        admission: &Admission,
+        request: &mut Parts,
+        is_upgrade: bool,
+    ) -> Result<bool, KeyError> {
+        request.extensions.insert(Forwarded(admission.forwarder));
         if admission.is_keyed() {
-            let key = self.key_of(request).ok().flatten();
-            return admission.admit(key.as_ref().map_or("", |key| &key.name), is_upgrade);
+            let key = self.key_of(request).await?;
+            let is_admitted = admission.admit(key.as_ref().map_or("", |key| &key.name), is_upgrade);
+            key.map(|key| request.extensions.insert(key));
+            return Ok(is_admitted);
         }
-        let query = request.uri().query().unwrap_or_default();
+        let query = request.uri.query().unwrap_or_default();
         let id = parameter(query, "EIO").and(parameter(query, "sid"));
-        admission.admit(id.unwrap_or_default(), is_upgrade)
+        Ok(admission.admit(id.unwrap_or_default(), is_upgrade))
     }
 
-    async fn serve(self, mut request: Request, next: Next) -> Response {
+    async fn serve(self, request: Request, next: Next) -> Response {
         let query = request.uri().query().unwrap_or_default();
         if parameter(query, "EIO").is_none() {
             return self.serve_application(request, next).await;
@@ -170,31 +194,33 @@ impl AnyServer {
             }
             return self.route(request, next, true).await;
         };
-        let id = &*self.forwarder.ids.respell(id);
+        let id = &*self.forwarder.ids.respell(id).into_owned();
+        let is_poll = is_poll(&request);
+        let (mut head, body) = request.into_parts();
         match self.forwarder.ids.read(id) {
             // Other servers only forward requests that this one owns, so no request is forwarded twice.
             Some((session, owner)) if owner == self.forwarder.owner() => {
-                let is_poll = is_poll(&request);
-                let token = parameter(query, "t").unwrap_or_default();
+                let token = parameter(head.uri.query().unwrap_or_default(), "t").unwrap_or_default();
                 let check = if is_poll { self.forwarder.polls.check(id, token) } else { PollCheck::New };
                 let session = session.to_owned();
-                if self.evades_key(&request, &session) {
+                if self.evades_key(&head, &session).await {
                     return unknown_session();
                 }
-                if let Some(uri) = with_session(request.uri(), id, &session) {
-                    *request.uri_mut() = uri;
+                if let Some(uri) = with_session(&head.uri, id, &session) {
+                    head.uri = uri;
                 }
                 if !check.repeats_previous().await {
-                    return self.sessions.serve(session, is_poll, request, next).await;
+                    return self
+                        .sessions
+                        .serve(session, is_poll, Request::from_parts(head, body), next)
+                        .await;
                 }
                 // The client must notice that it has lost messages, so its session is closed as if it had sent a close packet.
-                let (head, body) = request.into_parts();
                 next.clone().run(close_request(head.clone())).await;
                 next.run(Request::from_parts(head, body)).await
             }
             Some((_, owner)) => {
                 let id = id.to_owned();
-                let (head, body) = request.into_parts();
                 let forwarding = self.clone().forward(owner, id, Request::from_parts(head.clone(), body));
                 let result =
                     if head.method == Method::POST { detached(forwarding).await } else { forwarding.await };
@@ -202,21 +228,17 @@ impl AnyServer {
                     Ok(response) => response,
                     Err(error) => {
                         tracing::debug!(error, "failed to forward a request");
-                        let request = Request::from_parts(head, Body::empty());
                         // engineioxide responds that the session is unknown, because the id has the wrong length.
-                        if self.evades_key(&request, "") {
+                        if self.evades_key(&head, "").await {
                             unknown_session()
                         } else {
-                            next.run(request).await
+                            next.run(Request::from_parts(head, Body::empty())).await
                         }
                     }
                 }
             }
-            None if self.evades_key(&request, id) => unknown_session(),
-            None => {
-                let (id, is_poll) = (id.to_owned(), is_poll(&request));
-                self.sessions.serve(id, is_poll, request, next).await
-            }
+            None if self.evades_key(&head, id).await => unknown_session(),
+            None => self.sessions.serve(id.to_owned(), is_poll, Request::from_parts(head, body), next).await,
         }
     }
 
@@ -240,6 +262,7 @@ impl AnyServer {
         let is_polling = is_poll(&request);
         let (mut head, body) = request.into_parts();
         let backlog = self.sessions.open();
+        note_forwarder(&backlog, &head.extensions);
         if !is_polling {
             head.extensions.insert(Arc::clone(&backlog));
             let response = next.run(Request::from_parts(head, body)).await;
@@ -301,7 +324,7 @@ impl AnyServer {
     async fn forward(self, owner: InstanceId, id: String, mut request: Request) -> Result<Response, String> {
         let client = client_of(&request);
         let upgrade = upgrade_of(&mut request);
-        let _post = (request.method() == Method::POST).then(|| self.server.posts.enter());
+        let _post = (request.method() == Method::POST).then(|| self.server.posts.lock().enter());
         let pending = self.forwarder.track_upgrade(owner, &id, client, &request);
         let mut response = self.forwarder.forward(owner, id.clone(), client, request).await?;
         self.splice_if_upgraded(upgrade, &mut response, (owner, id), pending);

@@ -68,7 +68,7 @@ impl Sessions {
         let closed = Arc::downgrade(backlog);
         let close = async move {
             _ = next.run(close_request(head)).await;
-            closed.upgrade().inspect(Backlog::end_key_use);
+            closed.upgrade().inspect(|backlog| backlog.key.end());
         };
         backlog.set_closer(move || _ = tasks::spawn_on(&runtime, close));
         backlog.set_observed(true);
@@ -85,6 +85,9 @@ impl Sessions {
     /// Serves a request for a local session.
     pub(super) async fn serve(&self, id: String, is_poll: bool, request: Request, next: Next) -> Response {
         let Some(session) = self.by_id.lock().get(&id) else { return next.run(request).await };
+        if request.method() == Method::GET {
+            super::note_forwarder(&session.backlog, request.extensions());
+        }
         if is_poll {
             return session.poll(request, next).await;
         }

@@ -98,7 +98,7 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
     });
   }
   const holder = new KeyHolder(
-    node.enableKeys(idleMs, Boolean(keyOf)),
+    node.enableKeys(idleMs, Boolean(keyOf), false),
     node,
     onRelease as OnRelease | undefined,
   );

@@ -112,7 +112,7 @@ export class Play {
     // These do not wait for a server that seems dead, and must not race with its return.
     const isFree = (call) => endsBy || !this.#listsVictim(call);
     const lists = [...after, ...late].filter((call) => call.kind === "list" && isFree(call));
-    if (isGone) await this.#ended([...lists, ...late.filter(({ kind }) => kind === "ask")]);
+    if (isGone) await this.#ended([...lists, ...late.filter(({ kind }) => endsBy && kind === "ask")]);
   }
 
   #listsVictim(call) {
