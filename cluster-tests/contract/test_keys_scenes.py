@@ -2,10 +2,13 @@
 
 - A client gets `holder` with the server's id, and emits `edit`. The routes `/state`, `/edit`, `/upload` and `/events` name the holder too.
 - `/slow` makes an edit after 7 s, which is longer than the drain timeout.
-- `/claim` and `/adopt` take a key as their body, and respond with whether this server has it.
+- The event `slow` makes an edit after some milliseconds. With the parameter `player`, a client's disconnect handler empties the document.
+- `OPTIONS` is `async` for a `keyOf` that waits, `none` for no `keyOf`, or `rebalance`.
+- `/holds`, `/claim` and `/adopt` take a key as their body, and respond with whether this server has it.
 - A release saves the document in the folder `STORE`. A journal there has each load and release.
 """
 
+import collections
 import contextlib
 import http.client
 import itertools
@@ -13,6 +16,9 @@ import json
 import os
 import signal
 import threading
+import time
+import urllib.request
+import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -37,23 +43,23 @@ def setups(*quick: list[str]) -> list[Any]:
 class Site:
     """Linked servers with one store."""
 
-    def __init__(self, languages: list[str], store: Path, idle_ms: int = 600_000) -> None:
+    def __init__(self, languages: list[str], store: Path, idle_ms: int = 600_000, **variables: object) -> None:
         self.driver = JsDriver()
         self._store = store
-        self._variables = {"program": "documents", "STORE": store, "IDLE_MS": idle_ms}
+        self._variables = {"program": "documents", "STORE": store, "IDLE_MS": idle_ms, **variables}
         self.servers = start_servers(*languages, **self._variables)
 
-    def add(self, language: str) -> None:
+    def add(self, language: str, **variables: object) -> None:
         seeds = ",".join(server.listen for server in self.servers)
-        self.servers = [*self.servers, *start_servers(language, others=len(self.servers), ROOMCAST_SEEDS=seeds, **self._variables)]
+        self.servers = [*self.servers, *start_servers(language, others=len(self.servers), ROOMCAST_SEEDS=seeds, **self._variables | variables)]
 
     def remove(self, server: Process) -> None:
         self.servers = [other for other in self.servers if other is not server]
 
-    def clients(self, url: str, name: str, **options: object) -> list[JsClient]:
+    def clients(self, url: str, name: str, is_player: bool = False, **options: object) -> list[JsClient]:
         """One for each choice of transports."""
         each = [{"transports": transports} for transports in TRANSPORTS]
-        clients = self.driver.connect(url, len(each), each=each, query={"doc": name}, **options)
+        clients = self.driver.connect(url, len(each), each=each, query={"doc": name} | ({"player": 1} if is_player else {}), **options)
         for client in clients:
             at_end(client.close)
         return clients
@@ -141,6 +147,7 @@ def test_a_claim_succeeds_in_one_process(site: Site) -> None:
     results = at_once(lambda server: ask(server, "/claim", "timer"), site.servers)
     assert sorted(results) == [False, False, True]
     assert [ask(server, "/claim", "timer") for server in site.servers] == results
+    assert [ask(server, "/holds", "timer") for server in site.servers] == results
 
 
 def test_an_adopted_key_draws_its_requests(site: Site) -> None:
@@ -178,6 +185,122 @@ def test_a_key_is_released_only_when_it_is_idle(languages: list[str], tmp_path: 
     until(lambda: metric(first, "keys") == 0, lambda: [site.journal("used"), site.journal("streamed")])
     assert site.journal("used") == site.journal("streamed") == [f"{first.id} load", f"{first.id} idle"]
     assert [ask(second, f"/state?doc={name}")["edits"] for name in ("used", "unused")] == [["kept"], ["saved"]]
+
+
+@pytest.mark.parametrize("languages", setups(MIXED))
+def test_a_timer_keeps_its_key_beyond_the_idle_time(languages: list[str], tmp_path: Path) -> None:
+    servers = Site(languages[:2], tmp_path, idle_ms=200).servers
+    for server in servers:
+        assert ask(server, "/claim", server.id) and ask(server, "/adopt", f"idle{server.id}")
+    until(lambda: not any(ask(server, "/holds", f"idle{server.id}") for server in servers))
+    assert [ask(server, "/claim", holder.id) for holder in servers for server in servers] == [True, False, False, True]
+
+
+@pytest.mark.parametrize("languages", setups(MIXED))
+def test_a_key_can_be_looked_up(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:2], tmp_path, OPTIONS="async")
+    body = bytes(range(256)) * 1024
+    for holder, other in itertools.permutations(site.servers):
+        assert ask(holder, f"/state?doc={holder.id}")["holder"] == holder.id
+        assert ask(other, f"/upload?doc={holder.id}", body) == {"holder": holder.id, "bytes": len(body), "sum": sum(body)}
+        assert {client.call("edit", "") for client in site.clients(f"http://{other.address}", holder.id)} == {holder.id}
+        with respond(other, "/state?doc=unreadable") as response:
+            assert response.status == 400
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_server_without_key_of_is_a_problem(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:1], tmp_path)
+    site.add(languages[1], OPTIONS="none")
+    routing, other = site.servers
+    site.clients(f"http://{other.address}", "split")
+
+    def problems() -> list[Any]:
+        with urllib.request.urlopen(f"http://{routing.admin}/cluster") as response:
+            report = json.load(response)
+        is_current = sorted(server["clients"] for server in report["servers"] if server["state"] == "ready") == [0, len(TRANSPORTS)]
+        return [is_current, *((problem["kind"], problem["servers"]) for problem in report["problems"])]
+
+    until(lambda: problems() == [True, *[("keys", [other.id])] * (languages[0] == languages[1])], problems)
+
+
+@pytest.mark.parametrize("languages", setups(RUST, NODE))
+def test_a_deploy_saves_what_the_players_had(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:2], tmp_path)
+    closing, staying = site.servers
+    # More clients than a batch has, and each key has both old and new connections.
+    names = [f"game{number}" for number in range(12)]
+    assert all(ask(closing, "/adopt", name) for name in names) and ask(staying, "/adopt", "forwarded")
+    for server in site.servers:
+        for name in names:
+            assert all(client.call("edit", "kept") for client in site.clients(f"http://{server.address}", name, is_player=True))
+    forwarded = site.clients(f"http://{closing.address}", "forwarded", is_player=True)
+    until(lambda: forwarded[0].transport == "websocket" and all(client.received("holder") for client in forwarded))
+    closing.signal()
+    assert closing.wait() == 0
+    for name in names:
+        assert site.journal(name) == [f"{closing.id} {step}" for step in ["load", "shutdown", *["closed"] * 6]]
+        assert ask(staying, f"/state?doc={name}")["edits"] == ["kept"] * 6
+    until(lambda: len(site.journal("forwarded")) == 4, lambda: site.journal("forwarded"))
+    assert site.journal("forwarded")[1:] == [f"{staying.id} closed"] * 3
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_release_awaits_only_its_own_handlers_and_the_exit_code_shows_a_cut(languages: list[str], tmp_path: Path) -> None:
+    # So handlers have 6 s in a shutdown.
+    site = Site(languages[:2], tmp_path, ROOMCAST_DRAIN_TIMEOUT="2s")
+    for server, slow_ms, code in zip(site.servers, [4000, 600_000], [0, 1], strict=True):
+        quick, slow = f"quick{server.id}", f"slow{server.id}"
+        assert ask(server, "/adopt", quick) and ask(server, "/adopt", slow)
+        site.clients(f"http://{server.address}", quick)
+        site.clients(f"http://{server.address}", slow)[1].emit("slow", slow_ms)
+        server.wait_for("a slow handler has begun")
+        server.signal()
+        until(lambda quick=quick: len(site.journal(quick)) == 2)
+        assert code == 0 or len(site.journal(slow)) == 1
+        assert server.wait() == code
+        assert json.loads((tmp_path / f"{slow}.json").read_text()) == ["slow"] * (code == 0)
+
+
+@pytest.mark.parametrize("languages", setups(MIXED))
+def test_free_keys_go_to_the_servers_with_few(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages, tmp_path)
+    holders = collections.Counter(ask(site.servers[0], f"/state?doc=new{number}")["holder"] for number in range(120))
+    assert all(32 <= holders[server.id] <= 48 for server in site.servers), holders
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_rebalancing_levels_live_keys_after_a_rolling_restart_and_loses_no_edit(languages: list[str], tmp_path: Path) -> None:
+    site, port = Site(languages, tmp_path, OPTIONS="rebalance"), free_port()
+    names = [f"live{number}" for number in range(120)]
+    each = [{"query": {"doc": name}} for name in names]
+    clients = site.driver.connect(site.driver.balance(port, site.servers), len(names), each=each, reconnection=True)
+    acknowledged: dict[str, list[str]] = {name: [] for name in names}
+
+    def edit_all() -> None:
+        for name, client in zip(names, clients, strict=True):
+            if client.connected and is_acknowledged(client, edit := uuid.uuid4().hex):
+                acknowledged[name].append(edit)
+
+    for old, language in zip(site.servers, languages, strict=True):
+        edit_all()
+        site.remove(old)
+        site.driver.balance(port, site.servers)
+        old.signal()
+        assert old.wait() == 0
+        until(lambda: sum(metric(server, "keys") for server in site.servers) == len(names))
+        site.add(language)
+        site.driver.balance(port, site.servers)
+    assert metric(site.servers[-1], "keys") == 0
+    deadline = time.monotonic() + 300
+    while not all(32 <= count <= 48 for count in (counts := [metric(server, "keys") for server in site.servers])):
+        assert time.monotonic() < deadline, counts
+        edit_all()
+        time.sleep(1)
+    for name, client in zip(names, clients, strict=True):
+        edits = ask(site.servers[0], f"/state?doc={name}")["edits"]
+        assert acknowledged[name] and list(filter(set(acknowledged[name]).__contains__, edits)) == acknowledged[name]
+        client.close()
 
 
 @pytest.mark.parametrize("languages", setups())

@@ -289,10 +289,9 @@ async fn unreachable_and_dead_servers_are_reported_as_missing() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_with_acknowledgements_reach_a_server_that_returns() {
-    for (state, reason, wanted) in [
-        (LinkState::Unreachable, MissingReason::Unreachable, [true, true]),
-        (LinkState::Dead, MissingReason::Left, [true, false]),
-    ] {
+    for (state, reason) in
+        [(LinkState::Unreachable, MissingReason::Unreachable), (LinkState::Dead, MissingReason::Left)]
+    {
         let (wire, a, b) = two(true);
         wire.peers[0].pretend_handshake();
         wire.sync_rooms(1);
@@ -312,7 +311,7 @@ async fn messages_with_acknowledgements_reach_a_server_that_returns() {
         wire.peers[0].pretend_link();
         wire.carry(0);
         let served = b.kept.as_ref().unwrap().lock();
-        assert_eq!(served.iter().map(Reply::is_wanted).collect::<Vec<_>>(), wanted);
+        assert_eq!(served.iter().map(Reply::is_wanted).collect::<Vec<_>>(), [true, true]);
     }
 }
 

@@ -10,7 +10,7 @@ const require = createRequire(new URL("../../../src/nodejs/", import.meta.url));
 const { Server } = require("socket.io");
 const { closeOnSignal, createAdapter, serveByKey } = require("./dist/index.js");
 
-const { ROOMCAST_ID: holder, ROOMCAST_HTTP, STORE, IDLE_MS } = process.env;
+const { ROOMCAST_ID: holder, ROOMCAST_HTTP, STORE, IDLE_MS, OPTIONS = "" } = process.env;
 /** The edits of each loaded document. */
 const documents = new Map();
 
@@ -31,6 +31,7 @@ const routes = {
     const body = await buffer(request);
     return { holder, bytes: body.length, sum: body.reduce((sum, byte) => sum + byte, 0) };
   },
+  "/holds": async (request) => keys.holds(await text(request)),
   "/claim": async (request) => keys.claim(await text(request)),
   async "/adopt"(request) {
     const key = await text(request);
@@ -52,7 +53,13 @@ const http = createServer(async (request, response) => {
   }
 });
 const io = new Server(http, { adapter: createAdapter() });
-const keys = serveByKey(io, { keyOf, onRelease: save, idleMs: Number(IDLE_MS) });
+const lookUp = (request) => sleep(20).then(() => keyOf(request));
+const keys = serveByKey(io, {
+  keyOf: OPTIONS === "none" ? undefined : OPTIONS === "async" ? lookUp : keyOf,
+  onRelease: save,
+  idleMs: Number(IDLE_MS),
+  rebalance: OPTIONS === "rebalance",
+});
 
 io.on("connection", (socket) => {
   const name = keyOf(socket.handshake);
@@ -61,6 +68,18 @@ io.on("connection", (socket) => {
     load(name).push(edit);
     acknowledge(holder);
   });
+  socket.on("slow", async (ms) => {
+    console.log("a slow handler has begun");
+    await sleep(ms);
+    load(name).push("slow");
+  });
+  if (socket.handshake.query.player) {
+    socket.on("disconnect", (reason) => {
+      record(name, reason === "forced close" ? "closed" : "left");
+      // This throws an error after the release function.
+      documents.get(name).length = 0;
+    });
+  }
   socket.emit("holder", holder);
 });
 

@@ -29,6 +29,7 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Key length", "engine/keys/mod.rs", "MAX_KEY_BYTES"),
     ("Keys of a process", "engine/keys/holdings.rs", "MAX_KEYS"),
     ("Wait for a key's holder", "engine/keys/search.rs", "WAIT_MS"),
+    ("Release functions at a time", "engine/keys/release.rs", "MAX_SAVES"),
     ("Requests and claims that wait", "engine/keys/search.rs", "MAX_WAITING"),
     ("Headers of a forwarded request", "bridge/forwarding/head.rs", "MAX_HEADERS"),
     ("Zone of a forwarded client's", "engine/forwarding/address.rs", "MAX_ZONE_BYTES"),

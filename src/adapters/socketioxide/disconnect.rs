@@ -12,15 +12,24 @@ use super::socket::{SocketRef, backlog_of, hold_key};
 use crate::base::scope::Work;
 use crate::base::tasks;
 
-pub(super) struct NotifyingHandler<C> {
+struct NotifyingHandler<C> {
     handler: Arc<C>,
     /// socketioxide drops this value after the call.
     _uncalled: Option<Work>,
 }
 
-impl<C> NotifyingHandler<C> {
-    pub(super) fn new<A: Adapter>(socket: &Socket<A>, handler: C) -> Self {
-        Self { handler: Arc::new(handler), _uncalled: hold_key(socket).map(|client| client.uncalled.enter()) }
+impl<A: Adapter> SocketRef<A> {
+    /// Sets the disconnect handler. While it runs, the socket is still in its rooms, but is excluded from lists and counts.
+    ///
+    /// If the client has a [key](crate::Keys), and its release or a forwarding server's shutdown has closed it, the reason is
+    /// [`ClosingServer`](DisconnectReason::ClosingServer). In a release, the handler runs after the release function.
+    pub fn on_disconnect<C, T>(&self, callback: C)
+    where
+        C: DisconnectHandler<A, T> + Send + Sync + 'static,
+        T: Send + Sync + 'static,
+    {
+        let _uncalled = hold_key(self).map(|client| client.uncalled.enter());
+        Socket::on_disconnect(self, NotifyingHandler { handler: Arc::new(callback), _uncalled });
     }
 }
 

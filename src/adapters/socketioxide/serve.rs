@@ -51,6 +51,11 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         header.rooms.iter().filter_map(|room| members.rooms.get(*room)).sum()
     }
 
+    #[cfg(feature = "status")]
+    fn language(&self) -> Option<&'static str> {
+        Some("Rust")
+    }
+
     fn has_small_buffers(&self) -> bool {
         !self.backlogs.has_large_buffers()
     }

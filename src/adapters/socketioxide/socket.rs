@@ -14,9 +14,7 @@ use std::time::{Duration, SystemTime};
 use ::socketioxide::ack::AckStream;
 use ::socketioxide::adapter::Adapter;
 use ::socketioxide::extract::{AckSender, SocketRef as Inner};
-use ::socketioxide::handler::{
-    DisconnectHandler, FromConnectParts, FromDisconnectParts, FromMessageParts, MessageHandler,
-};
+use ::socketioxide::handler::{FromConnectParts, FromDisconnectParts, FromMessageParts, MessageHandler};
 use ::socketioxide::socket::{DisconnectReason, Socket};
 use ::socketioxide::{ParserError, SendError, SocketError, TransportType};
 use bytes::Bytes;
@@ -32,7 +30,6 @@ use tokio::time::{Instant, sleep};
 use super::admission::Admission;
 use super::callers::{adapter_behind, locate_rooms_call};
 use super::connection::Connection;
-use super::disconnect::NotifyingHandler;
 use super::in_order::{is_starting, spawn_in_order};
 use super::preparing::{Deferred, Preparing};
 use super::replay::room_names;
@@ -289,18 +286,6 @@ impl<A: Adapter> SocketRef<A> {
             return;
         }
         start(self.clone());
-    }
-
-    /// Sets the disconnect handler. While it runs, the socket is still in its rooms, but is excluded from lists and counts.
-    ///
-    /// If the client has a [key](crate::Keys), and its release or a forwarding server's shutdown has closed it, the reason is
-    /// [`ClosingServer`](DisconnectReason::ClosingServer). In a release, the handler runs after the release function.
-    pub fn on_disconnect<C, T>(&self, callback: C)
-    where
-        C: DisconnectHandler<A, T> + Send + Sync + 'static,
-        T: Send + Sync + 'static,
-    {
-        self.socket.on_disconnect(NotifyingHandler::new(self, callback));
     }
 
     /// Disconnects the socket from its namespace. If broadcasts wait beyond its buffer, also for a replay, that follows them, within 2 s.

@@ -75,6 +75,10 @@ impl Adapter for Namespace {
         }
     }
 
+    fn language(&self) -> Option<&'static str> {
+        Some("Node.js")
+    }
+
     fn clients(&self) -> usize {
         self.state.lock().clients
     }

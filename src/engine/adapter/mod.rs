@@ -65,6 +65,12 @@ pub(crate) trait Adapter: PresenceSource + Any {
         None
     }
 
+    /// The language of its Socket.IO server, if that can route by key.
+    #[cfg(feature = "status")]
+    fn language(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Whether each client has a small message buffer, which another task drains.
     fn has_small_buffers(&self) -> bool {
         false

@@ -6,15 +6,20 @@ use std::error::Error;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::{OriginalUri, Request};
-use axum::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, UPGRADE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::ext::on_informational;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::address::ClientAddress;
 use super::admission::SessionDigest;
@@ -31,6 +36,8 @@ use crate::peers::peer::count;
 const SMALL_BYTES: u64 = 16 << 10;
 /// Hop-by-hop headers (RFC 9110, section 7.6.1). `Keep-Alive` and `Proxy-Connection` are from older standards.
 const CONNECTION_HEADERS: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "transfer-encoding"];
+/// A client that expects `100 Continue` sends its body regardless after about this time, as curl does.
+const CONTINUE_TIME: Duration = Duration::from_secs(1);
 /// How the response to a successful upgrade begins.
 const SWITCHING: &[u8] = b"HTTP/1.1 101";
 
@@ -92,10 +99,18 @@ impl Forwarder {
         if is_upgrade_with_body(&request) {
             return Ok(StatusCode::BAD_REQUEST.into_response());
         }
+        let (is_http1, is_waiting) = (request.version() <= Version::HTTP_11, expects_continue(&request));
         as_http1(&mut request);
+        if is_waiting {
+            request = once_continued(request);
+        }
         let (_, mut response) = self.send_first(stream, false, request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let close =
+                response.headers().get(CONNECTION).filter(|it| it.as_bytes().eq_ignore_ascii_case(b"close"));
+            let close = close.filter(|_| is_http1).cloned();
             remove_connection_headers(response.headers_mut());
+            response.headers_mut().extend(close.map(|close| (CONNECTION, close)));
         }
         Ok(response)
     }
@@ -272,6 +287,22 @@ pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 async fn buffer_small_body(body: Body) -> Result<Body, axum::Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES);
     if is_small { Ok(Body::from(to_bytes(body, SMALL_BYTES as usize).await?)) } else { Ok(body) }
+}
+
+fn expects_continue(request: &Request) -> bool {
+    request.headers().get(EXPECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
+/// Reads the body only when the other server asks for it, because the first read tells the client to continue.
+fn once_continued(mut request: Request) -> Request {
+    let is_asked = CancellationToken::new();
+    let asked = timeout(CONTINUE_TIME, is_asked.clone().cancelled_owned());
+    on_informational(&mut request, move |response| {
+        if response.status() == StatusCode::CONTINUE {
+            is_asked.cancel();
+        }
+    });
+    request.map(|body| Body::from_stream(asked.map(|_| body.into_data_stream()).flatten_stream()))
 }
 
 fn remove_connection_headers(headers: &mut HeaderMap) {

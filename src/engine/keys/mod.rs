@@ -14,6 +14,8 @@ mod holdings;
 pub(crate) mod release;
 pub(crate) mod search;
 mod spread;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

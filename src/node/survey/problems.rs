@@ -83,6 +83,7 @@ pub(super) fn find(
             found.add("blocked", &[id], summary.blocked_ms, format!("the event loop of {id} is blocked"));
         }
     }
+    keys(servers, &responders, &mut found);
     losses(&responders, &mut found);
     backlogs(&responders, &mut found);
     found.problems
@@ -248,6 +249,25 @@ fn seeds(
             list(&addresses)
         );
         found.add("seed", &ids, age_ms, message);
+    }
+}
+
+/// Reports servers with clients that do not route by key, although others in their language do.
+fn keys(servers: &Servers<'_>, responders: &[(&str, &Summary)], found: &mut Found) {
+    let routes =
+        |language: &String| responders.iter().any(|(_, it)| it.key_routing == Some((language.clone(), true)));
+    let ignores_keys = |(id, summary): &&(&str, &Summary)| {
+        servers[id].state == ServerState::Ready
+            && summary.clients > 0
+            && matches!(&summary.key_routing, Some((language, false)) if routes(language))
+    };
+    let ids: Vec<&str> = responders.iter().filter(ignores_keys).map(|(id, _)| *id).collect();
+    if !ids.is_empty() {
+        let message = format!(
+            "clients of {} are not routed by key as on other servers, so they can get a second copy of a key's state",
+            list(&ids)
+        );
+        found.add("keys", &ids, 0, message);
     }
 }
 

@@ -190,6 +190,7 @@ fn summary() -> Summary {
         slow_paths: Vec::new(),
         impact: Impact::default(),
         rebalancing: None,
+        key_routing: None,
     }
 }
 

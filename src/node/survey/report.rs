@@ -126,7 +126,8 @@ pub struct Outcomes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// `fenced`, `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `losses`, `drops`, `backlog` or `memory`.
+    /// `fenced`, `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `keys`, `losses`, `drops`,
+    /// `backlog` or `memory`.
     pub kind: String,
     /// The servers concerned. For `link_down`, the first one has no link to the others.
     pub servers: Vec<String>,

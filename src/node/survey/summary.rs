@@ -78,6 +78,9 @@ pub(super) struct Summary {
     pub(super) impact: Impact,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) rebalancing: Option<rebalance::Status>,
+    /// The language of its Socket.IO server, if that can route by key, and whether it does.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) key_routing: Option<(String, bool)>,
 }
 
 impl Summary {
@@ -207,6 +210,7 @@ impl Node {
             samples.add(now);
             (samples.rates(now), samples.losses())
         };
+        let language = self.engine().adapters.all().iter().find_map(|(_, adapter)| adapter.language());
         let has_keys = self.engine().keys.is_enabled();
         let mut metrics = ServerMetrics {
             uptime_ms,
@@ -267,6 +271,7 @@ impl Node {
             slow_paths: router.counters.slow_paths.lock().current(now_ms),
             impact: self.impact(),
             rebalancing: self.engine().rebalancing.get().and_then(|it| it.status()),
+            key_routing: language.map(|it| (it.to_owned(), self.engine().keys.takes_requests())),
         }
     }
 

@@ -3,6 +3,8 @@
 
 pub(super) mod holder;
 mod key_of;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error;
 use std::fmt;

@@ -137,6 +137,15 @@ fn new_servers_wait_for_a_silent_seed_for_half_a_minute() {
 }
 
 #[test]
+fn a_lone_server_waits_no_longer_for_a_silent_seed() {
+    play(1, |world| {
+        world.freeze(0);
+        world.start(1);
+        assert!((29 * SECOND..32 * SECOND).contains(&world.time_to_take(1, "game")));
+    });
+}
+
+#[test]
 fn the_only_survivor_of_three_claims_again_within_a_minute() {
     play(3, |world| {
         world.isolate(&[2]);

@@ -223,6 +223,8 @@ async fn claim(record: &Mutex<Record>, run: Run, keys: &Keys, key: String) {
     record.open.remove(&number);
     match result {
         Ok(true) => {
+            // A key that has only been claimed would not become idle within the run.
+            keys.adopt(&key).expect("this server has just claimed it");
             let holders = record.holders.entry(key.clone()).or_default();
             if holders.insert(run) {
                 record.wins += 1;

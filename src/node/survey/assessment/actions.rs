@@ -71,6 +71,7 @@ fn remedy(findings: &Findings<'_>, problem: &Problem) -> Option<String> {
         "no_answer" => format!("Check the CPU load and the network of {servers}."),
         "seed" => "Check ROOMCAST_SEEDS and the secret, and allow UDP to the seeds.".to_owned(),
         "not_ready" => format!("Read the log of {first}. If a new release does not become ready, roll back."),
+        "keys" => format!("Give {first} the same `keyOf` as the other servers."),
         "blocked" => format!("Profile {first} to find the handler that blocks."),
         "drops" => format!("Read the warnings of {servers}, which give the reason for the drops."),
         "backlog" => format!("Give {first} more CPU time or bandwidth."),

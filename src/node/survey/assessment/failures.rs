@@ -21,6 +21,7 @@ pub(super) fn headline(findings: &Findings<'_>) -> String {
         "fenced" => format!("{number} fenced"),
         "not_ready" => format!("{number} not ready"),
         "no_answer" => format!("No answer from {number}"),
+        "keys" => format!("No routing by key on {number}"),
         "blocked" => format!("Blocked event loop on {number}"),
         "memory" => format!("Message memory nearly full on {number}"),
         "link_down" => "Partial partition".to_owned(),
