@@ -69,7 +69,7 @@ interface IncomingHost {
   readonly questions: ReadonlyMap<number, Fallible & { answer?(head: any, payload: Buffer): void }>;
   readonly anyServer: Pick<AnyServer, "forwarder" | "pipes" | "accept" | "adopt" | "flush"> | undefined;
   readonly displacement: Displacement;
-  readonly keys: Pick<KeyHolder, "close" | "release"> | undefined;
+  readonly keys: Pick<KeyHolder, "close" | "release" | "disconnect"> | undefined;
   readonly rebalancing: { close(session: number): void; markStale(receivers: Iterable<Receiver>): void };
   readonly writes: Pick<Writes, "holdsRemote" | "cork" | "uncork" | "interruptReading" | "endReading">;
   /** Completes a pending request. */
@@ -182,6 +182,8 @@ export class Incoming {
         return node.keys?.close(head.key);
       case "releaseKey":
         return node.keys?.release(head.key, head.reason, head.release);
+      case "disconnectKey":
+        return node.keys?.disconnect(head.key, head.release);
       case "passed":
         return node.anyServer?.adopt(head.passed, payload.toString());
       case "flush":

@@ -20,8 +20,8 @@ const LAST_MESSAGES_MS = 1000;
 /** How often a shutdown looks at the forwarded requests, in milliseconds. */
 const POLL_MS = 10;
 
-/** `idle`, `shutdown`, or `conflict` if another process has taken the key during a long outage. */
-export type ReleaseReason = "idle" | "shutdown" | "conflict";
+/** `idle`, `shutdown`, `rebalance`, or `conflict` if another process has taken the key during a long outage. */
+export type ReleaseReason = "idle" | "shutdown" | "rebalance" | "conflict";
 
 /** @internal */
 export type OnRelease = (key: string, reason: ReleaseReason) => unknown;
@@ -54,8 +54,6 @@ interface Usage {
 
 /** @internal */
 export class KeyHolder {
-  /** Whether a key was freed in a shutdown although `onRelease` has failed. */
-  hasFailed = false;
   private forwarded = 0;
   private readonly usages = new Map<string, Usage>();
   /** The requests that can still begin a session, each with the function that ends its own use. */
@@ -181,19 +179,9 @@ export class KeyHolder {
     nextTick(() => exemptFromRebalancing({ conn: session }));
   }
 
-  /** For a shutdown: releases the keys without clients. Returns the sessions, with those of a key together, and how to close each. */
-  beginShutdown(sessions: Connection[]): { close(): void }[] {
-    const byKey = new Map<string | undefined, Connection[]>();
-    for (const session of sessions) {
-      const key = sessionKeys.get(session);
-      (byKey.get(key) ?? byKey.set(key, []).get(key)!).push(session);
-    }
-    this.native.beginReleasing().forEach((key) => byKey.has(key) || this.native.release(key));
-    return [...byKey].flatMap(([key, group]) =>
-      group.map((session) => ({
-        close: () => (key === undefined ? hangUp(session) : this.native.release(key)),
-      })),
-    );
+  /** Begins the releases of a shutdown, which the engine paces. Resolves when the other servers know that this one is leaving. */
+  beginReleasing(clientsPerSlice: number, intervalMs: number, timeoutMs: number): Promise<void> {
+    return this.node.wait((id) => this.native.beginReleasing(id, clientsPerSlice, intervalMs, timeoutMs));
   }
 
   /** Resolves when no release is running. */
@@ -217,13 +205,16 @@ export class KeyHolder {
       const latest = (usage?.closedAt ?? performance.now()) + this.node.departure.timeoutMs;
       const servers = usage ? [...(this.node.anyServer?.engines.values() ?? [])] : [];
       await Promise.all(servers.map((io) => handlersOf(io).finishKey(key, usage!.lastClientAt, latest)));
+      this.native.beginRelease(release);
       await this.onRelease?.(key, reason);
     };
-    const fail = (error: unknown): void => {
-      this.hasFailed ||= reason === "shutdown";
-      this.native.endRelease(release, inspect(error));
-    };
+    const fail = (error: unknown): void => this.native.endRelease(release, inspect(error));
     runAlone(() => void finish().then(() => this.native.endRelease(release), fail));
+  }
+
+  /** The last step, after a `close`. */
+  disconnect(_key: string, release: number): void {
+    this.native.endRelease(release);
   }
 
   private usageOf(key: string): Usage {

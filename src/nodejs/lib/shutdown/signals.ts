@@ -179,7 +179,7 @@ async function closeAndLeave(io: SocketIoServer): Promise<void> {
 
 async function drain(node: Node | undefined): Promise<void> {
   await node?.drain();
-  if (node?.keys?.hasFailed) {
+  if (node?.keys?.native.hasLostWork()) {
     // The engine has logged each error.
     process.exitCode = 1;
   }
