@@ -4,7 +4,8 @@ import { RoomcastAdapter } from "./adapter";
 import type { IncompleteReason } from "./client";
 import { awaitLastPolls, clientsOf, refuseClients } from "./shutdown/connections";
 import { forwardsOf, endUpgrades } from "./forwarding/index";
-import { handlersOf, sessionKeys } from "./shutdown/handlers";
+import { keyScopes } from "./keys/key-scope";
+import { handlersOf } from "./shutdown/handlers";
 import { hangUp } from "./shutdown/hang-up";
 import { callUser } from "./node";
 import { performance, sleep } from "./timers";
@@ -123,10 +124,12 @@ export async function closeInSlices(io: { engine: any; of(name: string): { adapt
   }
   const latest = performance.now() + timeoutMs + 1000;
   refuseClients(io);
-  await endUpgrades(io);
+  const upgrades = endUpgrades(io);
   const keys = adapter instanceof RoomcastAdapter ? adapter.node.keys : undefined;
-  await keys?.beginReleasing(clientsPerSlice, intervalMs, timeoutMs);
-  const clients = clientsOf(io.engine).filter((client) => !sessionKeys.has(client)).map((client) => ({ close: () => hangUp(client) }));
+  await keys?.releaseInSlices(upgrades, clientsPerSlice, intervalMs, timeoutMs);
+  await upgrades;
+  // The release of its key closes any other client.
+  const clients = clientsOf(io.engine).filter((client) => !keyScopes.has(client)).map((client) => ({ close: () => hangUp(client) }));
   // Those of other servers whose requests come through this one have to go elsewhere, too.
   clients.push(...Array.from(forwardsOf(io.engine), (detour) => ({ close: () => detour.destroy() })));
   const size = Math.max(clientsPerSlice, Math.ceil(clients.length / (Math.floor(timeoutMs / intervalMs) || 1)), 1);

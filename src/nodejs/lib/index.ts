@@ -2,6 +2,7 @@ import type { Adapter } from "socket.io-adapter";
 import * as implementation from "./adapter";
 import { AlongsideAdapter } from "./alongside/index";
 import { closeInOrder } from "./shutdown/closing";
+import { followNestHandlers } from "./shutdown/nest";
 import type { FlushOptions } from "./flush";
 import { checkFeature, checkInternals } from "./internals/check";
 import { warn } from "./log";
@@ -140,6 +141,7 @@ function prepare(io: any, node: Node): void {
     throw new Error(`roomcast needs socket.io 4.4 or newer: ${updateAdvice(io)}`);
   }
   closeInOrder(io, node);
+  followNestHandlers();
   // Until version 4.6, `opts` comes after the adapter.
   process.nextTick(() => {
     if (!io.serverSideEmitWithAck && io.opts?.connectionStateRecovery) {

@@ -4,6 +4,7 @@
 // - Readiness and shutdown: `io.bind`, `io.close`, `engine.onWebSocket` and `httpServer.close`. While closing, also `httpServer.emit`,
 //   `httpServer.closeIdleConnections`, the option `allowRequest`, and a transport's `write` or `doClose`.
 // - Running handlers: `run` and `emitReserved` of a namespace and a socket, and `socket.onevent`. Their listeners are replaced until the first one runs.
+//   The exception is NestJS, where `shutdown/nest.ts` patches the prototype of the gateways' controller.
 // - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.
 // - Delayed upgrades: `close` of the new transport.
 // - Reserved event names: `namespace.run` and `socket.emit`.

@@ -4,23 +4,27 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
 import { inspect } from "node:util";
 import { createContext } from "../forwarding/context";
-import type { Connection, NodeResponse, Server } from "../internals/types";
+import type { Connection, NodeResponse } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeKeyUse, NativeKeys } from "../native";
 import { exemptFromRebalancing } from "../rebalancing";
-import { handlersOf, sessionKeys } from "../shutdown/handlers";
+import { Scope, Work } from "../scope";
+import { describeCutOff } from "../shutdown/handlers";
 import { hangUp } from "../shutdown/hang-up";
+import { pm2SpareMs } from "../shutdown/pm2";
+import { shutdownBeganAt } from "../shutdown/process";
 import { LONGEST_MS, clearTimeout, nextTick, performance, setImmediate, setTimeout, sleep } from "../timers";
 import type { Warnings } from "../warnings";
 import { onExchangeEnd } from "./exchange";
+import { KeyScope, keyScopes } from "./key-scope";
 import { abortResponse } from "./proxy";
 
 /** How long a closed client has to fetch its last messages, in milliseconds. Then its session ends regardless. */
 const LAST_MESSAGES_MS = 1000;
-/** How often a shutdown looks at the forwarded requests, in milliseconds. */
-const POLL_MS = 10;
+/** The last release of a shutdown begins this long after the signal, in milliseconds. Docker kills after twice that time. */
+const PACING_MS = 5000;
 
-/** `idle`, `shutdown`, `rebalance`, or `conflict` if another process has taken the key during a long outage. */
+/** `idle`, `shutdown`, `rebalance` if the key moves to a server with fewer keys, or `conflict` if another process has taken the key during a long outage. */
 export type ReleaseReason = "idle" | "shutdown" | "rebalance" | "conflict";
 
 /** @internal */
@@ -28,7 +32,6 @@ export type OnRelease = (key: string, reason: ReleaseReason) => unknown;
 
 /** @internal The parts of a node that its keys use. */
 export interface KeyHost {
-  readonly anyServer: { readonly engines: ReadonlyMap<object, Server> } | undefined;
   readonly departure: { readonly timeoutMs: number };
   readonly warnings: Warnings;
   readonly hasLeft: boolean;
@@ -47,14 +50,12 @@ interface User {
 /** A held key that has had a user. */
 interface Usage {
   users: Set<User>;
-  /** When its clients were closed, and when the last one ended, on the clock of `performance`. */
-  closedAt: number | undefined;
-  lastClientAt: number;
+  handlers: KeyScope;
 }
 
 /** @internal */
 export class KeyHolder {
-  private forwarded = 0;
+  private readonly forwarded = new Scope();
   private readonly usages = new Map<string, Usage>();
   /** The requests that can still begin a session, each with the function that ends its own use. */
   private readonly visits = new WeakMap<
@@ -120,21 +121,19 @@ export class KeyHolder {
 
   /** Counts a request that this process forwards to a holder. Its node stays in the cluster for that. */
   addForwarded(req: IncomingMessage, res: ServerResponse): void {
-    this.forwarded += 1;
-    onExchangeEnd(req, res, () => (this.forwarded -= 1));
+    const work = new Work([this.forwarded]);
+    onExchangeEnd(req, res, () => work.end());
   }
 
   /** Releases all keys, takes no more, and waits for the forwarded requests. */
   async leave(): Promise<void> {
     const latest = performance.now() + this.native.requestMs();
-    await this.node.wait((id) => this.native.awaitReleases(id, true));
-    while (this.forwarded > 0 && performance.now() < latest) {
-      await sleep(POLL_MS);
-    }
-    if (this.forwarded > 0) {
+    await this.released(true);
+    const { length } = await this.forwarded.finish(latest - performance.now());
+    if (length > 0) {
       this.node.warnings.warn(
         "key request",
-        `aborted ${this.forwarded} forwarded requests: raise ROOMCAST_DRAIN_TIMEOUT if they need more time`,
+        `aborted ${length} forwarded requests: raise ROOMCAST_DRAIN_TIMEOUT if they need more time`,
       );
     }
   }
@@ -162,66 +161,128 @@ export class KeyHolder {
       hangUp(session);
       setTimeout(abort, LAST_MESSAGES_MS).unref();
     };
-    sessionKeys.set(session, visit.key);
     if (use.hasExpired()) {
       // The handshake has ended while it was in a middleware.
       use.end(false);
       return nextTick(abort);
     }
     const end = this.add(visit.key, { use, close, abort });
-    const usage = this.usageOf(visit.key);
+    const { handlers } = this.usageOf(visit.key);
+    keyScopes.set(session, handlers);
     visit.end(true);
     session.once("close", () => {
-      usage.lastClientAt = performance.now();
+      void handlers.outlast(use);
       end(true);
     });
     // engine.io announces the session after its first packet.
     nextTick(() => exemptFromRebalancing({ conn: session }));
   }
 
-  /** Begins the releases of a shutdown, which the engine paces. Resolves when the other servers know that this one is leaving. */
-  beginReleasing(clientsPerSlice: number, intervalMs: number, timeoutMs: number): Promise<void> {
-    return this.node.wait((id) => this.native.beginReleasing(id, clientsPerSlice, intervalMs, timeoutMs));
+  /**
+   * Begins the releases of a shutdown, after `upgrades` if there is time for that. The engine paces them, within what the process's supervisor
+   * allows. Resolves when the other servers know that this one is leaving.
+   */
+  async releaseInSlices(
+    upgrades: Promise<void>,
+    clientsPerSlice: number,
+    intervalMs: number,
+    timeoutMs: number,
+  ): Promise<void> {
+    const latest = (shutdownBeganAt() ?? performance.now()) + Math.min(PACING_MS, pm2SpareMs() / 2);
+    const leftMs = (): number => Math.max(latest - performance.now(), 0);
+    await Promise.race([upgrades, sleep(leftMs(), { ref: false })]);
+    await this.wait((id) =>
+      this.native.beginReleasing(id, clientsPerSlice, intervalMs, Math.min(timeoutMs, leftMs())),
+    );
   }
 
-  /** Resolves when no release is running. */
-  released(): Promise<void> {
-    return this.node.wait((id) => this.native.awaitReleases(id, false));
+  /** Like `releaseInSlices`, without pacing. */
+  releaseAll(): Promise<void> {
+    return this.wait((id) => this.native.beginReleasing(id, 0, 0, 0));
   }
 
-  /** The first step of a release. */
+  /** Call it before `io.close()` ends these sessions. If any has a key, that counts as the first step of its release, and all keys are released. */
+  async releaseWith(sessions: Connection[]): Promise<void> {
+    const scopes = new Set(sessions.flatMap((session) => keyScopes.get(session) ?? []));
+    for (const [key, { users, handlers }] of this.usages) {
+      const [user] = users;
+      if (user && scopes.has(handlers) && handlers.stage === "open") {
+        handlers.stage = "closing";
+        // The engine has no step for the disconnect handlers of a key that it finds unused.
+        const close = (): void => end(false);
+        const end = this.add(key, { use: user.use.share(), close, abort: close });
+      }
+    }
+    if (scopes.size > 0) {
+      await this.releaseAll();
+      await this.released();
+    }
+  }
+
+  /** Resolves when no release of the shutdown is running. With `isFinal`, all keys are released first. */
+  async released(isFinal = false): Promise<void> {
+    await this.wait((id) => this.native.awaitReleases(id, isFinal));
+    if (this.native.hasLostWork()) {
+      this.node.warnings.warn(
+        "key loss",
+        "the exit code is 1, because the release of a key has cut work off, or has failed",
+      );
+      process.exitCode ||= 1;
+    }
+  }
+
+  /** The first step of a release, if the key is in use. */
   close(key: string): void {
-    const usage = this.usageOf(key);
-    usage.closedAt = performance.now();
-    usage.users.forEach((user) => runAlone(() => user.close()));
+    const { users, handlers } = this.usageOf(key);
+    handlers.stage = "closing";
+    users.forEach((user) => runAlone(() => users.has(user) && user.close()));
   }
 
-  /** The second step, when all users have ended or the drain timeout has passed. */
+  /** The second step, when all uses have ended or the engine has stopped waiting for them. */
   release(key: string, reason: ReleaseReason, release: number): void {
-    const usage = this.usages.get(key);
-    this.usages.delete(key);
-    usage?.users.forEach((user) => runAlone(() => user.abort()));
-    const finish = async (): Promise<void> => {
-      const latest = (usage?.closedAt ?? performance.now()) + this.node.departure.timeoutMs;
-      const servers = usage ? [...(this.node.anyServer?.engines.values() ?? [])] : [];
-      await Promise.all(servers.map((io) => handlersOf(io).finishKey(key, usage!.lastClientAt, latest)));
+    const { users, handlers } = this.usageOf(key);
+    if (handlers.stage === "open") {
+      this.usages.delete(key);
+    }
+    users.forEach((user) => runAlone(() => user.abort()));
+    runAlone(async () => {
+      const cutOff = describeCutOff(handlers.abort());
+      if (cutOff) {
+        this.node.warnings.warn("key handlers", `the release of a key ${cutOff}`);
+      }
       this.native.beginRelease(release);
-      await this.onRelease?.(key, reason);
-    };
-    const fail = (error: unknown): void => this.native.endRelease(release, inspect(error));
-    runAlone(() => void finish().then(() => this.native.endRelease(release), fail));
+      try {
+        await this.onRelease?.(key, reason);
+        this.native.endRelease(release);
+      } catch (error) {
+        this.native.endRelease(release, inspect(error));
+      }
+    });
   }
 
-  /** The last step, after a `close`. */
-  disconnect(_key: string, release: number): void {
-    this.native.endRelease(release);
+  /** The last step, if there was a first one. */
+  disconnect(key: string, release: number): void {
+    const { handlers } = this.usageOf(key);
+    this.usages.delete(key);
+    runAlone(() => handlers.disconnect().then(() => this.native.endRelease(release)));
+  }
+
+  /** A stopped engine would not answer. */
+  private async wait(begin: (id: number) => void): Promise<void> {
+    if (!this.node.hasLeft) await this.node.wait(begin);
   }
 
   private usageOf(key: string): Usage {
-    const usage = this.usages.get(key) ?? { users: new Set(), closedAt: undefined, lastClientAt: -Infinity };
+    const usage = this.usages.get(key) ?? { users: new Set(), handlers: new KeyScope(this.report) };
     this.usages.set(key, usage);
     return usage;
   }
+
+  private readonly report = (error: unknown): void =>
+    this.node.warnings.warn(
+      "key disconnect",
+      `a disconnect handler has failed after the release of its key: ${inspect(error)}`,
+    );
 
   /** Returns the function that ends the user. */
   private add(key: string, user: User): (isProof: boolean) => void {

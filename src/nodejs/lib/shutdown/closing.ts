@@ -12,10 +12,10 @@ import type { Node } from "../node";
 import { QuietConnections, REQUEST_MS } from "./quiet-connections";
 import { repelClients, takeOverClients } from "./sticky";
 import { StickyRequests } from "./sticky-requests";
-import { nextTurn, performance, sleep } from "../timers";
+import { nextTurn, performance } from "../timers";
 
-/** How often a closing HTTP server is checked for open connections, in milliseconds. */
-const POLL_MS = 10;
+/** The event of a closed HTTP server whose last connection has ended. Unlike `close`, it is not delayed. */
+const EMPTIED = "roomcast:emptied";
 /** The default of the drain timeout, in milliseconds. */
 const DRAIN_MS = 5000;
 
@@ -49,9 +49,9 @@ export function closeInOrder(io: Server, node: Node): void {
   wrap(io, "close", (close) => async (listener?: (error?: Error) => void): Promise<void> => {
     node.catchUp();
     repelClients(io.engine);
-    if (io.engine) {
-      clientsOf(io.engine).forEach(prepareHangUp);
-    }
+    const clients = io.engine ? clientsOf(io.engine) : [];
+    clients.forEach(prepareHangUp);
+    const released = node.keys?.releaseWith(clients);
     // Collected now, because a namespace may be removed with its last client.
     const namespaces = new Set<Namespace>(io._nsps.values());
     const { promise: ended, resolve: end } = Promise.withResolvers<void>();
@@ -68,6 +68,7 @@ export function closeInOrder(io: Server, node: Node): void {
       finishRequests(io.httpServer),
       sticky.finish(node.departure.timeoutMs),
       confirmations,
+      released,
     ]).then(() => {});
     // The rest of a shutdown may take as long: once for requests, and once for the drain.
     quiet.endUntil(requests, 2 * node.departure.timeoutMs);
@@ -113,9 +114,8 @@ export function prepareClose(httpServer: HttpServer): (nodes: Node[]) => Promise
   };
 }
 
-/** Waits until a closed HTTP server has no connections. Keep-alive connections end after their running request. */
+/** After `freePort`, waits until the HTTP server has no connections. Keep-alive connections end after their running request. */
 async function finishRequests(httpServer: HttpServer | undefined): Promise<void> {
-  // The event `close` is no substitute: it may have passed, or another Socket.IO server may be delaying it.
   if (!httpServer?._connections) {
     return;
   }
@@ -124,10 +124,10 @@ async function finishRequests(httpServer: HttpServer | undefined): Promise<void>
   httpServer.prependListener("request", endKeepAlive);
   // Calling `closeIdleConnections` repeatedly would truncate responses that are still being written.
   httpServer.keepAliveTimeout = REQUEST_MS;
-  while (httpServer._connections > 0 && !httpServer.listening) {
-    await sleep(POLL_MS);
-  }
-  httpServer.off("request", endKeepAlive);
+  const { promise, resolve } = Promise.withResolvers<void>();
+  httpServer.on(EMPTIED, resolve).on("listening", resolve);
+  await promise;
+  httpServer.off(EMPTIED, resolve).off("listening", resolve).off("request", endKeepAlive);
   if (keepAliveTimeout !== REQUEST_MS) {
     // Otherwise another Socket.IO server has the original value.
     httpServer.keepAliveTimeout = keepAliveTimeout;
@@ -155,6 +155,7 @@ function freePort(httpServer: HttpServer, end: Promise<void>, quiet: QuietConnec
     }
     // The event comes twice if the application has closed the HTTP server, too.
     isDelayed = true;
+    emit(EMPTIED);
     return true;
   });
   void end.then(() => {

@@ -3,11 +3,14 @@
 // A handler is running while the promise that its listener has returned is pending, and for a few seconds while a middleware has not called `next`, or
 // its client waits for an acknowledgement. The outcome of a promise is never consumed: a rejection stays unhandled if the application leaves it so.
 
-import { inspect, types } from "node:util";
+import { AsyncResource } from "node:async_hooks";
+import { types } from "node:util";
 import type { Listeners, Namespace, Socket, SocketPacket } from "../internals/types";
 import { wrap } from "../internals/wrap";
+import { keyScopes } from "../keys/key-scope";
 import { warn } from "../log";
-import { nextTick, performance, sleep } from "../timers";
+import { Scope, Work } from "../scope";
+import { nextTick, performance } from "../timers";
 
 /** An older handler is taken to last as long as its process, in milliseconds. */
 const HANDLER_MS = 600_000;
@@ -17,24 +20,13 @@ const CALLBACK_MS = 5000;
 const MAX_HANDLERS = 65_536;
 /** How often expired entries are removed while handlers begin, in milliseconds. */
 const SWEEP_MS = 10_000;
-/** How often a shutdown looks at the handlers, in milliseconds. */
-const POLL_MS = 10;
-
-interface Running {
-  /** When it stops counting, on the clock of `performance`. */
-  endsAt: number;
-  /** The key of its client. */
-  key: string | undefined;
-  /** It may have settled. The reference is weak, so that the result is not retained, and a promise that can never settle is forgotten. */
-  promise: WeakRef<Promise<unknown>> | undefined;
-}
+/** The reasons of a disconnect that the client or the application has chosen. A release does not hold their handlers back. */
+const CHOSEN: unknown[] = ["client namespace disconnect", "server namespace disconnect"];
 
 type Listener = (...args: unknown[]) => unknown;
 
-/** The key of each session that has one. */
-export const sessionKeys = new WeakMap<object, string>();
-/** The promises of the connection handlers that are being called for a socket, and what follows them. */
-const connecting = new WeakMap<Socket, { ends: Promise<unknown>[]; done: () => void }>();
+/** The connection handlers that are being called for a socket, and what follows them. */
+const connecting = new WeakMap<Socket, { ends: Promise<void>[]; done: () => void }>();
 const byServer = new WeakMap<object, Handlers>();
 
 export function handlersOf(io: object): Handlers {
@@ -111,7 +103,22 @@ function run(this: Socket, packet: unknown[], done: (error?: Error) => void): vo
 
 function emitReserved(this: Socket, event: string, ...args: unknown[]): unknown {
   const { emitReserved } = Object.getPrototypeOf(this) as Required<Socket>;
-  return handlersOf(this.nsp.server).during(this, event, this, () => emitReserved.call(this, event, ...args));
+  const emit = (): unknown =>
+    handlersOf(this.nsp.server).during(this, event, this, () => emitReserved.call(this, event, ...args));
+  const key = keyScopes.get(this.conn);
+  if (key?.stage !== "closing" || !event.startsWith("disconnect") || CHOSEN.includes(args[0])) {
+    return emit();
+  }
+  // By then, the socket has left the rooms that listeners of `disconnecting` read.
+  const rooms = { value: new Set(this.rooms), configurable: true };
+  key.heldBack.push(
+    AsyncResource.bind(() => {
+      Object.defineProperty(this, "rooms", rooms);
+      emit();
+      Reflect.deleteProperty(this, "rooms");
+    }),
+  );
+  return true;
 }
 
 class Handlers {
@@ -119,9 +126,10 @@ class Handlers {
   isAwaited = false;
   /** How long a listener that returns no promise counts as running, in milliseconds. */
   hiddenMs = 0;
-  private readonly running = new Set<Running>();
+  private readonly scope = new Scope();
+  /** The last such listener of each scope, which outlasts the earlier ones. */
+  private readonly lastHidden = new WeakMap<Scope, Work>();
   private sweptAt = 0;
-  private lastHiddenAt = -Infinity;
 
   /** Follows the listeners that `emit` calls. */
   during<T>(emitter: Listeners, event: string, socket: Socket, emit: () => T): T {
@@ -145,11 +153,12 @@ class Handlers {
         events[event] = listeners;
       }
     };
-    const follow = (listener: Listener, result: unknown): unknown => this.follow(listener, result, socket);
+    const call = (listener: Listener, self: unknown, args: unknown[]): unknown =>
+      this.call(listener, self, args, socket, connecting.get(socket)?.ends);
     const observer = (listener: Listener): Listener =>
       function (this: unknown, ...args) {
         restore();
-        return follow(listener, listener.apply(this, args));
+        return call(listener, this, args);
       };
     const observers = Array.isArray(listeners) ? listeners.map(observer) : observer(listeners);
     events[event] = observers;
@@ -160,109 +169,80 @@ class Handlers {
     callback: (...args: Args) => unknown,
     socket: Socket,
   ): (...args: Args) => unknown {
-    const running = this.add(undefined, CALLBACK_MS, socket);
+    const work = this.add(this.scopesOf(socket), CALLBACK_MS);
     return (...args) => {
-      this.running.delete(running);
+      work.end();
       return callback(...args);
     };
   }
 
   /** Waits until no handler is running, but not beyond `latest` on the clock of `performance`. */
   async finish(latest: number): Promise<void> {
-    if (this.isAwaited) {
-      await this.awaitHandlers(undefined, () => this.lastHiddenAt, latest);
+    const cutOff = this.isAwaited ? describeCutOff(await this.scope.finish(latest - performance.now())) : "";
+    if (cutOff) {
+      warn(`the graceful shutdown ${cutOff}`);
     }
   }
 
-  /** Like `finish`, for the handlers of one key's clients, the last of which has ended at `endedAt`. */
-  finishKey(key: string, endedAt: number, latest: number): Promise<void> {
-    return this.awaitHandlers(key, () => endedAt, latest);
-  }
-
-  private async awaitHandlers(
-    key: string | undefined,
-    hiddenAt: () => number,
-    latest: number,
-  ): Promise<void> {
-    while (this.list(key).length > 0 || performance.now() < hiddenAt() + this.hiddenMs) {
-      if (performance.now() >= latest) {
-        // An application may leave a client without an acknowledgement on purpose.
-        const cutOff = this.list(key).filter(({ promise }) => promise).length;
-        if (cutOff > 0) {
-          const waiter = key === undefined ? "the graceful shutdown" : "the release of a key";
-          warn(
-            `${waiter} no longer waits for ${cutOff} socket handlers: give a timeout to those that await their client, which has gone, or raise ROOMCAST_DRAIN_TIMEOUT`,
-          );
-        }
-        return;
-      }
-      await sleep(POLL_MS);
+  /** Calls and follows a handler, and adds its end to `ends`. Returns what stands for its result, which `captureRejections` may look at. */
+  call(handler: Listener, self: unknown, args: unknown[], socket: Socket, ends?: Promise<void>[]): unknown {
+    const key = keyScopes.get(socket?.conn);
+    if (key?.stage !== "saved") {
+      return this.follow(handler.apply(self, args), types.isAsyncFunction(handler), socket, ends);
+    }
+    // The key's state is gone, which the handler may not expect.
+    try {
+      const result = handler.apply(self, args);
+      return types.isPromise(result)
+        ? this.follow(result.catch(key.report), true, socket)
+        : this.hide([this.scope]);
+    } catch (error) {
+      return key.report(error);
     }
   }
 
-  /** Returns what stands for the listener's result, which `captureRejections` may look at. */
-  private follow(listener: Listener, result: unknown, socket: Socket): unknown {
+  /** Only a promise that `isOwn`, as that of an async function, is sure to have no other reaction, so that a derived one can take its place. */
+  private follow(result: unknown, isOwn: boolean, socket: Socket, ends?: Promise<void>[]): unknown {
     if (!types.isPromise(result)) {
-      this.lastHiddenAt = performance.now();
+      if (this.hiddenMs > 0) this.hide(this.scopesOf(socket));
       return result;
     }
-    const running = this.add(result, HANDLER_MS, socket);
-    const ends = connecting.get(socket)?.ends;
-    // Only the promise of an async function is sure to have no other reaction, so that the derived one can take its place.
-    if (!types.isAsyncFunction(listener)) {
-      ends?.push(pollUntilSettled(result));
-      return result;
-    }
-    const end = ends && Promise.withResolvers<void>();
-    if (end) ends.push(end.promise);
-    return result.finally(() => {
-      this.running.delete(running);
-      end?.resolve();
-    });
+    const work = this.add(this.scopesOf(socket), HANDLER_MS);
+    work.promise = new WeakRef(result);
+    work.isPolled = !isOwn;
+    ends?.push(work.ended());
+    return isOwn ? result.finally(() => work.end()) : result;
   }
 
-  private add(promise: Promise<unknown> | undefined, longestMs: number, socket: Socket): Running {
+  private hide(scopes: Scope[]): void {
+    const own = scopes.at(-1)!;
+    this.lastHidden.get(own)?.end();
+    this.lastHidden.set(own, this.add(scopes, this.hiddenMs));
+  }
+
+  private scopesOf(socket: Socket): Scope[] {
+    const key = keyScopes.get(socket?.conn);
+    return key ? [this.scope, key] : [this.scope];
+  }
+
+  private add(scopes: Scope[], longestMs: number): Work {
+    const { running } = this.scope;
     const now = performance.now();
-    const isFull = this.running.size >= MAX_HANDLERS;
+    const isFull = running.size >= MAX_HANDLERS;
     if (isFull || now > this.sweptAt + SWEEP_MS) {
       this.sweptAt = now;
-      for (const other of this.running) {
-        const isCollected = other.promise && !other.promise.deref();
-        if (other.endsAt <= now || isCollected || (isFull && this.running.size > MAX_HANDLERS / 2)) {
-          this.running.delete(other);
-        }
+      for (const other of running) {
+        if (other.hasExpired(now) || (isFull && running.size > MAX_HANDLERS / 2)) other.end();
       }
     }
-    const running = {
-      endsAt: now + longestMs,
-      key: sessionKeys.get(socket?.conn),
-      promise: promise && new WeakRef(promise),
-    };
-    this.running.add(running);
-    return running;
-  }
-
-  /** The running handlers of a key's clients, or of all. */
-  private list(key: string | undefined): Running[] {
-    const now = performance.now();
-    const selected = [...this.running].filter((running) => key === undefined || running.key === key);
-    return selected.filter((running) => {
-      const hasEnded = running.endsAt <= now || (running.promise && !isPending(running.promise.deref()));
-      return !hasEnded || !this.running.delete(running);
-    });
+    return new Work(scopes, longestMs);
   }
 }
 
-/** Gives up after a few seconds, as the engine does with a connection handler. */
-async function pollUntilSettled(promise: Promise<unknown>): Promise<void> {
-  const began = performance.now();
-  while (isPending(promise) && performance.now() < began + CALLBACK_MS) {
-    // The pause grows, because thousands of clients may be waiting.
-    await sleep(1 + (performance.now() - began) / 8, { ref: false });
-  }
-}
-
-/** Unlike `then`, this does not mark a rejection as handled. */
-function isPending(promise: Promise<unknown> | undefined): boolean {
-  return /^[^{]*\{\s*<pending>/.test(inspect(promise, { depth: 0, colors: false, maxStringLength: 0 }));
+/** The end of a warning, or nothing. Only promises count, because an application may leave a client without an acknowledgement on purpose. */
+export function describeCutOff(cutOff: Work[]): string {
+  const count = cutOff.filter(({ promise }) => promise).length;
+  return count === 0
+    ? ""
+    : `no longer waits for ${count} socket handlers: give a timeout to those that await their client, which has gone, or raise ROOMCAST_DRAIN_TIMEOUT`;
 }

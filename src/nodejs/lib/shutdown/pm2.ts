@@ -6,10 +6,22 @@
 import cluster from "node:cluster";
 import { warn } from "../log";
 
+/** PM2's default kill timeout, in milliseconds. */
+const KILL_MS = 1600;
+
 /** Whether PM2 has started this very process. Its children inherit the variables. */
 export function isUnderPm2(): boolean {
   const { pm_id: id, exec_mode: mode } = process.env;
   return Boolean(id) && process.send !== undefined && cluster.isWorker === (mode === "cluster_mode");
+}
+
+/** How much more than its default PM2 allows for a shutdown, in milliseconds. It also kills the children of its application. */
+export function pm2SpareMs(): number {
+  return process.env.pm_id ? (killTimeoutMs() || KILL_MS) - KILL_MS : Infinity;
+}
+
+function killTimeoutMs(): number {
+  return Number(process.env.kill_timeout) || Number(process.env.PM2_KILL_TIMEOUT);
 }
 
 /** Warns if PM2 would kill this process before it has shut down. The process cannot report that when it happens. */
@@ -19,7 +31,7 @@ export function checkPm2(): void {
     return;
   }
   const { env, platform } = process;
-  if (!Number(env.kill_timeout) && !Number(env.PM2_KILL_TIMEOUT)) {
+  if (!killTimeoutMs()) {
     warn(
       "PM2 kills this process 1.6 s into a graceful shutdown: start it with --kill-timeout 30000, or set kill_timeout in its ecosystem file",
     );

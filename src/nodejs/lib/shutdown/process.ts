@@ -45,11 +45,16 @@ export function beginShutdown(signal: NodeJS.Signals): void {
   (process as { [SHUTDOWN]?: Shutdown })[SHUTDOWN]!.beginFor(signal);
 }
 
+/** When the shutdown of this process began, on the clock of `performance`. */
+export function shutdownBeganAt(): number | undefined {
+  return (process as { [SHUTDOWN]?: Shutdown })[SHUTDOWN]?.beganAt;
+}
+
 class Shutdown {
   readonly participants: Participant[] = [];
   private readonly workers = new Workers((text) => this.warn(text));
   /** On the clock of `performance`. `undefined` until the shutdown begins. */
-  private beganAt: number | undefined;
+  beganAt: number | undefined;
   /** What the shutdown is waiting for. */
   private step: { name: string; remedy: string } | undefined;
   /** Set when the exit is decided, or its reason has been reported. */

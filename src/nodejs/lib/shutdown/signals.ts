@@ -90,7 +90,7 @@ export function closeOnSignal(
     disconnect: io && (() => closeInSlices(io, slices)),
     beforeClose,
     close: io ? () => closeServer(io) : httpServer && prepareHttpClose(httpServer),
-    drain: io && (() => drain(nodeOf(io))),
+    drain: io && (() => nodeOf(io)?.drain()),
     afterClose,
   });
 }
@@ -174,14 +174,6 @@ async function closeAndLeave(io: SocketIoServer): Promise<void> {
     await io.close();
   } finally {
     clearTimeout(timer);
-  }
-}
-
-async function drain(node: Node | undefined): Promise<void> {
-  await node?.drain();
-  if (node?.keys?.native.hasLostWork()) {
-    // The engine has logged each error.
-    process.exitCode = 1;
   }
 }
 

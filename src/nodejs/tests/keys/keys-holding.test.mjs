@@ -25,14 +25,15 @@ import {
 
 const IDLE_MS = 200;
 
-const releasesOf = ({ released }, key) =>
-  released.filter(([name]) => name === key).map(([, reason]) => reason);
 const reportOf = async ({ status }) => (await fetch(`http://${status}/cluster`)).json();
 
 describe("idle keys", { concurrency: true }, () => {
   /** What `onRelease` does for each key. */
   const savers = new Map();
   let a, b;
+  /** A free key goes to `b` while `a` has many. */
+  const releasesOf = (key) =>
+    [...a.released, ...b.released].filter(([name]) => name === key).map(([, reason]) => reason);
   before(async () => {
     const onRelease = (key) => savers.get(key)?.();
     [a, b] = await startKeyedCluster(2, { keys: { idleMs: IDLE_MS, onRelease } });
@@ -46,10 +47,10 @@ describe("idle keys", { concurrency: true }, () => {
       const client = await join(t, b, key, kind);
       direct.close();
       await sleep(3 * IDLE_MS);
-      assert.equal(releasesOf(a, key).length, 0);
+      assert.equal(releasesOf(key).length, 0);
       client.close();
-      await until("it is released", () => releasesOf(a, key).length > 0);
-      assert.deepEqual(releasesOf(a, key), ["idle"]);
+      await until("it is released", () => releasesOf(key).length > 0);
+      assert.deepEqual(releasesOf(key), ["idle"]);
     });
   }
 
@@ -58,17 +59,17 @@ describe("idle keys", { concurrency: true }, () => {
     const response = ask(`${a.url}${route((_, res) => arrived.open(res))}?room=${key}`);
     const res = await arrived;
     await sleep(3 * IDLE_MS);
-    assert.deepEqual(releasesOf(a, key), []);
+    assert.deepEqual(releasesOf(key), []);
     res.end();
     await response;
-    await until("it is released", () => releasesOf(a, key).length === 1);
+    await until("it is released", () => releasesOf(key).length === 1);
   });
 
   test("requests and claims wait until onRelease has ended", async () => {
     const [key, saved] = [randomUUID(), gate()];
     savers.set(key, () => saved);
     a.keys.adopt(key);
-    await until("the release begins", () => releasesOf(a, key).length === 1);
+    await until("the release begins", () => releasesOf(key).length === 1);
     const waiting = [holderVia(a, key), holderVia(b, key), a.keys.claim(key)];
     await assertWaits(Promise.race(waiting));
     assert.throws(() => a.keys.adopt(key), /being released/);
@@ -85,7 +86,7 @@ describe("idle keys", { concurrency: true }, () => {
     await until("it has failed twice", async () => (await a.metric("key_release_failures_total")) >= 2);
     const client = await join(t, b, key);
     assert.equal(await client.emitWithAck("where"), "a");
-    assert.equal(b.logged.filter((line) => /idle key stays.*the database is down/s.test(line)).length, 1);
+    assert.equal(b.logged.filter((line) => /the key stays.*the database is down/s.test(line)).length, 1);
     savers.delete(key);
     client.close();
     await until("the other server can take it", () => b.keys.claim(key));
@@ -94,12 +95,13 @@ describe("idle keys", { concurrency: true }, () => {
   test("a release waits for the disconnect handler of the last client", async (t) => {
     const [key, handled] = [randomUUID(), gate()];
     const client = await join(t, a, key);
-    a.io.sockets.sockets.get(client.id).on("disconnect", async () => await handled);
+    const socket = a.io.sockets.sockets.get(client.id) ?? b.io.sockets.sockets.get(client.id);
+    socket.on("disconnect", async () => await handled);
     client.close();
     await sleep(4 * IDLE_MS);
-    assert.deepEqual(releasesOf(a, key), []);
+    assert.deepEqual(releasesOf(key), []);
     handled.open();
-    await until("it is released", () => releasesOf(a, key).length === 1);
+    await until("it is released", () => releasesOf(key).length === 1);
   });
 });
 

@@ -74,7 +74,7 @@ describe("a shutdown", { concurrency: true, ...NEEDS_SIGNALS }, () => {
     await endsWell();
   });
 
-  test("runs disconnect handlers with the reason `forced close`, before onRelease", async (t) => {
+  test("runs disconnect handlers with the reason `forced close`, after onRelease", async (t) => {
     const { next, old, endsWell } = await startDeploy(t);
     assert.equal(await holderVia(old, "game"), "old");
     const clients = await Promise.all(
@@ -84,7 +84,7 @@ describe("a shutdown", { concurrency: true, ...NEEDS_SIGNALS }, () => {
     await endsWell();
     assert.deepEqual(
       old.lines().filter((line) => /^(left|release) /.test(line)),
-      [...clients.map(() => "left forced close"), "release game shutdown"],
+      ["release game shutdown", ...clients.map(() => "left forced close")],
     );
   });
 
