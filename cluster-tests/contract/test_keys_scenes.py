@@ -293,7 +293,7 @@ def test_rebalancing_levels_live_keys_after_a_rolling_restart_and_loses_no_edit(
         site.driver.balance(port, site.servers)
     assert metric(site.servers[-1], "keys") == 0
     deadline = time.monotonic() + 300
-    while not all(32 <= count <= 48 for count in (counts := [metric(server, "keys") for server in site.servers])):
+    while min(counts := [metric(server, "keys") for server in site.servers]) < 32 or max(counts) > 48:
         assert time.monotonic() < deadline, counts
         edit_all()
         time.sleep(1)

@@ -55,6 +55,7 @@ interface Usage {
 
 /** @internal */
 export class KeyHolder {
+  private hasCutHandlers = false;
   private readonly forwarded = new Scope();
   private readonly usages = new Map<string, Usage>();
   /** The requests that can still begin a session, each with the function that ends its own use. */
@@ -222,7 +223,7 @@ export class KeyHolder {
   /** Resolves when no release of the shutdown is running. With `isFinal`, all keys are released first. */
   async released(isFinal = false): Promise<void> {
     await this.wait((id) => this.native.awaitReleases(id, isFinal));
-    if (this.native.hasLostWork()) {
+    if (this.hasCutHandlers || this.native.hasLostWork()) {
       this.node.warnings.warn(
         "key loss",
         "the exit code is 1, because the release of a key has cut work off, or has failed",
@@ -246,8 +247,9 @@ export class KeyHolder {
     }
     users.forEach((user) => runAlone(() => user.abort()));
     runAlone(async () => {
-      const cutOff = describeCutOff(handlers.abort());
+      const cutOff = describeCutOff([...handlers.abandoned, ...handlers.abort()]);
       if (cutOff) {
+        this.hasCutHandlers ||= reason === "shutdown";
         this.node.warnings.warn("key handlers", `the release of a key ${cutOff}`);
       }
       this.native.beginRelease(release);

@@ -1,7 +1,8 @@
 // The socket handlers of one key's clients. They keep the key in use, and its release holds their disconnect handlers back until it has saved.
 
 import type { NativeKeyUse } from "../native";
-import { Scope } from "../scope";
+import { Scope, type Work } from "../scope";
+import { sleep } from "../timers";
 
 /** The scope of each session that has a key. */
 export const keyScopes = new WeakMap<object, KeyScope>();
@@ -11,6 +12,8 @@ export class KeyScope extends Scope {
   stage: "open" | "closing" | "saved" = "open";
   /** The disconnect events that wait for the stage `saved`, two for each socket. */
   readonly heldBack: (() => void)[] = [];
+  /** The handlers for which the release has stopped waiting early. */
+  readonly abandoned: Work[] = [];
   private use: NativeKeyUse | undefined;
 
   /** `report` gets the error of a handler that has run after the release function. */
@@ -29,6 +32,12 @@ export class KeyScope extends Scope {
     } while (this.running.size > 0);
     this.use.end(false);
     this.use = undefined;
+  }
+
+  /** Call it when a closed client owes an acknowledgement. A handler that awaits it never ends, and must not delay the save until the kill. */
+  async abandonAfter(timeoutMs: number): Promise<void> {
+    await sleep(timeoutMs, { ref: false });
+    if (this.stage === "closing") this.abandoned.push(...this.abort());
   }
 
   /** Runs the disconnect handlers, and resolves when they have ended. */

@@ -16,6 +16,8 @@ import { nextTick, performance } from "../timers";
 const HANDLER_MS = 600_000;
 /** An older acknowledgement, or `next` of a middleware, is taken never to be called, in milliseconds. */
 const CALLBACK_MS = 5000;
+/** How long a release waits for its handlers if a closed client owes an acknowledgement, in milliseconds. It may have begun 5 s into Docker's 10 s. */
+const QUESTION_MS = 3000;
 /** The most handlers that are followed. At the limit, the oldest half is forgotten. */
 const MAX_HANDLERS = 65_536;
 /** How often expired entries are removed while handlers begin, in milliseconds. */
@@ -108,6 +110,9 @@ function emitReserved(this: Socket, event: string, ...args: unknown[]): unknown 
   const key = keyScopes.get(this.conn);
   if (key?.stage !== "closing" || !event.startsWith("disconnect") || CHOSEN.includes(args[0])) {
     return emit();
+  }
+  if (event === "disconnect" && this.acks?.size) {
+    void key.abandonAfter(QUESTION_MS);
   }
   // By then, the socket has left the rooms that listeners of `disconnecting` read.
   const rooms = { value: new Set(this.rooms), configurable: true };

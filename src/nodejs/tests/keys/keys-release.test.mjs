@@ -86,6 +86,15 @@ describe("a release", { concurrency: 3, ...NEEDS_SIGNALS }, () => {
     assert.match(program.stderr, /the release of a key no longer waits for 1 socket handlers/);
   });
 
+  test("does not wait long for a handler that awaits its closed client", async (t) => {
+    const source = `io.on("connection", async (socket) => console.log(await socket.emitWithAck("your turn")));`;
+    const { program, move, linesOf } = await start(t, source, { env: { ROOMCAST_DRAIN_TIMEOUT: "600s" } });
+    await move("game", 0);
+    program.signal("SIGTERM");
+    await until("the game is saved", () => linesOf("game")[0] === "game saved 1");
+    assert.equal(await program.ended, 1);
+  });
+
   test("that fails in a plain io.close() makes the exit code 1", async (t) => {
     const { program, move } = await start(t, OWN_CLOSE);
     await move("unsaved", 0);
