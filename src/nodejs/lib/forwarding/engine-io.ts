@@ -1,6 +1,6 @@
 // The parts of engine.io that forwarding uses, and the query parameters of its requests.
 
-import { type IncomingMessage, STATUS_CODES } from "node:http";
+import { type IncomingMessage, STATUS_CODES, type ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
 import type { Engine, Request } from "../internals/types";
 
@@ -32,6 +32,12 @@ export function token(req: IncomingMessage): string {
 /** The session id of a request; empty for a handshake. */
 export function sessionId(req: IncomingMessage): string {
   return String(query(req).sid ?? "");
+}
+
+/** Responds to a request with an error, and closes its connection. */
+export function refuseRequest(res: ServerResponse, status: number, reason: string): void {
+  res.shouldKeepAlive = false;
+  res.writeHead(status, { "content-type": "text/plain" }).end(reason);
 }
 
 /** Responds to an upgrade request with an error, and closes its connection. `reason` is in ASCII. */

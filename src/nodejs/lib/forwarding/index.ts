@@ -4,14 +4,14 @@
 //
 // Socket.IO drops an event that it reads together with its client's disconnect, which forwarding makes likelier.
 
-import { type IncomingMessage, type ServerResponse, createServer } from "node:http";
+import { type IncomingMessage, type Server, type ServerResponse, createServer } from "node:http";
 import type { TLSSocket } from "node:tls";
 import type { Connection as Session, Engine, Server as SocketIoServer } from "../internals/types";
 import { wrap } from "../internals/wrap";
-import type { NativeKeyUse, NativeNode, NativePipeListener } from "../native";
+import type { NativeNode, NativePipeListener } from "../native";
 import { NOOP } from "../shutdown/hang-up";
 import { createContext, inThisContext } from "./context";
-import { type Connection, refuseUpgrade, sessionId } from "./engine-io";
+import { refuseRequest, refuseUpgrade, sessionId } from "./engine-io";
 import { Forwarder } from "./forwarder";
 import { EngineIoInterceptor, type InterceptorHost, interceptors } from "./interceptor";
 import { noteForwarded, noteHangUp } from "./interruptions";
@@ -29,7 +29,7 @@ export const MAX_HEADER_BYTES = 1 << 20;
 /** In Bun, `node:http` cannot serve or send requests over sockets that it has not opened itself. */
 const isBun = "bun" in process.versions;
 /** The text of the status 400 for a request that is not for the session or the key of its connection. */
-const MISREAD = "the servers read this request differently";
+export const MISREAD = "the servers read this request differently";
 
 /** The node's pending requests to the engine. */
 interface Requests {
@@ -39,12 +39,18 @@ interface Requests {
 
 /** Takes the requests that other servers have routed by key, and learns of new sessions. */
 export interface KeyedRequests {
-  /** Empty if the key is invalid. */
-  readKey(req: IncomingMessage): string | undefined;
-  serveRequest(use: NativeKeyUse, event: RequestEvent, req: IncomingMessage, res: ServerResponse): void;
-  serveUpgrade(use: NativeKeyUse, req: IncomingMessage, socket: Connection, head: Buffer): void;
+  accept(socket: PipeSocket): void;
   servePassed(req: IncomingMessage, head: Buffer): void;
   addSession(session: Session): void;
+  noteForwarded(session: Session, req: IncomingMessage): void;
+}
+
+/** An HTTP server that parses forwarded requests. It listens on no port. */
+export function createParser(): Server {
+  const server = createServer({ maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 });
+  // The state of a request is among its last headers, and must not be cut off.
+  server.maxHeadersCount = 0;
+  return server;
 }
 
 /** Session forwarding for the Socket.IO servers of one node. */
@@ -58,8 +64,7 @@ export class AnyServer implements InterceptorHost {
   keyRouter: KeyedRequests | undefined;
   /** Handles forwarded requests whose session has ended. */
   private fallback: EngineIoInterceptor | undefined;
-  /** Parses forwarded requests. It listens on no port. */
-  private readonly server = createServer({ maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 });
+  private readonly server = createParser();
   readonly forwarder: Forwarder;
   readonly pipes: Pipes;
   readonly passing: Passing | undefined;
@@ -75,8 +80,6 @@ export class AnyServer implements InterceptorHost {
     this.forwarder = new Forwarder(native, this.pipes);
     const passing = native.passing?.();
     this.passing = passing ? new Passing(passing) : undefined;
-    // The state of a request is its last header, and must not be cut off.
-    this.server.maxHeadersCount = 0;
     // These requests are never forwarded a second time.
     for (const event of REQUEST_EVENTS) {
       this.server.on(event, (req: IncomingMessage, res: ServerResponse) => this.serve(event, req, res));
@@ -85,10 +88,6 @@ export class AnyServer implements InterceptorHost {
       req.socket.ref();
       if (!this.admit(req)) {
         return refuseUpgrade(socket, 400, MISREAD);
-      }
-      const use = takeKeyUse(req);
-      if (use) {
-        return this.keyRouter?.serveUpgrade(use, req, socket, head);
       }
       const pipe = req.socket as PipeSocket;
       pipe.isRelayed = pipe.hasRequestState && RELAYED_HEADER in req.headers;
@@ -136,9 +135,11 @@ export class AnyServer implements InterceptorHost {
       if (remoteAddress !== null) {
         setRemote(socket, remoteAddress, remotePort ?? undefined);
       }
-      socket.isKeyed = isKeyed;
       socket.hasRequestState = hasRequestState;
       socket.keyUse = keyUse;
+      if (isKeyed) {
+        return socket.context.runInAsyncScope(() => this.keyRouter?.accept(socket));
+      }
       // The other server pools this connection for its next request. While idle, it does not keep this process alive.
       socket.unref();
       socket.context.runInAsyncScope(() => this.server.emit("connection", socket));
@@ -207,32 +208,16 @@ export class AnyServer implements InterceptorHost {
     res.once("close", () => req.socket.unref());
     res.shouldKeepAlive &&= req.headers.upgrade === undefined;
     if (!this.admit(req)) {
-      res.shouldKeepAlive = false;
-      res.writeHead(400, { "content-type": "text/plain" }).end(MISREAD);
-      return;
-    }
-    const use = takeKeyUse(req);
-    if (use) {
-      this.keyRouter?.serveRequest(use, event, req, res);
+      refuseRequest(res, 400, MISREAD);
     } else if (answerExpectation(event, res)) {
       this.prepare(req)?.original.handleRequest(req, res);
     }
   }
 
-  /** Whether a request is for the session or the key that its connection was opened for. Completes one for a key. */
+  /** Whether a request is for the session that its connection was opened for. */
   private admit(req: IncomingMessage): boolean {
     const socket = req.socket as PipeSocket;
-    const isUpgrade = req.headers.upgrade !== undefined;
-    if (!socket.isKeyed) {
-      return socket.admit(encodeURIComponent(sessionId(req)), isUpgrade);
-    }
-    // The state changes the socket, so that of a further request is not even read.
-    const isComplete = socket.keyUse !== null && (!socket.hasRequestState || restoreState(req, undefined));
-    const isAdmitted = socket.admit((isComplete && this.keyRouter?.readKey(req)) || "", isUpgrade);
-    if (!isAdmitted) {
-      takeKeyUse(req)?.end(false);
-    }
-    return isAdmitted;
+    return socket.admit(encodeURIComponent(sessionId(req)), req.headers.upgrade !== undefined);
   }
 
   /** Completes a request from another server, and returns the interceptor of its session, unless it has aborted the request. */
@@ -251,6 +236,7 @@ export class AnyServer implements InterceptorHost {
     }
     if (session && req.socket instanceof PipeSocket) {
       noteForwarded(session);
+      this.keyRouter?.noteForwarded(session, req);
     }
     const { encrypted } = (handshake?.socket ?? {}) as Partial<TLSSocket>;
     if (handshake && encrypted !== (req.socket as TLSSocket).encrypted) {
@@ -283,12 +269,4 @@ export class AnyServer implements InterceptorHost {
     this.fallback = interceptors.get(engine) ?? new EngineIoInterceptor(engine, this, io.httpServer);
     this.fallback.anyServer = this;
   }
-}
-
-/** The use of its key, for a request that was routed by one. */
-function takeKeyUse(req: IncomingMessage): NativeKeyUse | null {
-  const socket = req.socket as PipeSocket;
-  const { keyUse } = socket;
-  socket.keyUse = null;
-  return keyUse;
 }

@@ -6,7 +6,7 @@ import type { Connection, Transport } from "../internals/types";
 import { PipeSocket } from "./pipes";
 
 /** The close codes of a client that leaves: normal closure, going away, and a close frame without a code (RFC 6455, section 7.4.1). */
-const GOODBYES = [1000, 1001, 1005];
+export const GOODBYES = [1000, 1001, 1005];
 
 /** The sessions that depend on a forwarding server. With long-polling, its shutdown looks like the client's departure. */
 const dependent = new WeakSet<Connection>();
@@ -16,6 +16,11 @@ const hungUp = new WeakSet<Connection>();
 /** Whether a forwarding server may have caused the end of this session. */
 export function isInterruptedByForwarder(session: Connection): boolean {
   return dependent.has(session) || hungUp.has(session);
+}
+
+/** Whether the forwarding server has announced the end of this session's WebSocket. */
+export function isHungUpByForwarder(session: Connection): boolean {
+  return hungUp.has(session);
 }
 
 /** Notes that another server has forwarded a request of this session. */

@@ -11,6 +11,7 @@ import { X509Certificate } from "node:crypto";
 import { IncomingMessage } from "node:http";
 import { Socket, isIPv6 } from "node:net";
 import type { CipherNameAndProtocol, TLSSocket } from "node:tls";
+import { hopHeaders } from "./hop-headers";
 import { type Snapshot, Snapshots, restoreFields } from "./snapshots";
 
 const STATE_HEADER = "roomcast-request";
@@ -19,7 +20,7 @@ export const RELAYED_HEADER = "roomcast-relayed";
 /** Headers that only a server may send. */
 const SERVER_HEADER = /^roomcast-(request|relayed)$/i;
 /** Headers that describe one hop, including the pseudo-headers of HTTP/2. */
-const HOP_HEADER = /^(:|(connection|content-length|transfer-encoding|roomcast-(request|relayed))$)/;
+const HOP_HEADER = hopHeaders("content-length", STATE_HEADER, RELAYED_HEADER);
 /** Properties that tie a request to its connection or its router. */
 const OWN_PROPERTY = /^(_|(parser|res|next|websocket|cleanup)$)/;
 const BLANK = new IncomingMessage(new Socket());
@@ -32,6 +33,8 @@ interface State {
   /** Whether a framework such as Express has replaced the prototype. */
   isExtended: boolean;
   socket: Record<string, unknown>;
+  /** The pseudo-headers of a keyed HTTP/2 request. */
+  pseudoHeaders?: Record<string, unknown>;
   tls?: { protocol: string | null; cipher: CipherNameAndProtocol; certificate: string | undefined };
 }
 
@@ -59,7 +62,9 @@ export function headersWithState(req: IncomingMessage): string[] {
 /** Like `headersWithState`, for a request that no listener has seen. */
 export function headersWithConnection(req: IncomingMessage): string[] {
   const { localAddress, localPort } = req.socket;
+  const pseudoHeaders = Object.entries(req.headers).filter(([name]) => name.startsWith(":"));
   return withState(req, {
+    ...(pseudoHeaders.length > 0 && { pseudoHeaders: Object.fromEntries(pseudoHeaders) }),
     headers: {},
     values: {},
     needsHandshake: false,
@@ -116,6 +121,13 @@ function applyState(req: IncomingMessage, handshake: IncomingMessage | undefined
   }
   define(req, restoreFields(state.values, handshake));
   define(req.socket, state.socket);
+  if (state.pseudoHeaders) {
+    // Not enumerable, because code that copies the headers of an HTTP/1 request does not skip them.
+    for (const [name, value] of Object.entries(state.pseudoHeaders)) {
+      Object.defineProperty(headers, name, { value, configurable: true, writable: true });
+    }
+    define(req, { authority: headers[":authority"] ?? headers.host, scheme: headers[":scheme"] });
+  }
   if (state.tls) {
     define(req.socket, tlsMethods(state.tls));
   }

@@ -12,6 +12,7 @@ import { endWebSocket } from "../shutdown/hang-up";
 import type { AcceptedWebSocket } from "../internals/types";
 import { Warnings } from "../warnings";
 import { type Forward, type Forwarder, type UpgradeRequest, endWhenIdle } from "./forwarder";
+import { hopHeaders } from "./hop-headers";
 import { RELAYED_HEADER, headersWithState } from "./request-state";
 
 /** A sender is paused while more than this many of its bytes wait for the receiver. */
@@ -19,7 +20,7 @@ const MAX_PENDING_BYTES = 64 << 10;
 /** The memory of a pending message beside its data, in bytes. */
 const MESSAGE_BYTES = 128;
 /** Headers that describe only the client's own connection, including the pseudo-headers of HTTP/2. */
-const CONNECTION_HEADER = /^(:|sec-websocket-|(host|connection|upgrade|content-length|transfer-encoding)$)/i;
+const CONNECTION_HEADER = hopHeaders("sec-websocket-.*", "host", "upgrade", "content-length");
 /** Close codes that are reported but never sent (RFC 6455, section 7.4.1). */
 const NO_STATUS = 1005;
 const ABNORMAL_CLOSURE = 1006;

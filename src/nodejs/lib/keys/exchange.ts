@@ -1,19 +1,71 @@
-// The end of an HTTP exchange.
+// An HTTP exchange: its wait for a key or a holder, and its end.
 
 import type { IncomingMessage, ServerResponse } from "node:http";
+import type { Socket } from "node:net";
+import { PipeSocket } from "../forwarding/pipes";
 
-/** Calls `listener` once. A pipelined response that is still queued when its connection closes gets no event of its own. */
-export function onExchangeEnd(
-  { socket }: IncomingMessage,
-  res: ServerResponse,
-  listener: () => unknown,
-): void {
+/** The number of waiting requests that have stopped each connection. */
+const holds = new WeakMap<Socket, number>();
+
+/**
+ * Begins the wait of a request. The returned function ends it, and says whether the request is still to be served.
+ *
+ * A client may send a change and leave at once, as a beacon does. Node.js discards the body when it reads the end of the connection, so that is not
+ * read during the wait.
+ */
+export function beginWait(req: IncomingMessage & { upgrade?: boolean }): () => boolean {
+  const { socket, method, upgrade } = req;
+  const isHeld = req.httpVersionMajor === 1 && !upgrade && method !== "GET" && method !== "HEAD";
+  if (isHeld) hold(socket, 1);
+  // Without a listener, an error would end the process.
+  if (upgrade) socket.on("error", () => {});
+  return () => {
+    if (isHeld) hold(socket, -1);
+    // The application's listeners would miss this end.
+    if (upgrade && socket.readableEnded) socket.destroy();
+    return !socket.destroyed;
+  };
+}
+
+function hold(socket: Socket, change: 1 | -1): void {
+  const count = (holds.get(socket) ?? 0) + change;
+  holds.set(socket, count);
+  if (socket instanceof PipeSocket) {
+    socket.hold(count > 0);
+  } else if (count === 0) {
+    socket.off("resume", pause).resume();
+  } else if (count === 1 && change === 1) {
+    // The parser resumes it at the end of a request.
+    socket.on("resume", pause).pause();
+  }
+}
+
+function pause(this: Socket): void {
+  this.pause();
+}
+
+/** Calls `listener` once: when the response has ended, and also an upload that is still being read by then. */
+export function onExchangeEnd(req: IncomingMessage, res: ServerResponse, listener: () => unknown): void {
+  const { socket } = req;
+  // A pipelined response that is still queued when its connection closes gets no event of its own.
   const isQueued = !res.socket;
   const end = (): void => {
-    res.off("close", end);
-    if (isQueued) socket.off("close", end);
+    req.off("close", end);
+    socket.off("close", end);
     listener();
   };
-  res.on("close", end);
-  if (isQueued) socket.on("close", end);
+  const onResponseEnd = (): void => {
+    res.off("close", onResponseEnd);
+    if (isQueued) socket.off("close", onResponseEnd);
+    const isRead = req.listenerCount("data") + req.listenerCount("readable") > 0;
+    // An HTTP/2 response closes only with its stream.
+    if (!isRead || !req.readable || socket.destroyed || req.httpVersionMajor !== 1) {
+      return void listener();
+    }
+    // After the response, a request does not learn of the end of its connection.
+    req.on("close", end);
+    socket.on("close", end);
+  };
+  res.on("close", onResponseEnd);
+  if (isQueued) socket.on("close", onResponseEnd);
 }

@@ -6,7 +6,8 @@ import { RoomcastAdapter } from "../adapter";
 import type { Server } from "../internals/types";
 import { onBound } from "../listening";
 import { KeyHolder, type OnRelease, type ReleaseReason } from "./holder";
-import { KeyRouter, isKey } from "./router";
+import { isKey } from "./lookup";
+import { KeyRouter } from "./router";
 import { closeAsLastResort } from "../shutdown/last-resort";
 import { closeOnSignal } from "../shutdown/signals";
 
@@ -14,22 +15,34 @@ export type { ReleaseReason };
 
 interface CommonKeyOptions {
   /**
-   * How long a key stays without a client, a request or a claim, in milliseconds.
+   * How long a key stays without a client, a request or a claim, in milliseconds. One that has only ever been claimed stays for 25 hours.
    * @default 60000
    */
   idleMs?: number | undefined;
+  /**
+   * Whether this process slowly releases keys with clients while it has clearly more than others, as after a rolling restart. The reason is
+   * `rebalance`, and the clients reconnect.
+   * @default false
+   */
+  rebalance?: boolean | undefined;
 }
 
 /** The options of `serveByKey` for clients and requests. */
 export interface KeyRoutingOptions extends CommonKeyOptions {
   /**
    * The key of an HTTP request or a Socket.IO handshake, of up to 256 bytes. Without one, any process serves the request. It runs before all listeners
-   * and middleware, so it reads only the URL and the headers. If it throws, the response has status 400.
+   * and middleware, so it reads only the URL and the headers. The holder of a forwarded request calls it again.
+   *
+   * It may return a promise, as for an alias in a database. If it throws or rejects, the response has status 400. If it takes 20 s, or 10,000
+   * requests wait for it already, the status is 503.
    */
-  keyOf(request: IncomingMessage & { url: string }): string | null | undefined;
+  keyOf(
+    request: IncomingMessage & { url: string },
+  ): string | null | undefined | PromiseLike<string | null | undefined>;
   /**
    * Awaited when the key's clients, requests and handlers have ended, and before another process can take the key. Save its state, unless the reason
-   * is `conflict`, and drop it. If this fails for an idle key, the key stays.
+   * is `conflict`, and drop it. The disconnect handlers of the clients that the release has closed run afterwards. At most 64 calls run at a time.
+   * If this fails for an idle key, the key stays.
    */
   onRelease(key: string, reason: ReleaseReason): unknown;
 }
@@ -37,7 +50,7 @@ export interface KeyRoutingOptions extends CommonKeyOptions {
 /** The options of `serveByKey` for a process that only claims keys. */
 export interface KeyClaimOptions extends CommonKeyOptions {
   keyOf?: undefined;
-  /** Awaited before another process can take the key. */
+  /** Awaited before another process can take the key. At most 64 calls run at a time. */
   onRelease?: ((key: string, reason: ReleaseReason) => unknown) | undefined;
 }
 
@@ -46,11 +59,15 @@ export type KeyOptions = KeyRoutingOptions | KeyClaimOptions;
 /** The result of `serveByKey`. */
 export interface Keys {
   /**
-   * Whether this process holds the key. It takes a free one, and renews the idle time of its own, so claim it more often than `idleMs`.
-   * If an outage leaves the claim undecided for 20 s, it
-   * warns and resolves with `false`. It rejects only for an invalid key.
+   * Whether this process holds the key. It takes a free one, and renews the idle time of its own, which is 25 hours if the key has only ever been
+   * claimed. If an outage leaves the claim undecided for 20 s, it warns and resolves with `false`. It rejects only for an invalid key.
    */
   claim(key: string): Promise<boolean>;
+  /**
+   * Whether this process holds the key, also during its release. It takes no key, and renews none. Check it where you load a key's state, so that
+   * a request fails if `keyOf` has missed its key. Throws if the key is invalid.
+   */
+  holds(key: string): boolean;
   /**
    * Takes a key that this process has just made up, such as a random id. It asks no other server, so one that is cut off from this server can take the
    * key too; `claim` prevents that. Throws if the key is invalid or known to be held elsewhere, or if this process cannot hold it.
@@ -58,7 +75,13 @@ export interface Keys {
   adopt(key: string): void;
 }
 
-const OPTIONS = ["keyOf", "onRelease", "idleMs"];
+const FUNCTION = { expected: "a function", isValid: (value: unknown) => typeof value === "function" };
+const OPTIONS = new Map([
+  ["keyOf", FUNCTION],
+  ["onRelease", FUNCTION],
+  ["idleMs", { expected: "a positive number", isValid: (value) => typeof value === "number" && value > 0 }],
+  ["rebalance", { expected: "true or false", isValid: (value) => typeof value === "boolean" }],
+]);
 
 /**
  * Gives each key, such as the id of a game or a document, to one process of the cluster, and sends all of its clients and HTTP requests there. That
@@ -83,7 +106,7 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
   checkOptions(options);
   const { node } = adapter;
   const { anyServer } = node;
-  const { keyOf, onRelease, idleMs = 60_000 } = options;
+  const { keyOf, onRelease, idleMs = 60_000, rebalance = false } = options;
   const server = io as unknown as Server;
   if (keyOf && !anyServer) {
     throw new Error("keyOf needs session forwarding: remove the option `anyServer: false`");
@@ -98,7 +121,7 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
     });
   }
   const holder = new KeyHolder(
-    node.enableKeys(idleMs, Boolean(keyOf), false),
+    node.enableKeys(idleMs, Boolean(keyOf), rebalance),
     node,
     onRelease as OnRelease | undefined,
   );
@@ -111,6 +134,7 @@ export function serveByKey(io: { of(name: string): { adapter: any } }, options: 
   }
   return {
     claim: async (key) => holder.claim(checkKey(key)),
+    holds: (key) => holder.native.holds(checkKey(key)),
     adopt: (key) => holder.native.adopt(checkKey(key)),
   };
 }
@@ -129,16 +153,12 @@ function checkOptions(options: KeyOptions): void {
     throw new TypeError("expected an object of options: write `serveByKey(io, { keyOf, onRelease })`");
   }
   for (const [name, value] of Object.entries(options)) {
-    if (!OPTIONS.includes(name)) {
-      throw new TypeError(`unknown option ${name}: expected one of ${OPTIONS.join(", ")}`);
+    const option = OPTIONS.get(name);
+    if (!option) {
+      throw new TypeError(`unknown option ${name}: expected one of ${[...OPTIONS.keys()].join(", ")}`);
     }
-    if (
-      value !== undefined &&
-      (name === "idleMs" ? typeof value !== "number" || !(value > 0) : typeof value !== "function")
-    ) {
-      throw new TypeError(
-        `invalid ${name}: expected ${name === "idleMs" ? "a positive number" : "a function"}, not ${String(value)}`,
-      );
+    if (value !== undefined && !option.isValid(value)) {
+      throw new TypeError(`invalid ${name}: expected ${option.expected}, not ${String(value)}`);
     }
   }
   if (options.keyOf && !(options as Partial<KeyRoutingOptions>).onRelease) {

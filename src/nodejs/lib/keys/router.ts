@@ -2,22 +2,27 @@
 // A request with a key is never served by another process: if it cannot reach the holder, it gets an error.
 
 import type { IncomingMessage, ServerResponse } from "node:http";
-import { inspect, types } from "node:util";
 import { inThisContext } from "../forwarding/context";
-import { type Connection, refuseUpgrade, sessionId } from "../forwarding/engine-io";
+import { type Connection, refuseRequest, refuseUpgrade, sessionId } from "../forwarding/engine-io";
 import { type Forward } from "../forwarding/forwarder";
 import type { AnyServer, KeyedRequests } from "../forwarding/index";
 import { interceptors } from "../forwarding/interceptor";
+import type { PipeSocket } from "../forwarding/pipes";
 import { type RequestEvent, answerExpectation, isRequestEvent } from "../forwarding/request-events";
 import { headersWithConnection } from "../forwarding/request-state";
-import type { Connection as Session, Server } from "../internals/types";
+import type { Connection as Session, HttpServer, Server } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import { onAttached } from "../listening";
 import type { KeyPlace, KeyRefusal, NativeKeyRoute, NativeKeyUse } from "../native";
 import { setImmediate } from "../timers";
 import type { Warnings } from "../warnings";
+import { beginWait } from "./exchange";
 import type { KeyHolder } from "./holder";
+import { LeavingForwarders } from "./leaving-forwarders";
+import { KeyLookup, type KeyOf, type Reading } from "./lookup";
 import { proxy } from "./proxy";
+import { KeyReceiver } from "./receiver";
+import { onSibling } from "./sibling-servers";
 
 const CLOSING = { status: 503, reason: "the server is closing" };
 const NO_RESPONSE = { status: 502, reason: "the holder of the key has not responded" };
@@ -29,33 +34,37 @@ interface RouterHost {
   ask(question: { end(): void }): number;
 }
 
-/** The engine checks the length. Two keys with different lone surrogates would be the same there. */
-export function isKey(key: unknown): key is string {
-  return typeof key === "string" && !/\p{Surrogate}/u.test(key);
-}
-
 export class KeyRouter implements KeyedRequests {
   /** Passes an event to the listeners of the HTTP server. */
   private emit: Emit | undefined;
+  private receiver: KeyReceiver | undefined;
+  private readonly lookup: KeyLookup;
+  private readonly leavingForwarders: LeavingForwarders;
+  /** The URLs of the requests that have reached their holder. A listener may emit one again, or pass it to another server. */
+  private readonly served = new WeakMap<IncomingMessage, string | undefined>();
 
   constructor(
     private readonly io: Server,
-    private readonly keyOf: (request: IncomingMessage & { url: string }) => unknown,
+    keyOf: KeyOf,
     private readonly holder: KeyHolder,
     private readonly anyServer: AnyServer,
     private readonly node: RouterHost,
   ) {
-    onAttached(io, (httpServer) =>
-      wrap(httpServer, "emit", (emit: Emit) => {
-        this.emit = emit;
-        return (event: string, ...args: unknown[]) => this.route(emit, event, args) || emit(event, ...args);
-      }),
-    );
+    this.lookup = new KeyLookup(keyOf, holder.native, node.warnings);
+    this.leavingForwarders = new LeavingForwarders(holder.native);
+    onAttached(io, (httpServer) => {
+      this.emit = this.intercept(httpServer);
+      this.receiver = new KeyReceiver(httpServer, this.lookup, this);
+      onSibling(httpServer, (sibling) => this.intercept(sibling));
+    });
+  }
+
+  accept(socket: PipeSocket): void {
+    return this.receiver ? this.receiver.accept(socket) : void socket.destroy();
   }
 
   serveRequest(use: NativeKeyUse, event: RequestEvent, req: IncomingMessage, res: ServerResponse): void {
     const { httpServer } = this.io;
-    Object.assign(req.socket, { server: httpServer });
     const emit: Emit = () =>
       httpServer?.listenerCount(event)
         ? Boolean(this.emit?.(event, req, res))
@@ -63,6 +72,7 @@ export class KeyRouter implements KeyedRequests {
     if (use.hasExpired()) {
       return this.routeAgain(use, event, [req, res], emit);
     }
+    this.served.set(req, req.url);
     this.holder.addRequest(use.key(), use, req, res);
     emit(event);
   }
@@ -71,6 +81,7 @@ export class KeyRouter implements KeyedRequests {
     if (use.hasExpired()) {
       return this.routeAgain(use, "upgrade", [req, socket, head]);
     }
+    this.served.set(req, req.url);
     this.holder.addUpgrade(use.key(), use, req, socket);
     this.emit?.("upgrade", req, socket, head);
   }
@@ -80,7 +91,24 @@ export class KeyRouter implements KeyedRequests {
   }
 
   addSession(session: Session): void {
+    if (session.request && this.served.has(session.request)) {
+      this.leavingForwarders.add(session, session.request);
+    }
     this.holder.addSession(session);
+  }
+
+  noteForwarded(session: Session, req: IncomingMessage): void {
+    this.leavingForwarders.note(session, req);
+  }
+
+  /** Routes the requests of a server. Returns the function that passes an event to its listeners. */
+  private intercept(server: HttpServer): Emit | undefined {
+    let original: Emit | undefined;
+    wrap(server, "emit", (emit: Emit) => {
+      original = emit;
+      return (event: string, ...args: unknown[]) => this.route(emit, event, args) || emit(event, ...args);
+    });
+    return original;
   }
 
   /** For a request whose key may have moved since another server sent it, as during a stall of the event loop. */
@@ -102,20 +130,31 @@ export class KeyRouter implements KeyedRequests {
       return false;
     }
     const req = args[0] as IncomingMessage;
+    if (this.served.has(req) && this.served.get(req) === req.url) {
+      return false;
+    }
     const isEngine = this.isForEngine(req);
     // Such a request is forwarded by its session id, which a Socket.IO 2 client does not have.
     if (isEngine && sessionId(req) !== "" && !/[?&]EIO=3(&|$)/.test(req.url!)) {
       return false;
     }
-    const key = this.readKey(req);
-    if (key === undefined) {
+    const reading = this.lookup.read(req);
+    if (reading === undefined) {
       return false;
     }
-    this.anyServer.passing?.expect(req);
-    if (event === "upgrade") {
-      this.routeUpgrade(key, req, args[1] as Connection, args[2] as Buffer, emit);
+    const proceed = (key: Reading): void => {
+      if (key === undefined) {
+        emit(event, ...args);
+      } else if (event === "upgrade") {
+        this.routeUpgrade(key, req, args[1] as Connection, args[2] as Buffer, emit);
+      } else {
+        this.routeRequest(key, isEngine, event, req, args[1] as ServerResponse, emit);
+      }
+    };
+    if (typeof reading === "function") {
+      reading((key, isPresent) => isPresent && proceed(key));
     } else {
-      this.routeRequest(key, isEngine, event, req, args[1] as ServerResponse, emit);
+      proceed(reading);
     }
     return true;
   }
@@ -131,48 +170,23 @@ export class KeyRouter implements KeyedRequests {
     return false;
   }
 
-  readKey(req: IncomingMessage): string | undefined {
-    try {
-      const key = this.keyOf(req as IncomingMessage & { url: string });
-      if (key === undefined || key === null || key === "" || key === false) {
-        return undefined;
-      }
-      if (types.isPromise(key)) {
-        // Its rejection would end the process.
-        key.catch(() => {});
-      }
-      if (!isKey(key)) {
-        throw new TypeError(
-          `expected a well-formed string or nothing, not ${inspect(key, { maxStringLength: 80 })}`,
-        );
-      }
-      // A substring can keep its whole URL in memory.
-      return Buffer.from(key).toString();
-    } catch (error) {
-      this.node.warnings.warn(
-        "keyOf",
-        `a request gets status 400, because keyOf has failed: ${types.isNativeError(error) ? String(error) : inspect(error)}`,
-      );
-      return "";
-    }
-  }
-
   private routeRequest(
-    key: string,
+    key: string | KeyRefusal,
     isClient: boolean,
     event: RequestEvent,
     req: IncomingMessage,
     res: ServerResponse,
     emit: Emit,
   ): void {
-    const refuse = ({ status, reason }: KeyRefusal): void => {
-      res.shouldKeepAlive = false;
-      res.writeHead(status, { "content-type": "text/plain" }).end(reason);
-    };
+    const refuse = ({ status, reason }: KeyRefusal): void => refuseRequest(res, status, reason);
+    if (typeof key !== "string") {
+      return refuse(key);
+    }
     this.find(key, isClient, req, undefined, (place) => {
       if ("status" in place) {
         refuse(place);
       } else if ("share" in place) {
+        this.served.set(req, req.url);
         this.holder.addRequest(key, place, req, res);
         emit(event, req, res);
       } else {
@@ -191,7 +205,8 @@ export class KeyRouter implements KeyedRequests {
     const interceptor = interceptors.get(this.io.engine!)!;
     this.holder.addForwarded(req, res);
     const onResponse = (isEventStream: boolean): void => {
-      res.shouldKeepAlive &&= !interceptor.isClosing;
+      // Closing the connection would cut an upload off.
+      res.shouldKeepAlive &&= !(interceptor.isClosing && req.complete);
       if (isEventStream) {
         // This process's application cannot end it in a shutdown.
         interceptor.forwards.add(res);
@@ -210,7 +225,7 @@ export class KeyRouter implements KeyedRequests {
   }
 
   private routeUpgrade(
-    key: string,
+    key: string | KeyRefusal,
     req: IncomingMessage,
     socket: Connection,
     head: Buffer,
@@ -221,11 +236,15 @@ export class KeyRouter implements KeyedRequests {
     // Without a listener, an error would end the process.
     socket.on("error", () => {});
     const refuse = ({ status, reason }: KeyRefusal): void => refuseUpgrade(socket, status, reason);
+    if (typeof key !== "string") {
+      return refuse(key);
+    }
     const pass = passing && ((worker: string): boolean => passing.pass(req, socket, head, worker, true));
     this.find(key, true, req, pass, (place) => {
       if ("status" in place) {
         refuse(place);
       } else if ("share" in place) {
+        this.served.set(req, req.url);
         this.holder.addUpgrade(key, place, req, socket);
         emit("upgrade", req, socket, head);
       } else if (interceptor.isClosing) {
@@ -257,10 +276,12 @@ export class KeyRouter implements KeyedRequests {
   ): void {
     const { native } = this.holder;
     const { socket } = req;
+    this.anyServer.passing?.expect(req);
     const search = (opensRoute: boolean): void => {
+      const endWait = beginWait(req);
       const proceed = (): void => {
         const place = native.take(id);
-        if (!socket.destroyed) {
+        if (endWait()) {
           onPlace(place);
         } else if (typeof place === "object" && "end" in place) {
           place.end(false);
