@@ -40,8 +40,9 @@ function hold(socket: Socket, change: 1 | -1): void {
   }
 }
 
+/** The HTTP server reads again at `resume`, even if the socket has been paused since that event was scheduled. It stops at `pause`. */
 function pause(this: Socket): void {
-  this.pause();
+  this.pause().emit("pause");
 }
 
 /** Calls `listener` once: when the response has ended, and also an upload that is still being read by then. */

@@ -93,8 +93,9 @@ function upload(req: IncomingMessage, forwarded: ClientRequest, pipe: Socket): (
     forwarded.end();
   }
   return () => {
-    // The client has left after its last byte. In HTTP/2, an aborted request is `complete` too.
-    if (!forwarded.writableEnded && req.complete && req.httpVersionMajor === 1) {
+    // A connection or a stream can close while the last bytes wait here. In HTTP/2, an aborted request is `complete` too.
+    const isComplete = req.httpVersionMajor === 1 ? req.complete : !req.destroyed && !req.aborted;
+    if (isComplete && !forwarded.writableEnded) {
       req.removeAllListeners("data");
       for (let chunk = req.read(); chunk !== null; chunk = req.read()) forwarded.write(chunk);
       forwarded.end();

@@ -1,23 +1,37 @@
 // A request that goes through another server to the holder of its key behaves like a direct one.
 
 import assert from "node:assert/strict";
-import { createHash, randomBytes } from "node:crypto";
+import { createHash, randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { Agent, request } from "node:http";
+import http, { Agent, IncomingMessage, ServerResponse, createServer, request } from "node:http";
 import { connect } from "node:net";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { until } from "../cluster.mjs";
-import { ask, closeAll, gate, heldBy, route, startKeyedCluster } from "./keyed-servers.mjs";
+import {
+  ask,
+  assertWaits,
+  closeAll,
+  gate,
+  heldBy,
+  join,
+  route,
+  startKeyedCluster,
+} from "./keyed-servers.mjs";
 
 const CHUNK = randomBytes(256 << 10);
 /** More than the buffers of two TCP sockets and a stream can hold. */
 const MAX_BUFFERED_BYTES = 48 << 20;
 
+const CLASSES = {
+  IncomingMessage: class extends IncomingMessage {},
+  ServerResponse: class extends ServerResponse {},
+};
+
 let holder, first, key;
 before(async () => {
-  [holder, first] = await startKeyedCluster(2);
+  [holder, first] = await startKeyedCluster(2, { createHttp: (listener) => createServer(CLASSES, listener) });
   key = await heldBy(holder);
 });
 after(() => closeAll([holder, first]));
@@ -271,4 +285,128 @@ test("a request that the holder aborts is not served elsewhere, and a truncated 
   const [response] = await responded;
   res.destroy();
   await assert.rejects(text(response), { code: "ECONNRESET" });
+});
+
+function keepAlive(t) {
+  const agent = new Agent({ keepAlive: true });
+  t.after(() => agent.destroy());
+  return agent;
+}
+
+test("an upload goes on after its response, with backpressure", async (t) => {
+  const [url, arrived] = manualRoute();
+  const upload = request(url, { method: "POST", agent: keepAlive(t) });
+  upload.flushHeaders();
+  const { req, res } = await arrived;
+  req.read();
+  res.writeHead(202).end();
+  const [response] = await once(upload, "response");
+  await text(response);
+  // After its response, the client emits no `drain`.
+  const body = randomBytes(MAX_BUFFERED_BYTES);
+  const sent = once(upload.end(body), "finish");
+  await assertWaits(sent);
+  assert.equal(await hashOf(req), await hashOf([body]));
+  await until("the pipes are closed", () => [holder, first].every(({ node }) => node.anyServer.isIdle));
+});
+
+test("an upload that goes on after its response keeps its key, until it ends or is aborted", async (t) => {
+  const servers = await startKeyedCluster(2, { keys: { idleMs: 20 } });
+  t.after(() => closeAll(servers));
+  const isReleased = (room) => servers[0].released.some(([key]) => key === room);
+  const path = route((req, res) => (req.on("data", () => {}), res.writeHead(202).end()));
+  const play = async ({ url }, finish) => {
+    const room = randomUUID();
+    const client = await join(t, servers[0], room);
+    const upload = request(`${url}${path}?room=${room}`, { method: "POST", agent: keepAlive(t) });
+    upload.on("error", () => {}).write("a");
+    await text((await once(upload, "response"))[0]);
+    client.close();
+    const released = until("the key is released", () => isReleased(room));
+    await Promise.race([released, sleep(1200)]);
+    assert.equal(isReleased(room), false);
+    upload[finish]();
+    await released;
+  };
+  await Promise.all(servers.flatMap((via) => ["end", "destroy"].map((finish) => play(via, finish))));
+});
+
+test("a request arrives whole although its client leaves at once", async () => {
+  // A free key has to be claimed first.
+  for (const [via, room] of [
+    [first, key],
+    [holder, randomUUID()],
+  ]) {
+    for (const length of [1, 1 << 20]) {
+      const received = gate();
+      const path = route((req) => {
+        let bytes = 0;
+        req.on("data", (chunk) => (bytes += chunk.length)).on("close", () => received.open(bytes));
+      });
+      const head = `POST ${path}?room=${room} HTTP/1.1\r\nHost: x\r\nContent-Length: ${length}\r\n\r\n`;
+      connect(new URL(via.url).port, "127.0.0.1")
+        .resume()
+        .end(head + "x".repeat(length));
+      assert.equal(await received, length);
+    }
+  }
+});
+
+test("the handler gets the server's classes, its address, and a file name outside ASCII", async () => {
+  const handler = (req, res) => {
+    const classes = [req instanceof CLASSES.IncomingMessage, res instanceof CLASSES.ServerResponse];
+    res.end(JSON.stringify([classes, req.socket.address(), req.headers["content-disposition"]]));
+  };
+  const rest = "HTTP/1.0\r\nContent-Length: 1\r\nContent-Disposition: é\r\n\r\nx";
+  for (const via of [holder, first]) {
+    const [, body] = (await askRaw("PUT", urlOf(handler, via), rest)).split("\r\n\r\n");
+    assert.deepEqual(JSON.parse(body), [
+      [true, true],
+      via.http.address(),
+      Buffer.from("é").toString("latin1"),
+    ]);
+  }
+});
+
+test("a head with a length is sent before its body, and the handler can close the connection", async (t) => {
+  const [url, arrived] = manualRoute();
+  const responded = once(request(url, { agent: keepAlive(t) }).end(), "response");
+  const { res } = await arrived;
+  res.writeHead(200, { "Content-Length": 1, Connection: "close" }).flushHeaders();
+  const [response] = await responded;
+  res.end("x");
+  assert.deepEqual([response.headers.connection, await text(response)], ["close", "x"]);
+});
+
+test("server.timeout applies on the holder, and on the first server only while its client does not read", async (t) => {
+  const timeout = (holder.http.timeout = first.http.timeout = 600_000);
+  t.after(() => (holder.http.timeout = first.http.timeout = 0));
+  const [url, arrived] = manualRoute();
+  const accepted = once(first.http, "connection");
+  const responded = once(request(url, { agent: false }).end(), "response");
+  const [[connection], { req, res }] = await Promise.all([accepted, arrived]);
+  assert.deepEqual([req.socket.timeout, connection.timeout], [timeout, 0]);
+
+  await once(res.setTimeout(1), "timeout");
+  res.setTimeout(0).write(Buffer.alloc(MAX_BUFFERED_BYTES));
+  const [response] = await responded;
+  await until("the client holds the response up", () => connection.timeout === timeout);
+  response.resume();
+  await once(res, "drain");
+  await until("it has caught up", () => connection.timeout === 0);
+  res.end();
+  await once(response, "end");
+});
+
+test("a tracer sees neither the request to the holder nor its parser", async (t) => {
+  const requests = t.mock.method(http, "request");
+  const emits = t.mock.method(http.Server.prototype, "emit");
+  assert.equal(
+    (await ask(`${first.url}/?room=${key}`, { send: (url, options) => new http.ClientRequest(url, options) }))
+      .text,
+    "a",
+  );
+  assert.equal(requests.mock.callCount(), 0);
+  const parsed = emits.mock.calls.filter((call) => call.arguments[0] === "request" && !call.this.listening);
+  assert.equal(parsed.length, 0);
 });

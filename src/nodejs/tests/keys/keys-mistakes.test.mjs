@@ -21,7 +21,7 @@ describe("bad keys", () => {
       throw Object.create(null);
     },
     number: () => 7,
-    promise: async () => "key",
+    "promised-number": async () => 7,
     rejects: async () => decodeURIComponent("%"),
     surrogate: () => "\ud800",
     long: () => "x".repeat(257),
@@ -57,10 +57,11 @@ describe("bad keys", () => {
     }
   });
 
-  test("claim rejects, and adopt throws", async () => {
+  test("claim rejects, and adopt and holds throw", async () => {
     for (const key of ["", "x".repeat(257), "\ud800", 7, undefined, null, {}]) {
       await assert.rejects(a.keys.claim(key), /invalid key/);
       assert.throws(() => a.keys.adopt(key), /invalid key/);
+      assert.throws(() => a.keys.holds(key), /invalid key/);
     }
   });
 });
@@ -80,12 +81,13 @@ test("a call with bad arguments throws, and leaves the server free for a correct
     [{ keyOf: roomOf }, /keyOf needs onRelease/],
     [{ ...ROUTING, keyOf: "room" }, /invalid keyOf: expected a function/],
     [{ ...ROUTING, onRelease: null }, /invalid onRelease: expected a function/],
+    [{ rebalance: 1 }, /invalid rebalance: expected true or false/],
     [{ idle: 1 }, /unknown option idle/],
     ...[0, -1, NaN, "5"].map((idleMs) => [{ idleMs }, /invalid idleMs: expected a positive number/]),
   ]) {
     assert.throws(() => serveByKey(io, options), { name: "TypeError", message });
   }
-  const keys = serveByKey(io, { ...ROUTING, idleMs: Infinity });
+  const keys = serveByKey(io, { ...ROUTING, idleMs: Infinity, rebalance: true });
   assert.throws(() => serveByKey(io, ROUTING), /only once/);
   assert.equal(await keys.claim("timer"), true);
 });

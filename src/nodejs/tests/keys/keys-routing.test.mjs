@@ -219,6 +219,33 @@ describe("with TLS", () => {
     assert.equal((await askHttp2(session, { ...head, ":method": "HEAD" })).text, "");
   });
 
+  test("the holder can read the pseudo-headers of HTTP/2, and copy the other headers", async (t) => {
+    const handler = ({ authority, scheme, headers }, res) =>
+      res.end(JSON.stringify([authority, scheme, headers[":path"], new Headers({ ...headers }).get("host")]));
+    const [path, { host }] = [`${route(handler)}?room=${await heldBy(holder)}`, new URL(http2.url)];
+    const { text } = await askHttp2(openSession(t), { ":path": path });
+    assert.deepEqual(JSON.parse(text), [host, "https", path, host]);
+  });
+
+  test("an HTTP/2 upload goes on after its response, and an aborted one does not look complete", async (t) => {
+    const [session, key] = [openSession(t), await heldBy(holder)];
+    for (const isAborted of [false, true]) {
+      const { promise: body, resolve } = Promise.withResolvers();
+      const path = route((req, res) => {
+        const chunks = [];
+        req.on("data", (chunk) => chunks.push(chunk)).on("end", () => resolve(Buffer.concat(chunks).length));
+        req.socket.on("close", () => resolve("aborted"));
+        res.writeHead(202).end("accepted");
+      });
+      const stream = session.request({ ":path": `${path}?room=${key}`, ":method": "PUT" });
+      stream.on("error", () => {}).write("a");
+      await once(stream.resume(), "end");
+      if (isAborted) stream.destroy(new Error("gone"));
+      else stream.end(Buffer.alloc(2 << 20));
+      assert.equal(await body, isAborted ? "aborted" : 1 + (2 << 20));
+    }
+  });
+
   test("HTTP/2 requests are served by their own server, refused, and cancelled", async (t) => {
     const session = openSession(t);
     assert.equal((await askHttp2(session, { ":path": `/?room=${randomUUID()}` })).text, "http2");

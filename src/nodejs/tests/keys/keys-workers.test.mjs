@@ -10,7 +10,7 @@ import { CLIENTS, ask, holderVia, join } from "./keyed-servers.mjs";
 const OPTIONS = { skip: process.platform !== "linux" && "needs Linux" };
 
 /** Two workers that count each key's requests to `/count` in memory, and save the count in a file. `cue` replaces them one by one. */
-async function startWorkers(t) {
+async function startWorkers(t, keyOf = "keyOf") {
   const port = await stablePort();
   const program = startProgram(
     t,
@@ -47,7 +47,7 @@ async function startWorkers(t) {
         }),
       );
       serveByKey(io, {
-        keyOf,
+        keyOf: ${keyOf},
         async onRelease(key) {
           await sleep(50);
           if (counts.has(key)) writeFileSync(key, String(counts.get(key)));
@@ -71,8 +71,7 @@ async function startWorkers(t) {
   return { program, sum, url: `http://127.0.0.1:${port}` };
 }
 
-test("all clients of a key reach one worker, and their WebSockets are passed", OPTIONS, async (t) => {
-  const port = await startWorkers(t);
+async function assertPassed(port, t) {
   for (const kind of Object.keys(CLIENTS)) {
     const places = [];
     for (let turn = 0; turn < 4; turn++) {
@@ -83,6 +82,14 @@ test("all clients of a key reach one worker, and their WebSockets are passed", O
   }
   assert.ok((await port.sum("passed_websockets_total")) > 0);
   assert.deepEqual([await port.sum("forwarded_clients"), await port.sum("keys")], [0, 3]);
+}
+
+test("all clients of a key reach one worker, and their WebSockets are passed", OPTIONS, async (t) => {
+  await assertPassed(await startWorkers(t), t);
+});
+
+test("they do so too if keyOf awaits", OPTIONS, async (t) => {
+  await assertPassed(await startWorkers(t, "(req) => sleep(5, keyOf(req))"), t);
 });
 
 test("a deploy refuses no keyed request, and loses no count", OPTIONS, async (t) => {

@@ -117,8 +117,11 @@ serveByKey(io, { onRelease: (key) => key.length, idleMs: undefined } satisfies K
 serveByKey(io, { keyOf: ({ headers }) => headers.host, onRelease() {} });
 // @ts-expect-error: keyOf needs onRelease
 serveByKey(io, { keyOf: () => "game" });
-// @ts-expect-error: keyOf cannot be async
-serveByKey(io, { keyOf: async () => "game", onRelease() {} });
+serveByKey(io, { keyOf: async () => "game", onRelease() {}, rebalance: true }).holds(
+  "game",
+) satisfies boolean;
+// @ts-expect-error: a key is a string
+serveByKey(io, { keyOf: async () => 7, onRelease() {} });
 // @ts-expect-error: there is no such reason
 serveByKey(io, { onRelease: (_, reason) => reason === "crash" });
 // @ts-expect-error: a key is a string

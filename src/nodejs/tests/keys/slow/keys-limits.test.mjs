@@ -1,9 +1,10 @@
-// The limit of the requests and claims that wait for a holder.
+// The limits of the requests and claims that wait for a holder, or for `keyOf`.
 
 import assert from "node:assert/strict";
+import { connect } from "node:net";
 import { test } from "node:test";
 import { until } from "../../cluster.mjs";
-import { ask, closeAll, gate, holderVia, startKeyedCluster } from "../keyed-servers.mjs";
+import { ask, closeAll, gate, heldBy, holderVia, roomOf, startKeyedCluster } from "../keyed-servers.mjs";
 
 const MAX_WAITING = 10_000;
 
@@ -46,4 +47,36 @@ test("a request gets status 503 after 20 s without a holder, and a claim false",
   for (const { status, text } of responses) {
     assert.deepEqual([status, text], [503, "no holder of the key has answered in time"]);
   }
+});
+
+test("beyond 10,000 waiting lookups, further ones are refused until those have ended", async (t) => {
+  const found = gate();
+  let lookups = 0;
+  const keyOf = (req) => (req.url.startsWith("/alias") ? (lookups++, found) : roomOf(req));
+  const [a] = await startKeyedCluster(1, { keys: { keyOf } });
+  // Pipelined, so that they need few descriptors.
+  const sockets = Array.from({ length: 100 }, () => connect(new URL(a.url).port, "127.0.0.1"));
+  t.after(() => (sockets.forEach((socket) => socket.destroy()), a.io.close()));
+  const requests = "GET /alias HTTP/1.1\r\nHost: x\r\n\r\n".repeat(MAX_WAITING / sockets.length);
+  sockets.forEach((socket) => socket.resume().write(requests));
+  await until("all wait", () => lookups === MAX_WAITING);
+
+  const { status, text } = await ask(`${a.url}/alias`);
+  assert.deepEqual([status, text], [503, "too many requests wait for the lookups of their keys"]);
+  assert.equal(await a.metric("key_refusals_total"), 1);
+  assert.equal(await holderVia(a, "plain"), "a");
+  found.open(undefined);
+  assert.equal((await ask(`${a.url}/alias`)).text, "a");
+});
+
+test("a request gets status 503 if a lookup takes 20 s, also the holder's", async (t) => {
+  const keyOf = (req) => (req.socket.server === b.http ? roomOf(req) : gate());
+  const [a, b] = await startKeyedCluster(2, { keys: { keyOf } });
+  t.after(() => closeAll([a, b]));
+  const key = await heldBy(a);
+  const responses = await Promise.all([a, b].map(({ url }) => ask(`${url}/?room=${key}`)));
+  for (const { status, text } of responses) {
+    assert.deepEqual([status, text], [503, "the lookup of the key has not ended in time"]);
+  }
+  assert.equal(await a.metric("key_refusals_total"), 2);
 });
