@@ -119,7 +119,7 @@ def test_uploads_and_event_streams_reach_the_holder(site: Site) -> None:
     body = bytes(range(256)) * 8192
     for holder in site.servers[:2]:
         query = f"?doc=bodies{holder.id}"
-        assert ask(holder, f"/state{query}")["holder"] == holder.id
+        assert ask(holder, "/adopt", f"bodies{holder.id}")
         for server in site.servers:
             # An iterator is sent in chunks.
             for upload in body, iter([body[:1000], body[1000:]]):
@@ -130,7 +130,7 @@ def test_uploads_and_event_streams_reach_the_holder(site: Site) -> None:
 
 def test_a_session_id_on_an_ordinary_route_does_not_evade_the_key(site: Site) -> None:
     holder = site.servers[0]
-    assert ask(holder, "/state?doc=evaded")["holder"] == holder.id
+    assert ask(holder, "/adopt", "evaded") and ask(holder, "/state?doc=evaded")["holder"] == holder.id
     sessions = ["unknown"]
     for server in site.servers:
         with respond(server, "/socket.io/?EIO=4&transport=polling") as handshake:
@@ -230,17 +230,26 @@ def test_a_deploy_saves_what_the_players_had(languages: list[str], tmp_path: Pat
     closing, staying = site.servers
     # More clients than a batch has, and each key has both old and new connections.
     names = [f"game{number}" for number in range(12)]
-    assert all(ask(closing, "/adopt", name) for name in names) and ask(staying, "/adopt", "forwarded")
+    assert all(ask(closing, "/adopt", name) for name in names)
     for server in site.servers:
         for name in names:
             assert all(client.call("edit", "kept") for client in site.clients(f"http://{server.address}", name, is_player=True))
-    forwarded = site.clients(f"http://{closing.address}", "forwarded", is_player=True)
-    until(lambda: forwarded[0].transport == "websocket" and all(client.received("holder") for client in forwarded))
     closing.signal()
     assert closing.wait() == 0
     for name in names:
         assert site.journal(name) == [f"{closing.id} {step}" for step in ["load", "shutdown", *["closed"] * 6]]
         assert ask(staying, f"/state?doc={name}")["edits"] == ["kept"] * 6
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_holder_knows_that_a_forwarder_has_closed_its_clients(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:2], tmp_path)
+    staying, closing = site.servers
+    assert ask(staying, "/adopt", "forwarded")
+    forwarded = site.clients(f"http://{closing.address}", "forwarded", is_player=True)
+    until(lambda: forwarded[0].transport == "websocket" and all(client.received("holder") for client in forwarded))
+    closing.signal()
+    assert closing.wait() == 0
     until(lambda: len(site.journal("forwarded")) == 4, lambda: site.journal("forwarded"))
     assert site.journal("forwarded")[1:] == [f"{staying.id} closed"] * 3
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ::socketioxide::adapter::Adapter;
 use ::socketioxide::extract::SocketRef as Inner;
 use ::socketioxide::handler::DisconnectHandler;
-use ::socketioxide::socket::DisconnectReason::{self, ClosingServer, TransportClose, TransportError};
+use ::socketioxide::socket::DisconnectReason::{self, ClientNSDisconnect, ClosingServer, ServerNSDisconnect};
 use ::socketioxide::socket::Socket;
 
 use super::socket::{SocketRef, backlog_of, hold_key};
@@ -37,7 +37,8 @@ impl<A: Adapter, T: 'static, C: DisconnectHandler<A, T>> DisconnectHandler<A, T>
     fn call_with_defer(&self, socket: Arc<Socket<A>>, reason: DisconnectReason, defer: fn(Arc<Socket<A>>)) {
         SocketRef::from(Inner::from(Arc::clone(&socket))).record_disconnecting(&socket);
         let client = hold_key(&socket);
-        let is_cut = matches!(reason, TransportClose | TransportError);
+        // A session whose poll is cut ends only at its ping timeout.
+        let is_cut = !matches!(reason, ClientNSDisconnect | ServerNSDisconnect);
         let Some(key_use) = client.as_ref().filter(|_| is_cut).map(|client| &client.key_use) else {
             return call(&*self.handler, socket, reason, defer, client);
         };
