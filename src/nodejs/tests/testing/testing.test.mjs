@@ -75,9 +75,10 @@ test("messages with acknowledgements reach a server that seemed dead, in order",
       await cluster.partition([0], [1]);
       await cluster.eventually(() => stateOf(cluster, 0, "s1") === "dead");
       const answers = io.to("lobby").timeout(60_000).emitWithAck("said", "first");
-      assert.deepEqual(await io.serverSideEmitWithAck("asked", "question"), []);
+      const responses = io.serverSideEmitWithAck("asked", "question");
       io.to("lobby").emit("said", "second");
       await cluster.heal();
+      assert.deepEqual(await responses, [1]);
       const [[first, ack], second] = [await client.next("said"), await client.next("said")];
       assert.deepEqual([first, typeof ack, second], ["first", "function", "second"]);
       assert.deepEqual(events, ["question"]);

@@ -189,7 +189,7 @@ describe("servers with HTTP, HTTPS and Express", { timeout: 250_000 }, () => {
     client.write(
       `GET /socket.io/?EIO=4&transport=polling&sid=${id} HTTP/1.1\r\nHost: a\r\nX: \x01\r\nConnection: close\r\n\r\n`,
     );
-    assert.match((await client.toArray()).join(""), /^HTTP\/1.1 400 .*Session ID unknown/s);
+    assert.match((await client.toArray()).join(""), /^HTTP\/1.1 431 /);
     assert.equal(await (await poll(home.url, id, "1")).text(), "ok");
   });
 

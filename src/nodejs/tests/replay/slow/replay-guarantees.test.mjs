@@ -641,7 +641,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], []]);
   });
 
-  test("a room still excludes it after a connection on which the room was not rejoined", async (t) => {
+  test("a room that the last connection did not rejoin withholds a message, and the verdict says so", async (t) => {
     const [server] = await start(t, 1);
     const page = await Page.open(t, server, ["game", "guesser"]);
     await page.drop(server);
@@ -650,7 +650,7 @@ describe("a client reads only what its memberships allow", LIMIT, () => {
     await page.drop(server);
     server.io.to("game").except("guesser").emit("said", "the word is giraffe");
     server.io.to("game").emit("said", "guess");
-    assert.deepEqual([await page.connect(server, ["game"]), page.texts], [[true], ["guess"]]);
+    assert.deepEqual([await page.connect(server, ["game"]), page.texts], [["expired"], ["guess"]]);
   });
 
   test("a room that it has not rejoined does not exclude it from the connection handler's emits", async (t) => {
