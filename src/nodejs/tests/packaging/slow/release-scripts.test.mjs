@@ -25,11 +25,11 @@ const MANIFESTS = ["Cargo.toml", "package.json", "src/nodejs/package.json", "src
 /** Fails the upload of the file named in `BREAK`. */
 const GH = `#!/bin/sh
 case $2 in
-view) ls "$RELEASE" ;;
-create) mkdir "$RELEASE" && touch "$RELEASE.draft" ;;
-upload) [ "$(basename "$4")" != "$BREAK" ] && cp "$4" "$RELEASE" ;;
-download) cp "$RELEASE/$5" "$7" ;;
-edit) rm -f "$RELEASE.draft" ;;
+view) ls "$ASSETS" ;;
+create) mkdir "$ASSETS" && touch "$ASSETS.draft" ;;
+upload) [ "$(basename "$4")" != "$BREAK" ] && cp "$4" "$ASSETS" ;;
+download) cp "$ASSETS/$5" "$7" ;;
+edit) rm -f "$ASSETS.draft" ;;
 *) exit 2 ;;
 esac`;
 /** The folder `REGISTRY` gets the manifests. Refuses the package named in `BREAK`, and a second upload. A file `.owner` names another owner. */
@@ -238,7 +238,7 @@ function attach(release, files, broken = "") {
   for (const [name, text] of Object.entries(files)) {
     writeFileSync(join(folder, name), text);
   }
-  const env = { ...process.env, PATH: `${scratch}:${process.env.PATH}`, RELEASE: release, BREAK: broken };
+  const env = { ...process.env, PATH: `${scratch}:${process.env.PATH}`, ASSETS: release, BREAK: broken };
   return spawnSync(join(REPOSITORY, SCRIPTS, "attach-release.sh"), [folder], { env, encoding: "utf8" });
 }
 
