@@ -147,7 +147,12 @@ def test_a_claim_succeeds_in_one_process(site: Site) -> None:
     results = at_once(lambda server: ask(server, "/claim", "timer"), site.servers)
     assert sorted(results) == [False, False, True]
     assert [ask(server, "/claim", "timer") for server in site.servers] == results
-    assert [ask(server, "/holds", "timer") for server in site.servers] == results
+
+
+def test_only_the_process_whose_claim_has_succeeded_holds_the_key(site: Site) -> None:
+    results = at_once(lambda server: ask(server, "/claim", "held"), site.servers)
+    assert sorted(results) == [False, False, True]
+    assert [ask(server, "/holds", "held") for server in site.servers] == results
 
 
 def test_an_adopted_key_draws_its_requests(site: Site) -> None:
