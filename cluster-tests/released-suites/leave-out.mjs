@@ -3,6 +3,7 @@
 import { appendFileSync, readFileSync } from "node:fs";
 import { basename } from "node:path";
 import { beforeEach } from "node:test";
+import { setImmediate } from "node:timers/promises";
 
 const { LEFT_OUT, LEFT_OUT_MATCHES } = process.env;
 const file = basename(process.argv[1] ?? "");
@@ -16,6 +17,8 @@ process.execArgv = process.execArgv.filter((argument) => !argument.endsWith("lea
 
 if (leavesOut("*")) process.exit();
 if (entries.size > 0) {
+  // Concurrent tests share a hook's error, so each one gets its own turn of the event loop for the next hook.
+  beforeEach(() => setImmediate());
   beforeEach((t) => {
     if (!leavesOut(t.fullName)) return;
     // `--test-skip-pattern` would not report which entries match. A hook that throws keeps the test from running, and the failure of a TODO does not count.
