@@ -2,3 +2,4 @@
 # to its copy of the release's Python tests and size thresholds.
 s,recovery/replication\.ts: BATCH_LENGTH,recovery/handover.ts: BATCH_BYTES,
 /recovery\/replication\.ts: MAX_LENGTH",$/d
+/"quic\/endpoint\.rs: FORWARDED_STREAM_BYTES",$/d
