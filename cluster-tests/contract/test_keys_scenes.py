@@ -51,7 +51,10 @@ class Site:
 
     def add(self, language: str, **variables: object) -> None:
         seeds = ",".join(server.listen for server in self.servers)
-        self.servers = [*self.servers, *start_servers(language, others=len(self.servers), ROOMCAST_SEEDS=seeds, **self._variables | variables)]
+        self.servers = [
+            *self.servers,
+            *start_servers(language, others=len(self.servers), ROOMCAST_SEEDS=seeds, **self._variables | variables),
+        ]
 
     def remove(self, server: Process) -> None:
         self.servers = [other for other in self.servers if other is not server]
