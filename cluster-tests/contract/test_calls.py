@@ -167,8 +167,8 @@ def test_a_call_waits_for_a_stalled_server_only_if_that_owes_an_answer(stage: St
     wait_until_dead(stage.callers, *peers)
     lists.append(stage.call("list", *both))
     patient += ask_members()
-    hasty += ask_members(seconds=1)
-    found += faults(others(stage.callers), stage.call("servers"))
+    late_event = stage.call("servers")
+    hasty += [*ask_members(seconds=1), stage.call("servers", seconds=1)]
     found += faults(["yes"], *stage.ask(healthy, witness, room))
     found += faults(FAILED, *hasty)
 
@@ -177,7 +177,7 @@ def test_a_call_waits_for_a_stalled_server_only_if_that_owes_an_answer(stage: St
     found += faults(["yes"], *patient)
     found += faults(["yes", "yes"], patient_pair)
     found += faults([witness.sid, members[0][1].sid], *lists)
-    found += faults(others(stage.cluster.servers), patient_event)
+    found += faults(others(stage.cluster.servers), patient_event, late_event)
     assert not found, "\n".join(found)
 
 

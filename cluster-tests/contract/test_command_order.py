@@ -123,10 +123,12 @@ def test_a_client_that_does_not_read_its_replay_cannot_delay_its_disconnect(clus
     until(lambda: not page.client.connected, lambda: page.client)
     # A Rust server drops what its client has not taken within 2 s.
     assert page.said[-1] == 700 or cluster.language == "Rust"
-    [verdict] = page.connect(own, room)
-    until(lambda: "after" in page.said, lambda: page.client)
-    assert sorted(page.said[:-1]) == [*numbers, 700]
-    assert verdict == "lost" or page.said == [*numbers, 700, "after"]
+    said = page.said.copy()
+    assert said == sorted(set(said))
+    other.step("flush")
+    assert page.connect(own, room) == ["expired"]
+    other.say(room, "end")
+    assert page.receives(len(said) + 1) == [*said, "end"]
 
 
 @pytest.mark.parametrize("cluster", [it for it in LANGUAGES if it not in ("Rust", "Node.js")], indirect=True)
