@@ -18,3 +18,10 @@ s#^( +for \(let count = 0; count < 8; count\+\+\)) (await reader\.say\(\);)$#\1 
 # A free key goes to the second server while the first one has many, as it can in concurrent tests.
 s#releasesOf\(a, key\)#releasesOf({ released: [...a.released, ...b.released] }, key)#
 s#^    (a\.io\.sockets\.sockets\.get\(client\.id\))(\.on\("disconnect", async \(\) => await handled\))#    (\1 ?? b.io.sockets.sockets.get(client.id))\2#
+
+# Presence data may be larger.
+s#"1024" (in first\.do\("set_data", "me", "x" \*) 1024\)#"16384" \1 16384)#
+
+# A request for a free key no longer chooses its holder, whereas `adopt` does.
+s#^( +assert )(ask\(holder, f"/state\{query\}"\)\["holder"\] == holder\.id)$#\1ask(holder, "/adopt", f"bodies{holder.id}") and \2#
+s#^( +assert )(ask\(holder, "/state\?doc=evaded"\)\["holder"\] == holder\.id)$#\1ask(holder, "/adopt", "evaded") and \2#
