@@ -1,4 +1,4 @@
-# Details of the release's tests that no program depends on. `test-released-suites.sh` applies these rules, with `sed -E`, to its copy of the
+# Details of the release's tests that have changed on purpose. `test-released-suites.sh` applies these rules, with `sed -E`, to its copy of the
 # tests. Unlike an entry of `left-out.txt`, a rule keeps a test's other checks.
 
 # `keyOf` may be `async`, which the release refused.
@@ -25,3 +25,6 @@ s#"1024" (in first\.do\("set_data", "me", "x" \*) 1024\)#"16384" \1 16384)#
 # A request for a free key no longer chooses its holder, whereas `adopt` does.
 s#^( +assert )(ask\(holder, f"/state\{query\}"\)\["holder"\] == holder\.id)$#\1ask(holder, "/adopt", f"bodies{holder.id}") and \2#
 s#^( +assert )(ask\(holder, "/state\?doc=evaded"\)\["holder"\] == holder\.id)$#\1ask(holder, "/adopt", "evaded") and \2#
+
+# Python's `count` and `clients` wait through an outage by default, as the changelog states.
+s#(Manager\.(count|clients)\(.*timeout=)5\)$#\1None)#

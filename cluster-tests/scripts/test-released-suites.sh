@@ -2,7 +2,7 @@
 # `test-released-suites.sh [node|python [FILE]...]` runs the newest release's own tests against today's packages, with the slow ones, but
 # with few seeds and without its mixed clusters. The default is both languages, and all files. `released-suites/left-out.txt` lists the
 # tests that do not run. The tests are unchanged, except that `released-suites/moved.sed` updates the paths of private modules,
-# `libraries.sed` the calls of other libraries, and `details.sed` single lines that no program depends on.
+# `libraries.sed` the calls of other libraries, and `details.sed` single lines that have changed on purpose.
 # For Python, the FILE `web` stands for the tests of the web servers, and `others` for the rest.
 set -euo pipefail
 export ROOMCAST_SLOW=1
@@ -29,7 +29,7 @@ make_tree() {
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$1"/{,src/nodejs/,src/python/}README.md "$1"/docs/*.md
     find "$1"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \
         -o -name sizes.json \) -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
-    find "$1"/{src/{nodejs,python}/tests,cluster-tests/contract} \( -name '*.mjs' -o -name types.ts -o -name 'test_*.py' \) \
+    find "$1"/{src/{nodejs,python}/tests,cluster-tests/contract} \( -name '*.mjs' -o -name types.ts -o -name api.txt -o -name 'test_*.py' \) \
         -exec sed -i -E -f "$SUPPORT/libraries.sed" -f "$SUPPORT/details.sed" {} +
     # The tests of 0.10.0 import the API of TypeScript 5. The package itself is still built with today's compiler.
     mkdir "$1/src/nodejs/tests/node_modules"
