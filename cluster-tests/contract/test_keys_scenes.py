@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import websocket
 from harness import DEADLINE_SECONDS, JsClient, JsDriver, Process, WebServer, at_end, free_port, until
 from languages import SECRET, metric, metrics, start_servers
 
@@ -247,6 +248,59 @@ def test_a_deploy_saves_what_the_players_had(languages: list[str], tmp_path: Pat
     for name in names:
         assert site.journal(name) == [f"{closing.id} {step}" for step in ["load", "shutdown", *["closed"] * 6]]
         assert ask(staying, f"/state?doc={name}")["edits"] == ["kept"] * 6
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_stop_of_all_servers_saves_what_the_players_had(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:2], tmp_path)
+    holder, forwarder = site.servers
+    # The holder has the more clients, so the forwarder closes a key's clients before its release is due.
+    names = [f"game{number}" for number in range(40)]
+    for name in names:
+        assert ask(holder, "/adopt", name)
+        for server in [holder, forwarder] if name.endswith("0") else [holder, holder]:
+            assert all(client.call("edit", "kept") for client in site.clients(f"http://{server.address}", name, is_player=True))
+    holder.signal()
+    until(lambda: any(len(site.journal(name)) > 1 for name in names))
+    forwarder.signal()
+    assert [holder.wait(), forwarder.wait()] == [0, 0]
+    assert [name for name in names if json.loads((tmp_path / f"{name}.json").read_text()) != ["kept"] * 6] == []
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_silent_client_hardly_delays_the_save(languages: list[str], tmp_path: Path) -> None:
+    # A WebSocket has 5 s to confirm its last messages, and the key's work has 15 s.
+    site = Site(languages[:1], tmp_path)
+    [server] = site.servers
+    with contextlib.closing(websocket.create_connection(f"ws://{server.address}/socket.io/?EIO=4&transport=websocket&doc=silent&player=1")) as silent:
+        silent.recv()
+        silent.send("40")
+        silent.recv()
+        assert ask(server, "/adopt", "slow")
+        site.clients(f"http://{server.address}", "slow")[1].emit("slow", 4000)
+        server.wait_for("a slow handler has begun")
+        server.signal()
+        until(lambda: len(site.journal("silent")) == 3, lambda: site.journal("silent"))
+        assert site.journal("silent")[1:] == [f"{server.id} shutdown", f"{server.id} closed"] and len(site.journal("slow")) == 1
+
+
+@pytest.mark.parametrize("languages", setups())
+def test_a_move_that_would_cut_a_handler_off_leaves_the_key_as_it_was(languages: list[str], tmp_path: Path) -> None:
+    site = Site(languages[:1], tmp_path, OPTIONS="rebalance")
+    [old] = site.servers
+    names = [f"busy{number}" for number in range(12)]
+    each = [{"query": {"doc": name, "player": 1}} for name in names]
+    clients = site.driver.connect(f"http://{old.address}", len(names), each=each)
+    for client in clients:
+        assert client.call("edit", "kept")
+        client.emit("slow", 600_000)
+    site.add(languages[1])
+    deadline = time.monotonic() + 120
+    while len(closed := [name for name, client in zip(names, clients, strict=True) if not client.connected]) < 2:
+        assert time.monotonic() < deadline, closed
+        time.sleep(1)
+    for name in closed:
+        assert ask(old, f"/state?doc={name}") == {"holder": old.id, "edits": ["kept"]} and site.journal(name) == [f"{old.id} load"]
 
 
 @pytest.mark.parametrize("languages", setups())

@@ -187,6 +187,12 @@ impl NativeKeyUse {
         self.held.as_ref().is_none_or(bridge::HeldKey::is_ending)
     }
 
+    /// Begins the key's release if this server shuts down. Returns whether it does.
+    #[napi]
+    pub fn release_if_closing(&self) -> bool {
+        self.held.as_ref().is_some_and(bridge::HeldKey::release_if_closing)
+    }
+
     /// Whether the release has stopped waiting for this use, or the use has ended.
     #[napi]
     pub fn has_expired(&self) -> bool {

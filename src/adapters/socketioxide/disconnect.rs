@@ -22,7 +22,8 @@ impl<A: Adapter> SocketRef<A> {
     /// Sets the disconnect handler. While it runs, the socket is still in its rooms, but is excluded from lists and counts.
     ///
     /// If the client has a [key](crate::Keys), and its release or a forwarding server's shutdown has closed it, the reason is
-    /// [`ClosingServer`](DisconnectReason::ClosingServer). In a release, the handler runs after the release function.
+    /// [`ClosingServer`](DisconnectReason::ClosingServer). In a release, the handler runs after the release function, unless that
+    /// fails and the key stays.
     pub fn on_disconnect<C, T>(&self, callback: C)
     where
         C: DisconnectHandler<A, T> + Send + Sync + 'static,
@@ -42,17 +43,22 @@ impl<A: Adapter, T: 'static, C: DisconnectHandler<A, T>> DisconnectHandler<A, T>
         let Some(key_use) = client.as_ref().filter(|_| is_cut).map(|client| &client.key_use) else {
             return call(&*self.handler, socket, reason, defer, client);
         };
-        if key_use.scope.closing().is_cancelled() {
+        let forwarder = backlog_of(&socket).and_then(|backlog| *backlog.key.forwarder.lock());
+        let is_deploy = forwarder.is_some_and(|server| key_use.keys.is_leaving(server));
+        if key_use.scope.closing().is_cancelled() || (is_deploy && key_use.release_if_closing()) {
             let (handler, saved) = (Arc::clone(&self.handler), key_use.disconnects.closing().clone());
-            let work = key_use.disconnects.enter();
+            let (keys, key, work) =
+                (Arc::clone(&key_use.keys), key_use.key.clone(), key_use.disconnects.enter());
             tasks::spawn(async move {
                 saved.cancelled().await;
-                call(&*handler, socket, ClosingServer, defer, work);
+                if keys.holds(&key) {
+                    defer(socket);
+                } else {
+                    call(&*handler, socket, ClosingServer, defer, work);
+                }
             });
             return;
         }
-        let forwarder = backlog_of(&socket).and_then(|backlog| *backlog.key.forwarder.lock());
-        let is_deploy = forwarder.is_some_and(|server| key_use.keys.is_leaving(server));
         call(&*self.handler, socket, if is_deploy { ClosingServer } else { reason }, defer, client);
     }
 }

@@ -53,6 +53,11 @@ impl HeldKey {
         self.0.scope.closing().is_cancelled()
     }
 
+    /// Begins the key's release if this server shuts down. Returns whether it does.
+    pub fn release_if_closing(&self) -> bool {
+        self.0.release_if_closing()
+    }
+
     /// Whether the release has stopped waiting for this use.
     pub fn has_expired(&self) -> bool {
         self.0.scope.aborted().is_cancelled()

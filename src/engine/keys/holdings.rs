@@ -66,6 +66,10 @@ pub(super) struct Holding {
     requests: usize,
     /// Set during its release.
     pub(super) release: Option<ReleaseReason>,
+    /// Set in the last step of its release, when the application has dropped its state.
+    pub(super) is_dropped: bool,
+    /// Set if a release has failed, which rebalancing would repeat at the cost of its clients.
+    is_stuck: bool,
     proof: Proof,
     idle_since_ms: u64,
 }
@@ -111,6 +115,8 @@ impl Holdings {
                 uses: 0,
                 requests: 0,
                 release: None,
+                is_dropped: false,
+                is_stuck: false,
                 proof,
                 idle_since_ms: now_ms,
             },
@@ -158,10 +164,14 @@ impl Holdings {
         });
     }
 
+    pub(super) fn mark_dropped(&mut self, key: KeyId) {
+        self.change(key, |holding| holding.is_dropped = true);
+    }
+
     /// Keeps a key whose release has failed, for another idle time.
     pub(super) fn cancel_release(&mut self, key: KeyId, now_ms: u64) {
         self.change(key, |holding| {
-            holding.release = None;
+            (holding.release, holding.is_stuck) = (None, true);
             holding.idle_since_ms = now_ms;
         });
     }
@@ -178,6 +188,7 @@ impl Holdings {
     /// Keys that rebalancing may move: they have clients, and no request that a release could cut off. Those with the fewest go first.
     pub(super) fn movable(&self, count: usize) -> Vec<KeyId> {
         let live = self.iter().filter(|(_, it)| it.uses > 0 && it.requests == 0 && it.release.is_none());
+        let live = live.filter(|(_, it)| !it.is_stuck);
         let mut live: Vec<_> = live.map(|(key, holding)| (holding.uses, key)).collect();
         live.sort_unstable();
         live.into_iter().take(count).map(|(_, key)| key).collect()
@@ -265,5 +276,8 @@ mod tests {
             are_requests.iter().for_each(|is_request| holdings.begin_use(key(number), *is_request));
         }
         assert_eq!((holdings.movable(9), holdings.movable(1)), (vec![key(3), key(0)], vec![key(3)]));
+        holdings.begin_release(key(3), ReleaseReason::Rebalance);
+        holdings.cancel_release(key(3), 0);
+        assert_eq!(holdings.movable(9), [key(0)], "its release has failed");
     }
 }

@@ -181,7 +181,8 @@ pub(crate) struct KeyUse {
     pub(crate) key: Key,
     /// It closes when the key's release begins, and aborts when that stops waiting. The application must not serve this use afterwards.
     pub(crate) scope: Scope,
-    /// The disconnect handlers of the clients that the release has closed. They run when this closes, after the release function.
+    /// The disconnect handlers of the clients that the release has closed. This closes after the release function. They then run, unless
+    /// the release has failed and this server still [holds](Keys::holds) the key: they would change the state that stays.
     pub(crate) disconnects: Scope,
     _work: Work,
     is_request: bool,
@@ -206,6 +207,17 @@ impl KeyUse {
     /// Call it for a client and for a successful request. At the limit, keys without one are released first.
     pub(crate) fn prove(&mut self) {
         self.proof = Proof::Service;
+    }
+
+    /// For a client that a forwarding server's shutdown has closed. If this server shuts down too, that is the first step of the key's
+    /// release, which begins now. Returns whether it has.
+    pub(crate) fn release_if_closing(&self) -> bool {
+        let state = &mut *self.keys.state.lock();
+        let is_closing = state.phase > Phase::Serving;
+        if is_closing {
+            self.keys.begin_release(state, self.key.id, ReleaseReason::Shutdown);
+        }
+        is_closing
     }
 }
 
@@ -302,9 +314,9 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether this process is the holder, which it stays until the end of a release.
+    /// Whether this process is the holder, which it stays until its release function has ended.
     pub(crate) fn holds(&self, key: &Key) -> bool {
-        self.state.lock().holdings.get(key.id).is_some()
+        self.state.lock().holdings.get(key.id).is_some_and(|holding| !holding.is_dropped)
     }
 
     /// Sends free keys to other servers from now on.

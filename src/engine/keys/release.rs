@@ -166,24 +166,27 @@ impl Keys {
         if is_used {
             host.close_clients(&key.name, disconnects);
         }
-        let is_voluntary = reason_in(&self.state.lock()) == Some(ReleaseReason::Rebalance);
-        let time =
-            if is_voluntary { drain_timeout.saturating_mul(SHUTDOWN_TIMEOUTS) } else { self.work_time() };
-        let is_cut_off = scope.end(after(time)).await > 0;
+        let is_cut_off = scope.end(after(self.work_time())).await > 0;
         self.state.lock().holdings.renew_scope(key.id);
         loop {
             let turn = if turn.is_some() { turn.take() } else { self.turn().await };
             let Some(reason) = reason_in(&self.state.lock()) else { return };
-            let result = self.save(key, reason, turn).await;
-            if reason == ReleaseReason::Shutdown && (is_cut_off || result.is_err()) {
+            // No move is worth the work that still runs.
+            let is_saved = !(is_cut_off && reason == ReleaseReason::Rebalance)
+                && self.save(key, reason, turn).await.is_ok();
+            if reason == ReleaseReason::Shutdown && (is_cut_off || !is_saved) {
                 self.has_lost_work.store(true, Ordering::Release);
+            }
+            let is_dropped = is_saved || !reason.can_wait();
+            if is_dropped {
+                self.state.lock().holdings.mark_dropped(key.id);
             }
             if disconnects.end(after(*drain_timeout)).await > 0 && self.slowness_warning.is_due() {
                 tracing::warn!(node = %self.router.id, key = ?key.name,
                     "a key is freed while its disconnect handlers still run: raise ROOMCAST_DRAIN_TIMEOUT if they need more time");
             }
             let mut state = self.state.lock();
-            if result.is_ok() || !reason.can_wait() {
+            if is_dropped {
                 state.holdings.remove(key.id);
             } else if reason_in(&state) == Some(reason) {
                 state.holdings.cancel_release(key.id, self.router.clock.now_ms());

@@ -92,6 +92,7 @@ export interface NativeSessionTable {
 export interface NativeKeyUse {
   key(): string;
   isEnding(): boolean;
+  releaseIfClosing(): boolean;
   hasExpired(): boolean;
   share(): NativeKeyUse;
   end(isProof: boolean): void;

@@ -234,12 +234,12 @@ impl Node {
         self.server_events.listen(path, event, handler).map_err(failed)
     }
 
-    /// `ack` is the result of the handler in JSON, or `None` if it has failed.
     fn begin_event(&self, event: u64) -> JoinWindow {
         let _runtime = self.runtime.enter();
         JoinWindow(self.server_events.begin(event))
     }
 
+    /// `ack` is the result of the handler in JSON, or `None` if it has failed.
     fn answer_event(&self, event: u64, ack: Option<String>) {
         self.server_events
             .answer(event, ack.map(String::into_bytes).ok_or_else(|| "it raised an exception".into()));

@@ -388,7 +388,7 @@ class _Base:
 
         Handlers run one at a time, in the order of the events, so start a task for slow work. An
         exception is logged, and the caller gets an `IncompleteError`. A client that enters a room
-        in the handler's first second gets the sender's messages from the event on. See
+        within a second of the event gets the sender's messages from the event on. See
         `docs/recipes.md`.
 
         Args:

@@ -20,6 +20,9 @@ use crate::engine::keys::{KeyHost, KeyUse, ReleaseReason};
 use crate::node::Node;
 use crate::serve::running::is_event_stream;
 
+/// How long a closed client has to confirm its last messages. Its key's save waits for that.
+const LAST_MESSAGES_TIME: Duration = Duration::from_secs(1);
+
 pub(super) type OnRelease = dyn Fn(String, ReleaseReason) -> Released + Send + Sync;
 
 pub(super) struct Holder {
@@ -66,6 +69,10 @@ impl Visit {
                 && let Some(backlog) = backlog.upgrade()
             {
                 backlog.send_away().await;
+                if timeout(LAST_MESSAGES_TIME, ended.cancelled()).await.is_err() {
+                    backlog.evict();
+                    backlog.key.end();
+                }
             }
             ended.cancelled().await;
             // A future in `in_order` does not show its client, so any that has begun may be of this one.

@@ -56,6 +56,7 @@ interface Usage {
 /** @internal */
 export class KeyHolder {
   private hasCutHandlers = false;
+  private isExiting = false;
   private readonly forwarded = new Scope();
   private readonly usages = new Map<string, Usage>();
   /** The requests that can still begin a session, each with the function that ends its own use. */
@@ -171,6 +172,10 @@ export class KeyHolder {
     const { handlers } = this.usageOf(visit.key);
     keyScopes.set(session, handlers);
     visit.end(true);
+    // Ahead of Socket.IO's listener, which calls the disconnect handlers.
+    session.prependOnceListener("close", (reason) => {
+      if (reason === "forced close" && use.releaseIfClosing()) handlers.close();
+    });
     session.once("close", () => {
       void handlers.outlast(use);
       end(true);
@@ -208,7 +213,7 @@ export class KeyHolder {
     for (const [key, { users, handlers }] of this.usages) {
       const [user] = users;
       if (user && scopes.has(handlers) && handlers.stage === "open") {
-        handlers.stage = "closing";
+        handlers.close();
         // The engine has no step for the disconnect handlers of a key that it finds unused.
         const close = (): void => end(false);
         const end = this.add(key, { use: user.use.share(), close, abort: close });
@@ -232,10 +237,18 @@ export class KeyHolder {
     }
   }
 
+  /** For a process that has nothing left to do, and would end without saving. */
+  releaseBeforeExit(): void {
+    if (this.onRelease && !this.isExiting) {
+      this.isExiting = true;
+      void this.released(true);
+    }
+  }
+
   /** The first step of a release, if the key is in use. */
   close(key: string): void {
     const { users, handlers } = this.usageOf(key);
-    handlers.stage = "closing";
+    handlers.close();
     users.forEach((user) => runAlone(() => users.has(user) && user.close()));
   }
 
@@ -262,10 +275,13 @@ export class KeyHolder {
     });
   }
 
-  /** The last step, if there was a first one. */
+  /** The last step, if there was a first one. If the key stays, the disconnect handlers are dropped, because they would change its state. */
   disconnect(key: string, release: number): void {
     const { handlers } = this.usageOf(key);
     this.usages.delete(key);
+    if (this.native.holds(key)) {
+      return this.native.endRelease(release);
+    }
     runAlone(() => handlers.disconnect().then(() => this.native.endRelease(release)));
   }
 

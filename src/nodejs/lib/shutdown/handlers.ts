@@ -7,7 +7,7 @@ import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
 import type { Listeners, Namespace, Socket, SocketPacket } from "../internals/types";
 import { wrap } from "../internals/wrap";
-import { keyScopes } from "../keys/key-scope";
+import { type Caller, currentCaller, keyScopes } from "../keys/key-scope";
 import { warn } from "../log";
 import { Scope, Work } from "../scope";
 import { nextTick, performance } from "../timers";
@@ -16,8 +16,6 @@ import { nextTick, performance } from "../timers";
 const HANDLER_MS = 600_000;
 /** An older acknowledgement, or `next` of a middleware, is taken never to be called, in milliseconds. */
 const CALLBACK_MS = 5000;
-/** How long a release waits for its handlers if a closed client owes an acknowledgement, in milliseconds. It may have begun 5 s into Docker's 10 s. */
-const QUESTION_MS = 3000;
 /** The most handlers that are followed. At the limit, the oldest half is forgotten. */
 const MAX_HANDLERS = 65_536;
 /** How often expired entries are removed while handlers begin, in milliseconds. */
@@ -26,6 +24,12 @@ const SWEEP_MS = 10_000;
 const CHOSEN: unknown[] = ["client namespace disconnect", "server namespace disconnect"];
 
 type Listener = (...args: unknown[]) => unknown;
+
+/** The methods with which a handler can wait for its client. */
+interface Questions {
+  emitWithAck(...args: unknown[]): Promise<unknown>;
+  on(event: unknown, listener: Listener): unknown;
+}
 
 /** The connection handlers that are being called for a socket, and what follows them. */
 const connecting = new WeakMap<Socket, { ends: Promise<void>[]; done: () => void }>();
@@ -53,7 +57,8 @@ export function followHandlers(nsp: Namespace): void {
   wrap(nsp, "emitReserved", (emit) => (event, socket) => {
     if (event === "connect") {
       // Shared functions, because closures for each socket would cost memory. They call the prototype's, and so must not replace a patch.
-      for (const [name, method] of Object.entries({ onevent, run, emitReserved })) {
+      const ofKey = keyScopes.has(socket.conn) && { emitWithAck, on };
+      for (const [name, method] of Object.entries({ onevent, run, emitReserved, ...ofKey })) {
         if (name in socket && !Object.hasOwn(socket, name)) Object.assign(socket, { [name]: method });
       }
     }
@@ -103,16 +108,35 @@ function run(this: Socket, packet: unknown[], done: (error?: Error) => void): vo
   );
 }
 
+function emitWithAck(this: Socket, ...args: unknown[]): Promise<unknown> {
+  const answer = (Object.getPrototypeOf(this) as Questions).emitWithAck.apply(this, args);
+  const caller = currentCaller.getStore();
+  if (!caller) {
+    return answer;
+  }
+  caller.asked.push(this);
+  // A handler counts as running only once it has returned its promise.
+  if (!this.connected) nextTick(() => caller.scope.excuseAskers());
+  return answer.finally(() => caller.asked.splice(caller.asked.indexOf(this), 1));
+}
+
+/** `once` calls this too. */
+function on(this: Socket, event: unknown, listener: Listener): unknown {
+  const caller = (event === "disconnect" || event === "disconnecting") && currentCaller.getStore();
+  if (caller) caller.mayAwaitClient = true;
+  return (Object.getPrototypeOf(this) as Questions).on.call(this, event, listener);
+}
+
 function emitReserved(this: Socket, event: string, ...args: unknown[]): unknown {
   const { emitReserved } = Object.getPrototypeOf(this) as Required<Socket>;
   const emit = (): unknown =>
     handlersOf(this.nsp.server).during(this, event, this, () => emitReserved.call(this, event, ...args));
   const key = keyScopes.get(this.conn);
+  if (event === "disconnect" && this.acks?.size) {
+    key?.onUnanswered(this, this.acks.size);
+  }
   if (key?.stage !== "closing" || !event.startsWith("disconnect") || CHOSEN.includes(args[0])) {
     return emit();
-  }
-  if (event === "disconnect" && this.acks?.size) {
-    void key.abandonAfter(QUESTION_MS);
   }
   // By then, the socket has left the rooms that listeners of `disconnecting` read.
   const rooms = { value: new Set(this.rooms), configurable: true };
@@ -193,7 +217,10 @@ class Handlers {
   call(handler: Listener, self: unknown, args: unknown[], socket: Socket, ends?: Promise<void>[]): unknown {
     const key = keyScopes.get(socket?.conn);
     if (key?.stage !== "saved") {
-      return this.follow(handler.apply(self, args), types.isAsyncFunction(handler), socket, ends);
+      const caller = key && { scope: key, asked: [], mayAwaitClient: false };
+      const apply = (): unknown => handler.apply(self, args);
+      const result = caller ? currentCaller.run(caller, apply) : apply();
+      return this.follow(result, types.isAsyncFunction(handler), socket, ends, caller);
     }
     // The key's state is gone, which the handler may not expect.
     try {
@@ -207,7 +234,13 @@ class Handlers {
   }
 
   /** Only a promise that `isOwn`, as that of an async function, is sure to have no other reaction, so that a derived one can take its place. */
-  private follow(result: unknown, isOwn: boolean, socket: Socket, ends?: Promise<void>[]): unknown {
+  private follow(
+    result: unknown,
+    isOwn: boolean,
+    socket: Socket,
+    ends?: Promise<void>[],
+    caller?: Caller,
+  ): unknown {
     if (!types.isPromise(result)) {
       if (this.hiddenMs > 0) this.hide(this.scopesOf(socket));
       return result;
@@ -215,6 +248,7 @@ class Handlers {
     const work = this.add(this.scopesOf(socket), HANDLER_MS);
     work.promise = new WeakRef(result);
     work.isPolled = !isOwn;
+    caller?.scope.callers.set(work, caller);
     ends?.push(work.ended());
     return isOwn ? result.finally(() => work.end()) : result;
   }

@@ -19,7 +19,7 @@ async function start(t, source, { node = "", env } = {}) {
     const http = createServer();
     const io = new Server(http, { adapter: createAdapter(${node}) });
     const games = new Map();
-    serveByKey(io, {
+    const keys = serveByKey(io, {
       keyOf: (req) => new URL(req.url, "http://x").searchParams.get("room"),
       async onRelease(key) {
         await sleep(20);
@@ -46,7 +46,7 @@ async function start(t, source, { node = "", env } = {}) {
   const server = { url: `http://127.0.0.1:${program.lines()[0]}` };
   const move = async (key, ms, kind) => (await join(t, server, key, kind)).emitWithAck("move", ms);
   const linesOf = (key) => program.lines().filter((line) => line.startsWith(`${key} `));
-  return { program, move, linesOf };
+  return { program, move, linesOf, server };
 }
 
 describe("a release", { concurrency: 3, ...NEEDS_SIGNALS }, () => {
@@ -86,13 +86,41 @@ describe("a release", { concurrency: 3, ...NEEDS_SIGNALS }, () => {
     assert.match(program.stderr, /the release of a key no longer waits for 1 socket handlers/);
   });
 
-  test("does not wait long for a handler that awaits its closed client", async (t) => {
-    const source = `io.on("connection", async (socket) => console.log(await socket.emitWithAck("your turn")));`;
-    const { program, move, linesOf } = await start(t, source, { env: { ROOMCAST_DRAIN_TIMEOUT: "600s" } });
+  const questions = {
+    "an answer": [`await socket.emitWithAck("your turn")`, 0],
+    "answers in a loop": [`while (true) await socket.timeout(300_000).emitWithAck("your turn")`, 0],
+    "a callback": [`await new Promise((resolve) => socket.emit("your turn", resolve))`, 1],
+    "a disconnect": [`await new Promise((resolve) => socket.once("disconnect", resolve))`, 1],
+  };
+  for (const [name, [wait, code]] of Object.entries(questions)) {
+    test(`does not wait long for a handler that awaits ${name} of its closed client`, async (t) => {
+      const source = `io.on("connection", async (socket) => { ${wait}; }); closeOnSignal(io);`;
+      const { program, move, linesOf, server } = await start(t, source, {
+        env: { ROOMCAST_DRAIN_TIMEOUT: "600s" },
+      });
+      (await join(t, server, "left")).disconnect();
+      await until("the first client has left", () => linesOf("left").length > 1);
+      await move("game", 200);
+      program.signal("SIGTERM");
+      assert.equal(await program.ended, code);
+      assert.deepEqual([linesOf("game")[0], linesOf("left").at(-1)], ["game saved 1", "left saved 0"]);
+    });
+  }
+
+  test("has dropped the key for the disconnect handlers", async (t) => {
+    const source = `io.on("connection", (socket) => socket.on("disconnect", () => console.log("game held", keys.holds("game"))));`;
+    const { program, move, linesOf } = await start(t, source);
     await move("game", 0);
     program.signal("SIGTERM");
-    await until("the game is saved", () => linesOf("game")[0] === "game saved 1");
-    assert.equal(await program.ended, 1);
+    await program.ended;
+    assert.ok(linesOf("game").includes("game held false"));
+  });
+
+  test("precedes the end of a process that has nothing left to do", async (t) => {
+    const source = `io.on("connection", (socket) => socket.on("disconnect", () => http.close().closeAllConnections()));`;
+    const { program, linesOf, server } = await start(t, source);
+    (await join(t, server, "game", "WebSocket-first")).disconnect();
+    assert.deepEqual([await program.ended, linesOf("game").at(-1)], [0, "game saved 0"]);
   });
 
   test("that fails in a plain io.close() makes the exit code 1", async (t) => {
