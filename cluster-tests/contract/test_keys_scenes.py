@@ -272,7 +272,9 @@ def test_a_silent_client_hardly_delays_the_save(languages: list[str], tmp_path: 
     # A WebSocket has 5 s to confirm its last messages, and the key's work has 15 s.
     site = Site(languages[:1], tmp_path)
     [server] = site.servers
-    with contextlib.closing(websocket.create_connection(f"ws://{server.address}/socket.io/?EIO=4&transport=websocket&doc=silent&player=1")) as silent:
+    with contextlib.closing(
+        websocket.create_connection(f"ws://{server.address}/socket.io/?EIO=4&transport=websocket&doc=silent&player=1")
+    ) as silent:
         silent.recv()
         silent.send("40")
         silent.recv()

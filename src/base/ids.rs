@@ -79,6 +79,19 @@ impl InstanceId {
         Self(hash)
     }
 
+    /// The id for a binding.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn number(self) -> u64 {
+        let Self([a, b, c, d, e, f]) = self;
+        u64::from_be_bytes([0, 0, a, b, c, d, e, f])
+    }
+
+    #[cfg(feature = "bridge")]
+    pub(crate) fn from_number(number: u64) -> Self {
+        let [_, _, server @ ..] = number.to_be_bytes();
+        Self(server)
+    }
+
     /// The replay origin for events that none of this instance's adapters emitted. Applying it twice returns the original id.
     pub(crate) fn event_origin(self) -> Self {
         let Self([first, rest @ ..]) = self;

@@ -228,8 +228,7 @@ impl Keys {
 
     /// Whether the [forwarder](Pipe::forwarder) of a connection shuts down.
     pub fn is_leaving(&self, forwarder: u64) -> bool {
-        let [_, _, server @ ..] = forwarder.to_be_bytes();
-        self.keys.is_leaving(InstanceId(server))
+        self.keys.is_leaving(InstanceId::from_number(forwarder))
     }
 
     /// Reports that the release function is called now.

@@ -10,6 +10,7 @@
 
 #[cfg(unix)]
 mod accept_queue;
+mod claims;
 mod cluster;
 mod forwarding;
 mod host;
@@ -32,6 +33,7 @@ mod workers;
 pub use self::accept_queue::{close_listener, ignore_handshakes};
 pub use self::cluster::{ClusterNamespace, Push, ServerEvents, Subscription, Watch};
 pub use self::forwarding::accept::{HeldKey, PipeListener, is_elsewhere, name_session};
+pub use self::forwarding::browsers::Browsers;
 pub use self::forwarding::exchanges::{ClientRequest, Exchanges};
 pub use self::forwarding::head::Headers;
 pub use self::forwarding::pipes::Pipe;

@@ -4,6 +4,7 @@
 //! client's connection, so its data bypasses the binding. If the task cannot take over that connection, a pipe stands in.
 
 pub(super) mod accept;
+pub(super) mod browsers;
 pub(super) mod exchanges;
 pub(super) mod head;
 pub(super) mod pipes;

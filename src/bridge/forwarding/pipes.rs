@@ -52,8 +52,7 @@ impl Pipe {
 
     /// The server that forwards this connection, for [`Keys::is_leaving`](crate::bridge::Keys::is_leaving). It has 48 bits.
     pub fn forwarder(&self) -> Option<u64> {
-        let [a, b, c, d, e, f] = self.admission.as_ref()?.forwarder?.0;
-        Some(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
+        Some(self.admission.as_ref()?.forwarder?.number())
     }
 
     /// Moves the available data into `memory`, and returns its length, or `None` at EOF or an error. After other calls, the binding must

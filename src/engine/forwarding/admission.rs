@@ -37,6 +37,8 @@ enum Target {
     /// A server of 0.10.0 does not name the session.
     Session(Option<SessionDigest>, Arc<SessionIds>),
     Key(Arc<str>),
+    /// The stream carries no HTTP.
+    Visit,
 }
 
 impl Admission {
@@ -53,6 +55,15 @@ impl Admission {
         Self { target: Target::Key(key), is_single: true, is_spent: false.into(), forwarder: None }
     }
 
+    pub(crate) fn of_visit() -> Self {
+        Self { target: Target::Visit, is_single: true, is_spent: false.into(), forwarder: None }
+    }
+
+    #[cfg(feature = "bridge")]
+    pub(crate) fn is_visit(&self) -> bool {
+        matches!(self.target, Target::Visit)
+    }
+
     pub(crate) fn is_keyed(&self) -> bool {
         matches!(self.target, Target::Key(_))
     }
@@ -67,6 +78,7 @@ impl Admission {
             Target::Session(Some(session), ids) => SessionDigest::of(&ids.respell(name)) == *session,
             Target::Session(None, ids) => ids.read(&ids.respell(name)).is_some(),
             Target::Key(key) => **key == *name,
+            Target::Visit => false,
         }
     }
 }

@@ -241,6 +241,12 @@ impl Forwarder {
         count(&self.router.counters.forwarding_failures, 1);
     }
 
+    /// Whether a request for this server is worth waiting for.
+    #[cfg(feature = "bridge")]
+    pub(crate) fn reaches(&self, server: InstanceId) -> bool {
+        self.peer(server).is_some()
+    }
+
     /// The peer with this instance id, if it is reachable.
     fn peer(&self, owner: InstanceId) -> Option<Arc<Peer>> {
         self.find(owner).filter(|peer| !self.is_gone(peer) && peer.has_linked())
@@ -426,12 +432,14 @@ async fn dispatch(
     keys: Arc<Keys>,
 ) {
     let Ok((mut stream, preamble)) = Stream::accept(channel, &polls).await else { return };
-    let Preamble { client, is_flush, is_keyed, session, is_upgrade, .. } = preamble;
+    let Preamble { client, is_flush, is_keyed, session, is_upgrade, is_visit, .. } = preamble;
     let mut admission = if is_keyed {
         let Ok(key_use) = keyed::admit(&keys, &mut stream).await else { return };
         let admission = Admission::of_key(Arc::clone(&key_use.key.name));
         stream.key_use = Some(Box::new(key_use));
         admission
+    } else if is_visit {
+        Admission::of_visit()
     } else {
         Admission::of_session(session, is_upgrade, ids)
     };

@@ -31,6 +31,8 @@ const IS_KEYED: u8 = 4;
 const HAS_SESSION: u8 = 5;
 /// Marks the stream of a session's upgrade.
 const IS_UPGRADE: u8 = 6;
+/// Marks the stream of a browser's request to its holder.
+const IS_VISIT: u8 = 7;
 
 /// A forwarded client connection. If the stream is dropped before it is shut down, it is reset.
 #[derive(Debug)]
@@ -71,6 +73,8 @@ pub(crate) struct Preamble {
     pub(crate) session: Option<SessionDigest>,
     /// Set if the stream's one request is an upgrade of that session.
     pub(crate) is_upgrade: bool,
+    /// Set if the stream carries the messages of one ASGI request, instead of HTTP.
+    pub(crate) is_visit: bool,
 }
 
 impl Preamble {
@@ -92,6 +96,7 @@ impl Preamble {
             bytes.extend_from_slice(&digest);
         }
         bytes.extend(self.is_upgrade.then_some(IS_UPGRADE));
+        bytes.extend(self.is_visit.then_some(IS_VISIT));
         bytes[0] = (bytes.len() - 1) as u8;
         bytes
     }
@@ -110,6 +115,7 @@ impl Preamble {
             is_keyed: take_field::<0>(&mut rest, IS_KEYED).is_some(),
             session: take_field(&mut rest, HAS_SESSION).map(SessionDigest),
             is_upgrade: take_field::<0>(&mut rest, IS_UPGRADE).is_some(),
+            is_visit: take_field::<0>(&mut rest, IS_VISIT).is_some(),
         }
     }
 }
@@ -270,7 +276,7 @@ mod tests {
         for preamble in
             [plain, poll, flush, plain_state, poll_state, Preamble { client, ..poll }, Preamble::default()]
         {
-            let longer = [&preamble.encode()[1..], b"\x07later"].concat();
+            let longer = [&preamble.encode()[1..], b"\x08later"].concat();
             assert_eq!(Preamble::decode(&longer), preamble);
         }
         for truncated in [&b""[..], b"\x05a", b"\x00\x01short"] {
@@ -290,7 +296,9 @@ mod tests {
             ..upgrade
         };
         assert!(longest.client.is_some());
-        for preamble in [upgrade, longest] {
+        let visit = Preamble { is_visit: true, ..Preamble::default() };
+        assert_eq!(visit.encode(), [2, 0, 7]);
+        for preamble in [upgrade, longest, visit] {
             assert_eq!(Preamble::decode(&preamble.encode()[1..]), preamble);
         }
     }

@@ -13,7 +13,7 @@ mod rebalance;
 #[cfg(unix)]
 mod signals;
 
-use pyo3::exceptions::PyRuntimeError;
+use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use roomcast::{bridge, cli, client, parse};
 
@@ -66,6 +66,12 @@ fn check_event(name: &str) -> PyResult<()> {
     bridge::check_event(name).map_err(failed)
 }
 
+/// Fails for a key that is empty or too long.
+#[pyfunction]
+fn check_key(key: &str) -> PyResult<()> {
+    bridge::Keys::check(key).map_err(|error| PyValueError::new_err(error.to_string()))
+}
+
 /// Runs the `roomcast` command line, and returns its exit code.
 #[pyfunction]
 fn run_command(py: Python<'_>, args: Vec<std::ffi::OsString>) -> u8 {
@@ -112,6 +118,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(listeners::ignore_handshakes, module)?)?;
     module.add_function(wrap_pyfunction!(read_text, module)?)?;
     module.add_function(wrap_pyfunction!(check_event, module)?)?;
+    module.add_function(wrap_pyfunction!(check_key, module)?)?;
     module.add_function(wrap_pyfunction!(never_free, module)?)?;
     module.add_function(wrap_pyfunction!(read_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(read_drain_seconds, module)?)?;

@@ -28,6 +28,7 @@ pub(crate) struct Node {
     started: Arc<OnceLock<(Host, Arc<Exchanges>)>>,
     is_error_temporary: Arc<AtomicBool>,
     server_events: Arc<ServerEvents>,
+    browsers: Arc<bridge::Browsers>,
     #[pyo3(get)]
     can_find_servers: bool,
     #[pyo3(get)]
@@ -53,6 +54,7 @@ impl Node {
             has_seeds: launch.has_seeds(),
             launch: Mutex::new(Some(launch)),
             started: Arc::default(),
+            browsers: Arc::default(),
             is_error_temporary: Arc::default(),
         })
     }
@@ -318,6 +320,40 @@ impl Node {
         let request =
             ClientRequest { session, client, method, uri, headers, body: Bytes::copy_from_slice(body) };
         self.exchanges()?.forward(&self.node()?, request).map_err(failed)
+    }
+
+    fn offer_to_browsers(&self) -> PyResult<()> {
+        let _runtime = self.runtime.enter();
+        self.node().map(|node| self.browsers.offer(&node))
+    }
+
+    /// A server that has stopped keeps every browser.
+    fn find_browser(&self, cookie: &str) -> Option<u64> {
+        self.node().map_or(Some(0), |node| bridge::Browsers::holder(&node, cookie))
+    }
+
+    /// The cookie is empty if the server has stopped.
+    #[expect(clippy::needless_pass_by_value, reason = "PyO3 converts a list only into a vector")]
+    fn place_browser(&self, cookie: &str, declined: Vec<u64>) -> (u64, String) {
+        let _runtime = self.runtime.enter();
+        self.node().map(|node| self.browsers.place(&node, cookie, &declined)).unwrap_or_default()
+    }
+
+    fn visit(&self, holder: u64, frames: &[u8]) -> PyResult<(u64, bool)> {
+        let _runtime = self.runtime.enter();
+        Ok(self.exchanges()?.visit(&self.node()?, holder, Bytes::copy_from_slice(frames)))
+    }
+
+    fn admit_visit(&self, exchange: u64) -> bool {
+        self.exchanges().is_ok_and(|all| all.admit_visit(exchange))
+    }
+
+    /// The request fails unless this process holds the key.
+    fn claim(&self, id: u64, key: &str) -> PyResult<()> {
+        let _runtime = self.runtime.enter();
+        let claim = self.host()?.claim(key).map_err(failed)?;
+        self.run(id, async { claim.await.then(Vec::new).ok_or_else(|| "not held".into()) });
+        Ok(())
     }
 
     /// `None` if the user has turned it off.

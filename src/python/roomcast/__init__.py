@@ -1,6 +1,7 @@
 """Client managers for python-socketio and Flask-SocketIO, without Redis or sticky sessions.
 
 - A server passes an `AsyncManager` or a `Manager` as its `client_manager`.
+- `sticky` sends all requests of a browser to one process, as NiceGUI and Chainlit need it.
 - A job or a script emits through a manager with `write_only=True`.
 - A Python client gets replay from `keep_up`, and presence lists from `list_presence`.
 - A test partitions, kills and restarts servers with `roomcast.testing`.
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from ._managers import AsyncManager, Manager
     from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList
     from ._replay import Verdict, VerdictReason
+    from ._sticky import sticky
 else:
 
     def __getattr__(name: str) -> object:
@@ -49,6 +51,8 @@ else:
             from . import _presence as module
         elif name in ("Verdict", "VerdictReason"):
             from . import _replay as module
+        elif name == "sticky":
+            from . import _sticky as module
         else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return globals().setdefault(name, getattr(module, name))
@@ -78,6 +82,7 @@ __all__ = [
     "client",
     "keep_up",
     "list_presence",
+    "sticky",
 ]
 __version__ = VERSION
 """The version of this package."""

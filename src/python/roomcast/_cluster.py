@@ -94,6 +94,23 @@ class Cluster:
             if self._core.server and self._core.server.is_ready:
                 self._core.server.push(path or "/", event, push)
 
+    async def claim(self, name: str) -> bool:
+        if not isinstance(name, str):
+            raise TypeError(f"invalid name: expected a string, not {type(name).__name__}")
+        _native.check_key(name)
+        if self._core.options.write_only:
+            raise Error("only a web worker can claim a name, and this manager is write_only")
+        server = await self._core.claimant()
+        if server is None:
+            return False
+        node = server.node
+        node.runtime.enter()
+        try:
+            await node.request(lambda id: node.native.claim(id, name)).result()
+        except Error:
+            return False
+        return True
+
     def members(self) -> list[Member]:
         server = self._core.server
         return members_of(server.node) if server and server.is_ready else []

@@ -864,6 +864,33 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         """
         return await self._cluster.call_servers(event, data, namespace, timeout)
 
+    async def claim(self, name: str) -> bool:
+        """Takes a free name, and returns whether this worker holds it.
+
+        So a timer that runs in every worker does its work in one. The holder keeps the name until
+        it ends, or has not claimed it for 25 hours. While no outage lasts longer than 15 s, at most
+        one process holds it. Node.js and Rust share these names as keys: see `docs/keys.md`.
+
+        Args:
+            name: 1 to 256 bytes of UTF-8.
+
+        Returns:
+            `False` also before the web server has started and after its end, and with a warning if
+            an outage leaves the claim undecided for 20 s.
+
+        Raises:
+            TypeError: If `name` is not a string.
+            ValueError: If `name` is empty or too long.
+            Error: If this manager is `write_only`.
+
+        Example:
+            ```python
+            if await manager.claim("report"):
+                await sio.emit("report", "once for the whole cluster")
+            ```
+        """
+        return await self._cluster.claim(name)
+
     async def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
         """Disconnects a client of another worker, or removes a local client from its rooms.
 
@@ -1351,6 +1378,33 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             ```
         """
         return run(self._cluster.call_servers(event, data, namespace, timeout))
+
+    def claim(self, name: str) -> bool:
+        """Takes a free name, and returns whether this worker holds it.
+
+        So a timer that runs in every worker does its work in one. The holder keeps the name until
+        it ends, or has not claimed it for 25 hours. While no outage lasts longer than 15 s, at most
+        one process holds it. Node.js and Rust share these names as keys: see `docs/keys.md`.
+
+        Args:
+            name: 1 to 256 bytes of UTF-8.
+
+        Returns:
+            `False` also before the web server has started and after its end, and with a warning if
+            an outage leaves the claim undecided for 20 s.
+
+        Raises:
+            TypeError: If `name` is not a string.
+            ValueError: If `name` is empty or too long.
+            Error: If this manager is `write_only`.
+
+        Example:
+            ```python
+            if manager.claim("report"):
+                sio.emit("report", "once for the whole cluster")
+            ```
+        """
+        return run(self._cluster.claim(name))
 
     def disconnect(self, sid: str, namespace: str | None = None, **kwargs: Any) -> None:
         """Disconnects a client of another worker, or removes a local client from its rooms.

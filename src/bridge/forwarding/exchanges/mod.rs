@@ -8,6 +8,7 @@ mod frames;
 mod mailbox;
 mod reader;
 mod relay;
+mod visits;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -125,8 +126,12 @@ impl Exchanges {
         tasks::spawn(async move {
             while let Some((mut stream, client)) = streams.recv().await {
                 stream.is_served = true;
-                let admission = stream.admission.take();
-                tasks::spawn(Arc::clone(&all).serve_stream(stream, client, admission));
+                match stream.admission.take() {
+                    Some(admission) if admission.is_visit() => {
+                        tasks::spawn(Arc::clone(&all).serve_visit(stream, admission))
+                    }
+                    admission => tasks::spawn(Arc::clone(&all).serve_stream(stream, client, admission)),
+                };
             }
         });
         exchanges
@@ -182,7 +187,9 @@ impl Exchanges {
                     pending.succeed();
                 }
                 exchange.tell(head, &[]);
-                relay(exchange, inbox, hyper::upgrade::on(response), Role::Client).await;
+                if let Ok(connection) = hyper::upgrade::on(response).await {
+                    relay(exchange, inbox, TokioIo::new(connection), Role::Client, MAX_DOWNLOAD_BYTES).await;
+                }
                 return;
             }
             let receipt = Receipt::take(&mut response);
@@ -313,7 +320,12 @@ impl Exchanges {
                 (UPGRADE, HeaderValue::from_static("websocket")),
                 (SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()).try_into()?),
             ]);
-            tasks::spawn(relay(exchange, inbox, upgrade, Role::Server));
+            // A binding may count the characters of a text, and each has up to four bytes.
+            let limit = self.max_upload_bytes.saturating_mul(4);
+            tasks::spawn(async move {
+                let Ok(connection) = upgrade.await else { return };
+                relay(exchange, inbox, TokioIo::new(connection), Role::Server, limit).await;
+            });
         } else if head.headers.contains_key(UPGRADE) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }

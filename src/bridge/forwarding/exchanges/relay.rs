@@ -8,17 +8,15 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use hyper::upgrade::{OnUpgrade, Upgraded};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, copy, sink, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, copy, sink, split};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::reader::{End, Reader};
-use super::{Exchange, FromBinding, Inbox, MAX_DOWNLOAD_BYTES, OVERHEAD_BYTES, WINDOW_BYTES, frames};
+use super::{Exchange, FromBinding, Inbox, OVERHEAD_BYTES, WINDOW_BYTES, frames};
 use crate::bridge::messages::Step;
 use crate::engine::forwarding::flush::NOOP;
 use crate::engine::forwarding::{STALL_TIME, count_stalled};
@@ -27,9 +25,7 @@ use crate::serve::connections::backlog_end::{BacklogEnd, PERIOD};
 /// How often a stalled direction checks whether its sender has ended.
 pub(super) const CHECK_PAUSE: Duration = Duration::from_secs(5);
 
-type Connection = TokioIo<Upgraded>;
-
-struct Relay {
+struct Relay<Connection> {
     exchange: Exchange,
     role: Role,
     /// Locked for whole frames. It buffers nothing, so it needs no flush.
@@ -46,15 +42,15 @@ struct Relay {
 }
 
 /// Runs until either side has ended, and the other one has taken its last messages or stalls.
-pub(super) async fn relay(exchange: Exchange, inbox: Inbox, upgrade: OnUpgrade, role: Role) {
-    let Ok(connection) = upgrade.await else { return };
-    let limit = match role {
-        // A binding may count the characters of a text, and each has up to four bytes.
-        Role::Server => exchange.all.max_upload_bytes.saturating_mul(4),
-        Role::Client => MAX_DOWNLOAD_BYTES,
-    };
-    let (reader, writer) = split(TokioIo::new(connection));
-    let mut reader = Reader::new(reader, role, limit);
+pub(super) async fn relay(
+    exchange: Exchange,
+    inbox: Inbox,
+    connection: impl AsyncRead + AsyncWrite,
+    role: Role,
+    max_message_bytes: usize,
+) {
+    let (reader, writer) = split(connection);
+    let mut reader = Reader::new(reader, role, max_message_bytes);
     let relay = Relay {
         exchange,
         role,
@@ -80,7 +76,7 @@ pub(super) async fn relay(exchange: Exchange, inbox: Inbox, upgrade: OnUpgrade, 
 }
 
 /// Each method that returns an `Option` returns `None` if it has given up on its receiver.
-impl Relay {
+impl<Connection: AsyncRead + AsyncWrite> Relay<Connection> {
     async fn receive(&self, reader: &mut Reader<ReadHalf<Connection>>) -> Option<()> {
         // A server that hangs up ends with a ping, and may leave the cluster right after the pong.
         let mut has_pinged = false;

@@ -131,16 +131,39 @@ async fn a_close_frame_is_answered_and_follows_the_last_message() {
     assert_eq!(steps(&owner).await, ["closed"]);
 }
 
-fn connect() -> (Arc<Exchanges>, DuplexStream) {
-    let owner = Arc::new(Exchanges {
+#[tokio::test(start_paused = true)]
+async fn a_visit_is_declined_unless_the_binding_admits_it_in_time() {
+    for is_blocked in [false, true] {
+        let (owner, (mut near, far)) = (exchanges(), duplex(1 << 20));
+        tasks::spawn(Arc::clone(&owner).serve_visit(far, Arc::new(Admission::of_visit())));
+        near.write_all(&frames::masked(&framed(b"scope".into()))).await.unwrap();
+        assert_eq!(steps(&owner).await, ["readable"]);
+        if is_blocked {
+            sleep(visits::BEGIN_TIME).await;
+        }
+        assert_eq!([owner.admit_visit(FIRST), owner.admit_visit(FIRST)], [!is_blocked, false]);
+        assert_eq!(owner.receive(FIRST).is_empty(), is_blocked);
+        sleep(2 * visits::BEGIN_TIME).await;
+        owner.end(FIRST);
+        let mut answer = Vec::new();
+        near.read_to_end(&mut answer).await.unwrap();
+        assert_eq!(answer, if is_blocked { visits::DECLINED } else { b"" });
+    }
+}
+
+fn exchanges() -> Arc<Exchanges> {
+    Arc::new(Exchanges {
         queue: Queue::new(usize::MAX, || {}),
         router: Weak::new(),
         open: Mutex::default(),
         unadmitted: Mutex::default(),
         last: AtomicU64::new(FIRST),
         max_upload_bytes: MAX_UPLOAD_BYTES,
-    });
-    let (near, far) = duplex(1 << 20);
+    })
+}
+
+fn connect() -> (Arc<Exchanges>, DuplexStream) {
+    let (owner, (near, far)) = (exchanges(), duplex(1 << 20));
     tasks::spawn(Arc::clone(&owner).serve_stream(far, None, None));
     (owner, near)
 }

@@ -24,6 +24,7 @@ from .._web import client_address
 from .._web.wires import Wire
 from .._writes import BATCH_BYTES, Writes
 from .._writes.batch import Batch, Message, framed, is_event, unframed
+from .channel import DECLINED, Channel, encode
 from .environ import environ_of, is_header, uri_of
 from .passing import Passing
 from .receipts import PollBody
@@ -176,6 +177,9 @@ class Forwarding:
     ) -> None:
         # The polls and WebSockets that this server forwards, which last until they are ended.
         self.lasting: set[Exchange] = set()
+        #: Serves a request that another server forwards for `sticky`.
+        self.on_visit: Callable[[Channel], None] = lambda channel: channel.end(DECLINED)
+        self._channels: dict[int, Channel] = {}
         self._abandons_upgrades = False
         self._posting: set[str] = set()
         self._open: dict[int, Exchange] = {}
@@ -245,6 +249,12 @@ class Forwarding:
             if not is_responding:
                 self._remove(exchange)
 
+    def visit(self, holder: int, head: object) -> Channel:
+        """Opens a channel to the holder of a browser, with its first message."""
+        number, is_writable = self._node.native.visit(holder, encode(head))
+        channel = self._channels[number] = Channel(self._node, number, False, is_writable)
+        return channel
+
     def abandon_upgrades(self) -> None:
         """Ends the pending upgrades and all further ones. The engine then ends their sessions."""
         self._abandons_upgrades = True
@@ -255,6 +265,8 @@ class Forwarding:
     def end_all(self) -> None:
         for exchange in self._open.copy().values():
             exchange.end()
+        for channel in self._channels.copy().values():
+            channel.end()
 
     def _confirm_when_written(self, exchange: Exchange, response: Any) -> Any:
         """The owner of a session may wait for the receipt of a poll's response."""
@@ -347,10 +359,19 @@ class Forwarding:
         return []
 
     def _on_step(self, header: _messages.Step, payload: bytes) -> None:
+        number = header["exchange"]
         if header["step"] == "request":
             self._accept(header, payload)
-        elif exchange := self._open.get(header["exchange"]):
+        elif exchange := self._open.get(number):
             exchange.on_step(header, payload)
+        elif channel := self._channels.get(number):
+            if header["step"] == "closed":
+                del self._channels[number]
+            channel.on_step(header, payload)
+        elif header["step"] == "readable" and self._node.native.admit_visit(number):
+            channel = self._channels[number] = Channel(self._node, number, True)
+            channel.on_step(header, payload)
+            self.on_visit(channel)
 
     def _accept(self, request: _messages.HttpRequest, body: bytes) -> None:
         exchange = self._add(request["exchange"])

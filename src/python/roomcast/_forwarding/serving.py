@@ -20,6 +20,7 @@ from .._sessions.connection import STEP_SECONDS
 from .._sessions.sessions import Session, Sessions
 from .._writes import Writes
 from . import FAILED, Forwarding
+from .channel import Channel
 from .unread import UnreadResponses
 
 # The length of a session id that names a Python or Node.js server.
@@ -54,6 +55,8 @@ class Serving:
         self.forwarding = Forwarding(node, internals, self.sessions, self.handle)
         self.unread = UnreadResponses(node, internals)
         self.is_leaving = False
+        #: The channels of `sticky` that last until they are ended.
+        self.lasting: set[Channel] = set()
         #: The seconds by which `release_clients` has outlasted the time for the batches.
         self.overtime = 0.0
         self._node = node
@@ -71,7 +74,7 @@ class Serving:
         session = self.sessions.by_id.get(eio_sid or "")
         is_poll = environ["REQUEST_METHOD"] == "GET" and query.get("transport") == "polling"
         if eio_sid is None:
-            if not await self._admit_handshake():
+            if not (await self.has_met_cluster() and self.takes(b"")):
                 return await refuse(
                     self._internals, "503 Service Unavailable", environ, start_response
                 )
@@ -175,7 +178,19 @@ class Serving:
 
     def has_clients(self) -> bool:
         """A client counts until its disconnect handler has finished."""
-        return bool(self.sessions.by_id or self.sessions.connections or self.forwarding.lasting)
+        sessions = self.sessions
+        return bool(
+            sessions.by_id or sessions.connections or self.forwarding.lasting or self.lasting
+        )
+
+    def takes(self, query: bytes) -> bool:
+        """Whether a browser may stay for a request. An open session may in any case."""
+        return not (self.is_leaving or self._is_displaced) or b"sid=" in query
+
+    def add_lasting(self, channel: Channel) -> None:
+        self.lasting.add(channel)
+        if self._refuses_polls:
+            channel.end()
 
     async def release_clients(self) -> None:
         """Sends all clients away in batches, so that they do not reconnect to the other workers at
@@ -228,8 +243,8 @@ class Serving:
             self._is_released = True
             self._changed.notify()
 
-    async def _admit_handshake(self) -> bool:
-        """A new server lets it wait until it has reached the cluster. A container refuses it."""
+    async def has_met_cluster(self) -> bool:
+        """A new server waits for that, except in a container."""
         native = self._node.native
         if native.awaits_cluster():
             return False
@@ -238,7 +253,7 @@ class Serving:
                 await self._node.request(native.admit_handshake).result()
             except Error:
                 return False
-        return not (self.is_leaving or self._is_displaced)
+        return True
 
     def _closers(self) -> list[Callable[[], None]]:
         runtime = self._node.runtime
@@ -251,7 +266,8 @@ class Serving:
             for session in self.sessions.by_id.copy().values()
             if not session.is_closed
         ]
-        return own + [exchange.hang_up for exchange in self.forwarding.lasting.copy()]
+        forwarded = [exchange.hang_up for exchange in self.forwarding.lasting.copy()]
+        return [*own, *forwarded, *(channel.end for channel in self.lasting.copy())]
 
     def _on_displaced(self, header: _messages.Displaced, _: bytes) -> None:
         self._is_displaced = header["displaced"]

@@ -25,6 +25,7 @@ from . import NOWHERE, Addresses, Lifecycle, Phase, Step, listeners, process
 from .listeners import Listener
 from .running import Running, Server, create_node
 from .shutdown import Shutdown
+from .shutdown_times import STEP_SECONDS
 
 LATE_CONTAINER = (
     "this container has joined the cluster only at its first client, so a deploy can stop the old "
@@ -40,6 +41,8 @@ TOO_EARLY = (
 LAST_SERVER = "an emit reaches nobody, because this server has stopped, and knows no other one"
 # How long a server without clients looks for further addresses of its web server.
 BIND_SECONDS = 60
+# How long a claim waits for the first address. It may itself be what delays the bind.
+CLAIM_BIND_SECONDS = 2
 # The pause between the attempts of a worker that cannot start yet.
 RETRY_SECONDS = 1
 
@@ -66,6 +69,8 @@ class Core:
         self.host_id = _host_id()
         # The arguments of `inform_presence`, by namespace and event.
         self.pushes: dict[tuple[str, str], dict[str, object]] = {}
+        #: Called regularly while a server runs.
+        self.on_tick: Callable[[Server], None] = lambda _: None
         self._server: Server | None = None
         self._application: _applications.Application | None = None
         self._source = source
@@ -148,13 +153,9 @@ class Core:
         if (server := self.server) and server.is_draining:
             # Earlier messages go first.
             await server.closed()
-        if self._application and not self.lifecycle.is_server:
-            found = _web.find(self)
-            if found.is_reloader:
-                warn_once("the parent process of the debug mode does not emit, as its child does")
-                return None
-            if found.is_worker and not process.is_child_of_worker and self.lifecycle.may_infer:
-                self.report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
+        if not self._may_act():
+            warn_once("the parent process of the debug mode does not emit, as its child does")
+            return None
         if self.lifecycle.is_server:
             server = await self.joined()
             self._early_emits += self.lifecycle.lacks_address
@@ -172,6 +173,18 @@ class Core:
             self.report(lambda: self.lifecycle.on_emit(bool(_web.find(self).listeners())))
         if (server := self.server) and server.is_draining:
             await server.closed()
+        return await self.joined() if self.lifecycle.is_server else None
+
+    async def claimant(self) -> Server | None:
+        """The server, if this process is a web worker that has not stopped."""
+        process.check_fork()
+        if not (self._may_act() and self.lifecycle.is_server):
+            return None
+        server = await self.joined()
+        deadline = time.monotonic() + CLAIM_BIND_SECONDS
+        # Before the bind, each of the workers would find itself alone.
+        while self.lifecycle.lacks_address and time.monotonic() < deadline:
+            await server.node.runtime.sleep(STEP_SECONDS)
         return await self.joined() if self.lifecycle.is_server else None
 
     async def flush(self, timeout: float) -> None:
@@ -295,6 +308,16 @@ class Core:
         server.close()
         self.shutdown.release_signals()
 
+    def _may_act(self) -> bool:
+        """False in the parent of a reloader. In a web worker, the call is evidence for a server."""
+        if self._application and not self.lifecycle.is_server:
+            found = _web.find(self)
+            if found.is_reloader:
+                return False
+            if found.is_worker and not process.is_child_of_worker and self.lifecycle.may_infer:
+                self.report(lambda: self.lifecycle.on_emit(bool(found.listeners())))
+        return True
+
     def _may_lack_audience(self) -> bool:
         return not self._has_checked_audience and self.lifecycle.may_move
 
@@ -406,6 +429,7 @@ class Core:
             server.node.native.set_listening(bool(self._listeners.listening))
             bind_deadline = time.monotonic() + BIND_SECONDS
             server.node.tickers.append(lambda: self._watch_web_server(server, bind_deadline))
+            server.node.tickers.append(lambda: self.on_tick(server))
             server.node.tickers.append(ThreadPoolWatch(server.node.log).tick)
             server.is_ready = True
         # A signal may come before the first tick.

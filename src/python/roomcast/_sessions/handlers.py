@@ -15,11 +15,12 @@ _own: contextvars.ContextVar[tuple["Handler", ...]] = contextvars.ContextVar(
 class Handler:
     """A context manager for one call."""
 
-    __slots__ = ("_running", "is_disconnect")
+    __slots__ = ("_running", "is_disconnect", "is_request")
 
     def __init__(self, running: set["Handler"], is_disconnect: bool) -> None:
         self._running = running
         self.is_disconnect = is_disconnect
+        self.is_request = False
 
     def __enter__(self) -> None:
         # It is never reset, because the garbage collector ends a task in another context.
@@ -37,6 +38,12 @@ class RunningHandlers:
     def track(self, event: object) -> Handler:
         return Handler(self._running, event == "disconnect")
 
+    def track_request(self) -> Handler:
+        """For a request that another server has forwarded, of which no web server knows."""
+        handler = self.track(None)
+        handler.is_request = True
+        return handler
+
     def excuse_caller(self) -> None:
         """A handler that stops its server would wait for itself."""
         self._running.difference_update(_own.get())
@@ -51,6 +58,8 @@ class RunningHandlers:
         parts = []
         if clients := max(disconnects, closed_sessions):
             parts.append(f"the disconnect handlers of {clients} clients")
-        if others := len(running) - disconnects:
+        if requests := sum(it.is_request for it in running):
+            parts.append(f"{requests} forwarded requests")
+        if others := len(running) - disconnects - requests:
             parts.append(f"{others} connect or event handlers")
         return " and ".join(parts)

@@ -45,6 +45,8 @@ def owner_of(receive: Any, send: Any, package: str) -> Any:
 def behind_known_wrappers(function: Any, name: str = "send") -> Any:
     """Skips the wrappers of `send` or `receive` that do not look at the messages of a WebSocket."""
     for _ in range(MAX_WRAPPERS):
+        if is_defined_in(function, "roomcast._sticky.cookie"):
+            function = captured(function, name)
         if (known := _known_wrapper(function, name)) is None:
             break
         if (inner := captured(function, name)) is None:

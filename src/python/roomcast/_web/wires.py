@@ -134,6 +134,8 @@ class _GeventWire(Wire):
 
 def _of_uvicorn(websocket: Any) -> Wire:
     send = behind_known_wrappers(websocket.asgi_send)
+    if isinstance(visit := getattr(send, "__self__", None), Wire):
+        return visit  # another server has the connection, for `sticky`
     _expect("uvicorn" in sys.modules)
     _expect_own(send, "uvicorn.protocols.websockets.")
     protocol = send.__self__
