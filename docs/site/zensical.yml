@@ -77,6 +77,7 @@ nav:
       - Failure domains: docs/failure-domains.md
       - Presence: docs/presence.md
       - Keys: docs/keys.md
+      - NiceGUI and Chainlit: docs/sticky.md
       - Clients: docs/clients.md
       - Recipes: docs/recipes.md
       - Emit from elsewhere: docs/emit-from-elsewhere.md

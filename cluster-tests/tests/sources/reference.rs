@@ -31,6 +31,8 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Wait for a key's holder", "engine/keys/search.rs", "WAIT_MS"),
     ("Release functions at a time", "engine/keys/release.rs", "MAX_SAVES"),
     ("Requests and claims that wait", "engine/keys/search.rs", "MAX_WAITING"),
+    ("Wait of a request for a blocked", "bridge/forwarding/exchanges/visits.rs", "BEGIN_TIME"),
+    ("Clusters on one host name", "bridge/forwarding/browsers.rs", "MAX_ENTRIES"),
     ("Headers of a forwarded request", "bridge/forwarding/head.rs", "MAX_HEADERS"),
     ("Zone of a forwarded client's", "engine/forwarding/address.rs", "MAX_ZONE_BYTES"),
     ("Ports in a range", "base/parse.rs", "MAX_PORTS"),

@@ -264,11 +264,16 @@ def test_the_browsers_of_a_blocked_process_move_on():
     begin(blocked, "/block")
     blocked.wait_for("the loop is blocked")
     response = ask(staying, "/seen", blocked.cookie, bytes(1 << 20))
-    assert response.cookie and (response.value["state"]["pid"], response.value["digest"]) == (staying.pid, hashlib.sha256(bytes(1 << 20)).hexdigest())
+    assert response.cookie and (response.value["state"]["pid"], response.value["digest"]) == (
+        staying.pid,
+        hashlib.sha256(bytes(1 << 20)).hexdigest(),
+    )
     assert {ask(staying, "/page", headers=PAGE).cookie is not None for _ in range(10)} == {True}
 
 
-@pytest.mark.parametrize("kind", ["uvicorn", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ["gunicorn", "hypercorn", "granian"])])
+@pytest.mark.parametrize(
+    "kind", ["uvicorn", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ["gunicorn", "hypercorn", "granian"])]
+)
 def test_the_workers_of_one_port_need_no_settings(kind):
     server = serve(kind, "browsers:app", *EXTRAS.get(kind, []), workers=2)
     cookies = cookies_of(server, 2)

@@ -82,7 +82,7 @@ async def slow(scope, receive, send):
 
 async def block(scope, receive, send):
     print("the loop is blocked")
-    time.sleep(600)  # noqa: ASYNC251
+    time.sleep(600)
 
 
 async def fail(scope, receive, send):
