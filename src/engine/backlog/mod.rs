@@ -138,7 +138,7 @@ struct Queue {
     /// Closes a session with long-polling.
     close: Option<Box<dyn FnOnce() + Send>>,
     /// Begins the graceful end of the session's WebSocket.
-    hang_up: Option<Box<dyn FnOnce() + Send>>,
+    hang_up: Option<Box<dyn FnOnce(Duration) + Send>>,
 }
 
 /// Sessions by key. Entries of ended sessions are pruned whenever the map has doubled.
@@ -440,7 +440,7 @@ impl Backlog {
     }
 
     /// Sets what [`hang_up`](Self::hang_up) does, which must not wait.
-    pub(crate) fn set_hang_up(&self, hang_up: impl FnOnce() + Send + 'static) {
+    pub(crate) fn set_hang_up(&self, hang_up: impl FnOnce(Duration) + Send + 'static) {
         self.queue.lock().hang_up = Some(Box::new(hang_up));
     }
 
@@ -448,22 +448,26 @@ impl Backlog {
     pub(crate) fn hang_up(&self) {
         let hang_up = self.queue.lock().hang_up.take();
         if let Some(hang_up) = hang_up {
-            hang_up();
+            hang_up(Duration::MAX);
         }
     }
 
-    /// Ends the session after its queued messages, whichever its transport, so that its client reconnects.
-    pub(crate) async fn send_away(&self) {
+    /// Ends the session after its queued messages, whichever its transport, so that its client reconnects. `limit` can shorten the time in
+    /// which a WebSocket has to confirm them.
+    pub(crate) async fn send_away(&self, limit: Duration) {
         let deadline = Instant::now() + LAST_POLL_TIME;
         let is_between_polls = |queue: &Queue| queue.hang_up.is_none() && queue.ready_since.is_none();
         while is_between_polls(&self.queue.lock()) && Instant::now() < deadline {
             sleep(LAST_POLL_PAUSE).await;
         }
         let mut queue = self.queue.lock();
-        let end = queue.hang_up.take().or_else(|| queue.close.take());
+        let hang_up = queue.hang_up.take();
+        let close = queue.close.take_if(|_| hang_up.is_none());
         drop(queue);
-        if let Some(end) = end {
-            end();
+        if let Some(hang_up) = hang_up {
+            hang_up(limit);
+        } else if let Some(close) = close {
+            close();
         }
     }
 

@@ -869,7 +869,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
 
         So a timer that runs in every worker does its work in one. The holder keeps the name until
         it ends, or has not claimed it for 25 hours. While no outage lasts longer than 15 s, at most
-        one process holds it. Node.js and Rust share these names as keys: see `docs/keys.md`.
+        one process holds it. Call it before each run, because another worker takes over only by a
+        claim of its own. Node.js and Rust share these names as keys: see `docs/keys.md`.
 
         Args:
             name: 1 to 256 bytes of UTF-8.
@@ -1384,7 +1385,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
 
         So a timer that runs in every worker does its work in one. The holder keeps the name until
         it ends, or has not claimed it for 25 hours. While no outage lasts longer than 15 s, at most
-        one process holds it. Node.js and Rust share these names as keys: see `docs/keys.md`.
+        one process holds it. Call it before each run, because another worker takes over only by a
+        claim of its own. Node.js and Rust share these names as keys: see `docs/keys.md`.
 
         Args:
             name: 1 to 256 bytes of UTF-8.

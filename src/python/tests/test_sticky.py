@@ -20,6 +20,7 @@ from harness import DEADLINE_SECONDS, JsDriver, at_end, cluster_name, serve, unt
 from web_servers import complaints
 
 PAGE = {"Accept": "text/html,*/*"}
+EVENTS = {"Accept": "text/event-stream"}
 EXTRAS = {"gunicorn": ["--worker-class=uvicorn_worker.UvicornWorker"]}
 
 
@@ -66,8 +67,8 @@ def ask(*args, **options):
     return response
 
 
-def open_websocket(server, cookie, subprotocols=("chat",)):
-    client = websocket.create_connection(f"ws://127.0.0.1:{server.port}/echo", DEADLINE_SECONDS, cookie=cookie, subprotocols=subprotocols)
+def open_websocket(server, cookie, subprotocols=("chat",), path="/echo"):
+    client = websocket.create_connection(f"ws://127.0.0.1:{server.port}{path}", DEADLINE_SECONDS, cookie=cookie, subprotocols=subprotocols)
     at_end(client.shutdown)
     # The library would send the cookie of a response with later requests.
     websocket._handshake.CookieJar.jar.clear()
@@ -112,7 +113,7 @@ def test_only_a_page_load_gets_a_cookie_which_leads_to_one_process(pair):
     placed = [ask(pair[0], "/page", headers=PAGE) for _ in range(20)]
     assert min(collections.Counter(response.value for response in placed)[server.pid] for server in pair) >= 5
     for response in placed:
-        assert re.fullmatch(r"roomcast=~[\w-]{24}; Path=/; HttpOnly; SameSite=Lax", response.set_cookie)
+        assert re.fullmatch(r"roomcast=~[\w-]{24}; Path=/; Max-Age=31536000; HttpOnly; SameSite=Lax", response.set_cookie)
         assert response.headers.get_all("cache-control") == ["private, no-store"] and "own=1" in response.headers.get_all("set-cookie")
         for server in pair:
             again = ask(server, "/page", f"a=b; {response.cookie}; c=d", headers=PAGE)
@@ -189,6 +190,31 @@ def test_a_websocket_keeps_its_messages_subprotocol_and_close_codes(pair):
         open_websocket(forwarder, holder.cookie, None)
 
 
+def test_the_last_messages_of_a_client_arrive_while_the_application_sends(pair):
+    holder, forwarder = pair
+    for _ in range(10):
+        client = open_websocket(forwarder, holder.cookie, path="/talk")
+        client.recv()
+        for _ in range(20):
+            client.send("x" * 5000)
+        client.close(4002, timeout=DEADLINE_SECONDS)
+    holder.wait_for("got ", 10)
+    assert holder.output.count("got 20 and 4002") == 10
+
+
+def test_a_declined_request_is_served_whole_where_it_has_arrived():
+    leaving, staying = start("sticky-declined")
+    # It stays in the cluster until this has ended.
+    begin(leaving, "/stuck")
+    client = open_websocket(staying, leaving.cookie)
+    client.recv()
+    leaving.signal()
+    assert close_frame(client)[0] == 1012
+    seen = ask(staying, "/seen", leaving.cookie, b"body").value
+    assert (seen["state"]["pid"], seen["digest"]) == (staying.pid, hashlib.sha256(b"body").hexdigest())
+    assert open_websocket(staying, leaving.cookie).recv() == str(staying.pid)
+
+
 @pytest.mark.parametrize("transports", [["polling", "websocket"], ["websocket"], ["polling"]], ids="+".join)
 def test_the_official_client_reaches_its_holder(pair, transports):
     holder, forwarder = pair
@@ -233,8 +259,10 @@ def test_a_shutdown_and_a_crash_move_only_their_own_browsers():
     [claimed] = [server for server in (stopped, crashed, staying) if ask(server, "/claim").value]
     assert claimed is stopped
     own, passing = [open_websocket(*ends) for ends in [(staying, stopped.cookie), (stopped, staying.cookie)]]
-    streams = [begin(server, "/events", holder.cookie).getresponse() for server, holder in [(staying, stopped), (stopped, staying)]]
-    slow = [begin(server, "/slow", holder.cookie) for server, holder in [(staying, stopped), (stopped, staying)]]
+    streams = [
+        begin(server, "/events", holder.cookie, headers=EVENTS).getresponse() for server, holder in [(staying, stopped), (stopped, staying)]
+    ]
+    slow = [begin(server, "/slow?stream", holder.cookie, b"") for server, holder in [(staying, stopped), (stopped, staying)]]
     for server in (stopped, staying):
         server.wait_for("a slow request has begun")
     stopped.signal()
@@ -268,7 +296,9 @@ def test_the_browsers_of_a_blocked_process_move_on():
         staying.pid,
         hashlib.sha256(bytes(1 << 20)).hexdigest(),
     )
-    assert {ask(staying, "/page", headers=PAGE).cookie is not None for _ in range(10)} == {True}
+    began = time.monotonic()
+    assert {ask(staying, "/page", headers=PAGE).value for _ in range(10)} == {staying.pid}
+    assert time.monotonic() < began + 20, "a new browser has waited for the blocked process"
 
 
 @pytest.mark.parametrize(

@@ -268,7 +268,7 @@ impl<I: AsyncWrite> Writer<I> {
         self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
         if let Some(backlog) = &self.backlog {
             let (open, number) = (Arc::clone(&self.connections.open), self.number);
-            backlog.set_hang_up(move || open.lock().flush(number));
+            backlog.set_hang_up(move |limit| open.lock().flush(number, limit));
         } else if let Some(flush) = self.connections.forwarder.upgrade().and_then(|it| it.flushes.take()) {
             self.io.0.lock().io.flush = Some(flush);
         }

@@ -103,6 +103,11 @@ impl HangUp {
         Self { timeout, unconfirmed: Arc::default(), connections: Scope::default(), _work: None }
     }
 
+    /// A clone whose timeout is at most `limit`.
+    pub(super) fn within(&self, limit: Duration) -> Self {
+        Self { timeout: self.timeout.min(limit), ..self.clone() }
+    }
+
     pub(crate) fn unconfirmed(&self) -> usize {
         self.unconfirmed.load(Ordering::Relaxed)
     }

@@ -99,10 +99,10 @@ struct Open {
 }
 
 impl Open {
-    fn flush(&mut self, number: u64) {
+    fn flush(&mut self, number: u64, limit: Duration) {
         if let Some(closer) = self.closers.remove(&number) {
             // It fails if the connection has ended.
-            let _ = closer.send(self.flushing.clone());
+            let _ = closer.send(self.flushing.within(limit));
         }
     }
 }

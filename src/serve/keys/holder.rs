@@ -68,11 +68,7 @@ impl Visit {
             if ended.run_until_cancelled(client.key_use.scope.closing().cancelled()).await.is_some()
                 && let Some(backlog) = backlog.upgrade()
             {
-                backlog.send_away().await;
-                if timeout(LAST_MESSAGES_TIME, ended.cancelled()).await.is_err() {
-                    backlog.evict();
-                    backlog.key.end();
-                }
+                backlog.send_away(LAST_MESSAGES_TIME).await;
             }
             ended.cancelled().await;
             // A future in `in_order` does not show its client, so any that has begun may be of this one.

@@ -1,6 +1,7 @@
 //! Gives each session a [`Backlog`], and finds those that began with long-polling by their ids.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -53,7 +54,7 @@ impl Sessions {
             if let Some(backlog) =
                 weak.upgrade().filter(|it| it.registration.get().is_some_and(Registration::claim))
             {
-                tasks::spawn(async move { backlog.send_away().await });
+                tasks::spawn(async move { backlog.send_away(Duration::MAX).await });
             }
         };
         backlog.registration.get_or_init(|| self.table.register(Arc::new(close)));

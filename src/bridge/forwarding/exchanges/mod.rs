@@ -104,6 +104,8 @@ struct Exchange {
     windows: Arc<Windows>,
     /// Set if this server forwards a WebSocket, with the time that the owner has.
     flush: Option<(Arc<Flush>, Duration)>,
+    /// Whether its client may pause for as long as its web server allows, also after the owner has ended.
+    may_pause: bool,
 }
 
 type Inbox = mpsc::UnboundedReceiver<FromBinding>;
@@ -270,7 +272,7 @@ impl Exchanges {
             hang_up: Notify::new(),
         });
         self.open.lock().insert(number, Handle { sender, windows: Arc::clone(&windows) });
-        (Exchange { all: Arc::clone(self), number, windows, flush: None }, inbox)
+        (Exchange { all: Arc::clone(self), number, windows, flush: None, may_pause: false }, inbox)
     }
 
     async fn serve_stream(

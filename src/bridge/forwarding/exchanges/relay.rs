@@ -127,6 +127,9 @@ impl<Connection: AsyncRead + AsyncWrite> Relay<Connection> {
         let mailbox = &self.exchange.windows.to_binding;
         // The end of the stream is behind its unread data, but a write fails at once. A pong that nobody has asked for is ignored.
         let probe = || {
+            if self.exchange.may_pause && self.role == Role::Client {
+                return false;
+            }
             self.pong.lock().get_or_insert_default();
             self.has_pong.notify_one();
             self.has_other_ended.load(Ordering::Relaxed)
@@ -180,8 +183,11 @@ impl<Connection: AsyncRead + AsyncWrite> Relay<Connection> {
         let mut writer = self.writer.lock().await;
         let masked = (self.role == Role::Client).then(|| frames::masked(frames));
         let mut rest = masked.as_deref().unwrap_or(frames);
-        let has_ended =
-            || self.exchange.windows.to_binding.is_closed() || self.has_other_ended.load(Ordering::Relaxed);
+        let may_pause = self.exchange.may_pause && self.role == Role::Server;
+        let has_ended = || {
+            (!may_pause && self.exchange.windows.to_binding.is_closed())
+                || self.has_other_ended.load(Ordering::Relaxed)
+        };
         while !rest.is_empty() && !self.has_sent_close.load(Ordering::Relaxed) {
             let Ok(length @ 1..) = unless_stalled(writer.write(rest), has_ended).await? else {
                 self.has_other_ended.store(true, Ordering::Relaxed);

@@ -151,6 +151,27 @@ async fn a_visit_is_declined_unless_the_binding_admits_it_in_time() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_client_of_a_visit_may_pause_after_the_holder_has_ended() {
+    let ([holder, forwarder], (near, far)) = ([exchanges(), exchanges()], duplex(WINDOW_BYTES));
+    tasks::spawn(Arc::clone(&holder).serve_visit(far, Arc::new(Admission::of_visit())));
+    let (mut exchange, inbox) = forwarder.begin();
+    exchange.may_pause = true;
+    tasks::spawn(relay(exchange, inbox, near, Role::Client, WINDOW_BYTES));
+    forwarder.send(FIRST, framed(b"scope".into()));
+    assert!(steps(&holder).await == ["readable"] && holder.admit_visit(FIRST));
+    let sent = framed(vec![7; QUARTER_BYTES]).repeat(20);
+    holder.send(FIRST, sent.clone().into());
+    holder.end(FIRST);
+    let mut received = Vec::new();
+    for _ in 0..10 {
+        sleep(3 * STALL_TIME).await;
+        received.extend(forwarder.receive(FIRST));
+        forwarder.resume(FIRST);
+    }
+    assert!(received == sent, "{} bytes", received.len());
+}
+
 fn exchanges() -> Arc<Exchanges> {
     Arc::new(Exchanges {
         queue: Queue::new(usize::MAX, || {}),

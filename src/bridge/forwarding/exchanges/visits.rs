@@ -29,7 +29,8 @@ impl Exchanges {
     /// Opens a visit with its first messages. Returns its number, and the result of [`send`](Self::send). Without a stream, the step
     /// `response` has the status 503 at the limit of streams, and otherwise 410. Must be called in the server's runtime.
     pub fn visit(self: &Arc<Self>, node: &Node, holder: u64, frames: Bytes) -> (u64, bool) {
-        let (forwarder, (exchange, inbox)) = (Arc::clone(node.forwarder()), self.begin());
+        let (forwarder, (mut exchange, inbox)) = (Arc::clone(node.forwarder()), self.begin());
+        exchange.may_pause = true;
         let begun = (exchange.number, self.send(exchange.number, frames));
         tasks::spawn(async move {
             let preamble = Preamble { is_visit: true, ..Preamble::default() };
@@ -56,7 +57,8 @@ impl Exchanges {
         stream: impl AsyncRead + AsyncWrite,
         admission: Arc<Admission>,
     ) {
-        let (exchange, inbox) = self.begin();
+        let (mut exchange, inbox) = self.begin();
+        exchange.may_pause = true;
         let number = exchange.number;
         self.unadmitted.lock().insert(number, admission);
         let decline_if_blocked = async {

@@ -71,6 +71,8 @@ class Channel:
     async def send(self, message: Any) -> bool:
         """Waits until the engine has room for it. Returns false if the channel has ended."""
         frames = encode(message)
+        if self._is_writable and not self._sending.locked():
+            return self._write(frames)
         async with self._sending:
             await self._changed.wait_for(lambda: self._is_writable or self.is_closed)
             return self._write(frames)
@@ -114,7 +116,7 @@ class Channel:
 
 
 def encode(message: Any) -> bytes:
-    if isinstance(message, Mapping) and isinstance(text := message.get("text"), str):
+    if isinstance(message, dict) and isinstance(text := message.get("text"), str):
         return framed([(True, text.encode())])
     try:
         data = marshal.dumps(message, 4)

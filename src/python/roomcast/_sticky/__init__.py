@@ -21,7 +21,7 @@ from .forwarder import Forwarder, Outcome
 from .holder import Holder
 
 HERE = 0
-# How many holders a request tries.
+# How many holders a request tries, if they decline it.
 ATTEMPTS = 4
 # How long a request waits for a new container to reach its cluster.
 CLUSTER_SECONDS = 20
@@ -89,15 +89,12 @@ class Sticky:
                 return await refuse(scope, send, 503)
             self._server = server
         if server:
-            if (local_send := await self._route(server, value, scope, receive, send)) is None:
-                return
-            send = local_send
+            return await self._route(server, value, scope, receive, send)
         await self.app(scope, receive, send)
 
     async def _route(
         self, server: Server, value: str, scope: Scope, receive: Receive, send: Send
-    ) -> Send | None:
-        """Forwards a request. If this process has to serve it, returns the `send` for that."""
+    ) -> None:
         native, serving = server.node.native, server.serving
         forwarder: Forwarder | None = None
         declined: list[int] = []
@@ -109,15 +106,14 @@ class Sticky:
                 holder, new = native.place_browser(value, declined)
                 reply = cookie.setting(send, new, scope) if new else send
             if holder == HERE:
-                return reply
+                return await self.app(scope, forwarder.receive if forwarder else receive, reply)
             forwarder = forwarder or Forwarder(server, scope, receive)
             outcome = await forwarder.attempt(holder, reply)
             if outcome is Outcome.ENDED:
-                return None
+                return
             if outcome is Outcome.DECLINED:
                 declined.append(holder)
         await refuse(scope, send, 502)
-        return None
 
     async def _join(self, scope: Scope) -> Server | None:
         """`None` if the manager has stopped, and this process is on its own."""

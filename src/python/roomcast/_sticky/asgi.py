@@ -27,10 +27,10 @@ def is_socket_io(scope: Scope) -> bool:
     return b"EIO=" in scope["query_string"]
 
 
-def begins_event_stream(message: Message) -> bool:
-    return message["type"] == "http.response.start" and header(
-        message.get("headers", ()), b"content-type"
-    ).startswith(b"text/event-stream")
+def is_event_source(scope: Scope) -> bool:
+    """Its client reconnects. Any other event stream, such as a model's answer, has an end."""
+    accepted = header(scope["headers"], b"accept")
+    return scope.get("method") == "GET" and accepted.startswith(b"text/event-stream")
 
 
 async def refuse(scope: Scope, send: Send, status: int) -> None:

@@ -4,6 +4,9 @@ import re
 
 from .asgi import Message, Scope, Send, header
 
+# It has to outlast the application's own session cookie. A browser that changed its process
+# would later return to outdated state, such as that from before a logout.
+MAX_AGE_SECONDS = 365 * 86400
 _VALUES = re.compile(rb"(?:^|;)\s*roomcast=([^;]*)")
 _HEADS = {"http.response.start", "websocket.accept", "websocket.http.response.start"}
 # The ends of the names of headers that let a proxy or a CDN store a response.
@@ -17,7 +20,7 @@ def read(scope: Scope) -> str:
 
 def setting(send: Send, value: str, scope: Scope) -> Send:
     """Makes a response set the cookie."""
-    text = f"roomcast={value}; Path=/; HttpOnly; SameSite=Lax"
+    text = f"roomcast={value}; Path=/; Max-Age={MAX_AGE_SECONDS}; HttpOnly; SameSite=Lax"
     scheme = header(scope["headers"], b"x-forwarded-proto") or scope.get("scheme", "").encode()
     if scheme.startswith((b"https", b"wss")):
         text += "; Secure"

@@ -13,14 +13,16 @@ from .asgi import (
     Receive,
     Scope,
     Send,
-    begins_event_stream,
     header,
+    is_event_source,
     is_socket_io,
     refuse,
 )
 
 # A body of up to this size is read at once, which saves a round trip.
 SMALL_BODY_BYTES = 32 << 10
+# After a client has gone, the application has this long to take its last messages.
+LAST_MESSAGES_SECONDS = 5
 # The other entries of a scope belong to this process.
 SCOPE = ["type", "asgi", "http_version", "method", "scheme", "path", "raw_path", "root_path"]
 SCOPE += ["query_string", "headers", "client", "server", "subprotocols"]
@@ -47,8 +49,17 @@ class Forwarder:
         self._first: Message | None = None
         self._may_repeat = scope.get("method", "GET") in ("GET", "HEAD")
         self._has_responded = self._has_left = self._has_trailers = False
-        # What ends the response if the holder does not. A web server cuts any other one off.
-        self._end = {"type": "websocket.close", "code": RESTART} if self._is_websocket else None
+        # What ends a lasting response if the holder does not. A web server cuts any other one off.
+        self._end: Message | None = None
+        if self._is_websocket:
+            self._end = {"type": "websocket.close", "code": RESTART}
+        elif is_event_source(scope):
+            self._end = {"type": "http.response.body"}
+
+    async def receive(self) -> Message:
+        """For the application in this process, after an attempt has failed."""
+        message, self._first = self._first, None
+        return message or await self._receive()
 
     async def attempt(self, holder: int, send: Send) -> Outcome:
         scope, serving = self._scope, self._server.serving
@@ -64,7 +75,7 @@ class Forwarder:
         except Error:
             return Outcome.DECLINED  # this server has stopped
         try:
-            if self._is_websocket or (self._may_repeat and is_socket_io(scope)):
+            if self._end or (scope.get("method") == "GET" and is_socket_io(scope)):
                 serving.add_lasting(channel)
             signal = await self._relay(channel, send)
         finally:
@@ -82,6 +93,8 @@ class Forwarder:
         if signal == DECLINED or channel.status == 410:
             return Outcome.DECLINED
         if self._may_repeat and channel.is_lost and not channel.status:
+            # The request itself may be what has ended the process.
+            self._may_repeat = False
             return Outcome.BROKEN
         await refuse(scope, send, 502 if channel.is_lost and not channel.status else 503)
         return Outcome.ENDED
@@ -98,12 +111,10 @@ class Forwarder:
                     reader = asyncio.create_task(self._read_client(channel))
                 elif isinstance(message, str):
                     return message
-                elif await self._write_client(message, channel, send):
+                elif not self._has_left and await self._write_client(message, channel, send):
                     return RETURNED
                 # An idle client would retain its last message.
                 del message
-        except OSError:
-            self._has_left = True
         finally:
             if reader:
                 reader.cancel()
@@ -123,17 +134,17 @@ class Forwarder:
         kind = message["type"]
         if kind == "http.response.start":
             self._has_trailers = bool(message.get("trailers"))
-            if begins_event_stream(message):
-                self._end = {"type": "http.response.body"}
-                self._server.serving.add_lasting(channel)
         self._has_responded = True
         try:
             await send(message)
-        except RuntimeError:
-            # That is how some web servers report a WebSocket that has just closed.
-            await asyncio.sleep(0)
-            if not self._has_left:
+        except (OSError, RuntimeError) as error:
+            # Some web servers report a WebSocket that has just closed with the second kind.
+            if not (isinstance(error, OSError) or kind in ("websocket.send", "websocket.close")):
                 raise
+            # The web server may still have messages of the client, and its close code.
+            self._has_left = True
+            asyncio.get_running_loop().call_later(LAST_MESSAGES_SECONDS, channel.end)
+            return False
         if kind.endswith(".body"):
             return not (message.get("more_body") or self._has_trailers)
         return kind == "websocket.close" or (

@@ -12,7 +12,7 @@ from .._lifecycle.running import Server
 from .._runtime import enter_context
 from .._web.wires import Wire
 from .._writes.batch import Batch
-from .asgi import RESTART, Application, Message, Scope, begins_event_stream, is_socket_io
+from .asgi import RESTART, Application, Message, Scope, is_event_source, is_socket_io
 
 # A larger part of a response is split, so that its copies stay small.
 PIECE_BYTES = 256 << 10
@@ -35,17 +35,17 @@ class Holder:
         server.node.runtime.spawn(self._serve(server.serving, channel))
 
     async def _serve(self, serving: Serving, channel: Channel) -> None:
-        signal = DECLINED
+        signal, path = DECLINED, None
         try:
             scope, first = await channel.receive()
             if serving.takes(scope["query_string"]):
-                signal = RAISED
-                await self._call(serving, Visit(serving, channel, scope, first))
+                signal, path = RAISED, scope["path"]
+                await self._call(serving, Visit(channel, scope, first))
                 signal = RETURNED
         except ClientGone:
             pass
         except Exception:
-            logger.exception("the application has failed in a request from another process")
+            logger.exception("the application has raised an exception for the path %r", path)
         finally:
             serving.lasting.discard(channel)
             channel.end(signal)
@@ -57,7 +57,7 @@ class Holder:
             scope["state"] = self.state.copy()
         # A shutdown closes the sessions of Socket.IO itself, after their last messages.
         is_session = is_socket_io(scope)
-        if scope["type"] == "websocket" and not is_session:
+        if not is_session and (scope["type"] == "websocket" or is_event_source(scope)):
             serving.add_lasting(visit.channel)
         with contextlib.nullcontext() if is_session else serving.sessions.handlers.track_request():
             await self._app(scope, visit.receive, visit.send)
@@ -66,12 +66,9 @@ class Holder:
 class Visit(Wire):
     """The `receive` and `send` of one request."""
 
-    def __init__(
-        self, serving: Serving, channel: Channel, scope: Scope, first: Message | None
-    ) -> None:
+    def __init__(self, channel: Channel, scope: Scope, first: Message | None) -> None:
         self.channel = channel
         self.scope = scope
-        self._serving = serving
         self._first = first
         self._awaits_go = first is None or bool(first.get("more_body"))
         self._is_websocket = scope["type"] == "websocket"
@@ -94,8 +91,7 @@ class Visit(Wire):
         return {"type": "http.disconnect"}
 
     async def send(self, message: Message) -> None:
-        if begins_event_stream(message := _with_lists(message)):
-            self._serving.add_lasting(self.channel)
+        message = _with_lists(message)
         body = message.get("body") or b""
         while len(body) > PIECE_BYTES and not self.channel.is_closed:
             body = memoryview(body)

@@ -1,6 +1,7 @@
 """The application of `test_sticky.py`. The first part of a path selects a function below."""
 
 import asyncio
+import contextlib
 import hashlib
 import http
 import json
@@ -76,7 +77,11 @@ async def state(scope, receive, send):
 
 async def slow(scope, receive, send):
     print("a slow request has begun")
-    await asyncio.sleep(1)
+    if scope["query_string"]:
+        await send({"type": "http.response.start", "status": 200, "headers": [(b"content-type", b"text/event-stream")]})
+        await asyncio.sleep(2)
+        return await send({"type": "http.response.body", "body": b"%d" % os.getpid()})
+    await asyncio.sleep(2)
     await respond(send, os.getpid())
 
 
@@ -107,6 +112,21 @@ async def echo(scope, receive, send):
             return await send({"type": "websocket.close", "code": 4001, "reason": "asked"})
         await send({**message, "type": "websocket.send"})
     print("closed with", message["code"])
+
+
+async def talk(scope, receive, send):
+    async def write():
+        with contextlib.suppress(OSError, RuntimeError):
+            while not await asyncio.sleep(0.001):
+                await send({"type": "websocket.send", "text": "tick"})
+
+    await receive()
+    await send({"type": "websocket.accept", "subprotocol": "chat"})
+    writer, count = asyncio.create_task(write()), 0
+    while (message := await receive())["type"] == "websocket.receive":
+        count += 1
+    writer.cancel()
+    print("got", count, "and", message["code"])
 
 
 async def route(scope, receive, send):
