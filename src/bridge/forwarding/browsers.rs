@@ -3,6 +3,7 @@
 //! A browser sends one cookie to all ports and paths of a host. So the cookie is a list, with an entry for each cluster there.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -20,7 +21,7 @@ use crate::{MemberState, Node};
 
 /// Begins each entry.
 const MARK: char = '~';
-/// An entry has this many characters after its mark: 8 random ones, and those of [`SessionIds::name`].
+/// An entry has this many characters after its mark: 8 that tell browsers apart, and those of [`SessionIds::name`].
 const ENTRY_CHARS: usize = 24;
 /// Further entries are ignored, and dropped from a new cookie.
 const MAX_ENTRIES: usize = 8;
@@ -33,6 +34,7 @@ const RECENT_TIME: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct Browsers {
     offer_end: Mutex<Option<Instant>>,
+    placements: AtomicU64,
     /// The browsers that this server has placed since the given time.
     recent: Mutex<Option<(Instant, HashMap<InstanceId, u64>)>>,
 }
@@ -74,7 +76,8 @@ impl Browsers {
     /// simultaneous requests meet, wherever they arrive.
     pub fn place(&self, node: &Node, cookie: &str, declined: &[u64]) -> (u64, String) {
         let (ids, own) = (&node.forwarder().ids, node.forwarder().owner());
-        let seed = if cookie.is_empty() { rand::random::<u64>().to_string() } else { cookie.to_owned() };
+        let unique = || ids.name(&self.placements.fetch_add(1, Ordering::Relaxed).to_string(), own);
+        let seed = if cookie.is_empty() { unique() } else { cookie.to_owned() };
         let mut offers = self.offers(node, own);
         offers.retain(|(server, _)| !declined.contains(&number(*server, own)));
         let now = Instant::now();

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from websockets.sync.client import connect
 
-ROUNDS = 5
+ROUNDS = 7
 PAGES = 100
 CLICKS = 1000
 APPLICATION = """

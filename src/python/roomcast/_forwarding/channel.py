@@ -12,7 +12,6 @@ from typing import Any
 
 from .. import _messages
 from .._node import Node
-from .._runtime import Condition
 from .._writes.batch import Batch, Message, framed, unframed
 
 # The holder's signals. The application reads the request's body:
@@ -33,7 +32,7 @@ class Channel:
         #: The HTTP status if the engine could not open the channel.
         self.status = 0
         self._native = node.native
-        self._changed = Condition(node.runtime)
+        self._changed = asyncio.Event()
         self._text_type = "websocket.receive" if is_holder else "websocket.send"
         self._inbox: deque[Message] = deque()
         self._inbox_bytes = 0
@@ -54,11 +53,13 @@ class Channel:
             self.is_lost, self.is_closed = not self.is_closed, True
         else:
             self.is_broken = True
-        self._changed.notify()
+        self._changed.set()
 
     async def receive(self) -> Any:
         """The next message or signal. `None` after the last one."""
-        await self._changed.wait_for(lambda: self._inbox or self.is_closed)
+        while not (self._inbox or self.is_closed):
+            self._changed.clear()
+            await self._changed.wait()
         if not self._inbox:
             return None
         is_text, payload = self._inbox.popleft()
@@ -74,7 +75,9 @@ class Channel:
         if self._is_writable and not self._sending.locked():
             return self._write(frames)
         async with self._sending:
-            await self._changed.wait_for(lambda: self._is_writable or self.is_closed)
+            while not (self._is_writable or self.is_closed):
+                self._changed.clear()
+                await self._changed.wait()
             return self._write(frames)
 
     def write(self, batch: Batch) -> bool:
@@ -96,7 +99,7 @@ class Channel:
             self._write(encode(signal))
         self._native.end(self.number)
         self.is_closed = True
-        self._changed.notify()
+        self._changed.set()
 
     def _write(self, frames: bytes) -> bool:
         if not self.is_closed:
