@@ -68,7 +68,7 @@ class Chainlit(Tab):
     path = "/chat/"
 
     def ready(self, other_than=0):
-        greeting = self.page.get_by_text(re.compile(rf"hello from (?!{other_than}\b)")).last
+        greeting = self.page.get_by_text(re.compile(rf"hello from (?!{other_than}(?!\d))")).last
         self.pid, self.turns = int(greeting.inner_text().split()[-1]), 0
 
     def turn(self, ending=""):

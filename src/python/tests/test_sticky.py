@@ -206,6 +206,7 @@ def test_a_declined_request_is_served_whole_where_it_has_arrived():
     leaving, staying = start("sticky-declined")
     # It stays in the cluster until this has ended.
     begin(leaving, "/stuck")
+    leaving.wait_for("a request is stuck")
     client = open_websocket(staying, leaving.cookie)
     client.recv()
     leaving.signal()
@@ -238,8 +239,8 @@ def test_an_error_of_the_application_is_logged_and_ends_the_response(pair):
         server.lines.clear()
 
 
-def test_a_stall_loses_no_browser(pair, is_slow):
-    holder, forwarder = pair
+def test_a_stall_loses_no_browser(is_slow):
+    holder, forwarder = start("sticky-stall")
     client = open_websocket(forwarder, holder.cookie)
     client.recv()
     holder.signal(signal.SIGSTOP)
@@ -275,9 +276,9 @@ def test_a_shutdown_and_a_crash_move_only_their_own_browsers():
     assert moved[0].cookie and (moved[0].value, moved[0].cookie) == (moved[1].value, moved[1].cookie)
     assert until(lambda: ask(crashed, "/claim").value) and not ask(staying, "/claim").value
 
-    client, upload = open_websocket(staying, crashed.cookie), begin(staying, "/slow", crashed.cookie, b"once")
+    client, upload = open_websocket(staying, crashed.cookie), begin(staying, "/stuck", crashed.cookie, b"once")
     client.recv()
-    crashed.wait_for("a slow request has begun")
+    crashed.wait_for("a request is stuck")
     crashed.kill()
     page = ask(staying, "/page", crashed.cookie)
     assert page.value == staying.pid and page.cookie

@@ -52,6 +52,7 @@ async def early(scope, receive, send):
 
 
 async def stuck(scope, receive, send):
+    print("a request is stuck")
     await asyncio.sleep(600)
 
 
