@@ -106,6 +106,10 @@ class Shutdown {
     );
     keepLastWarnings();
     process.on("exit", () => this.onExit());
+    // A worker tells its primary when it closes a port, and the same signal may just have ended that.
+    cluster.worker?.on("error", (error: NodeJS.ErrnoException) => {
+      if (error.code !== "EPIPE" && cluster.worker!.listenerCount("error") === 1) throw error;
+    });
     void this.run();
   }
 

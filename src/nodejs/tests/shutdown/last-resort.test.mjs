@@ -141,6 +141,21 @@ describe("a signal without closeOnSignal", OPTIONS, () => {
       `if (cluster.isPrimary) cluster.fork();
       else { ${KEYS} process.kill(process.pid); stop("TERM", process.ppid); }`,
     ],
+    [
+      "a worker whose primary ends just before its port closes",
+      `if (cluster.isPrimary) cluster.fork();
+      else {
+        ${KEYS}
+        const [http, primary] = [io.httpServer, process.ppid], { close } = http;
+        http.close = (...args) => {
+          http.close = close;
+          stop("TERM", primary);
+          Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300);
+          return close.apply(http, args);
+        };
+        stop();
+      }`,
+    ],
   ]) {
     test(`releases the keys of ${name}`, async (t) => {
       const program = startProgram(t, HELPERS + source);
