@@ -33,6 +33,8 @@ struct Load {
     rooms: usize,
     members: usize,
     variant: Variant,
+    /// Only Rust has handlers that can overtake each other.
+    is_ordered: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize)]
@@ -92,7 +94,7 @@ fn loads(options: &Options) -> Vec<Load> {
     for (stack, clients) in [(Stack::NodeJs, 300), (Stack::Uvicorn, 100), (Stack::Rust, 300)] {
         for clients in options.clients.as_deref().unwrap_or(&[clients]) {
             let members = clients * SERVERS;
-            let large = Load { stack, rooms: 1, members, variant: Plain };
+            let large = Load { stack, rooms: 1, members, variant: Plain, is_ordered: true };
             loads.push(large);
             if members >= 2 * SMALL_ROOM_MEMBERS {
                 loads.push(Load {
@@ -103,6 +105,9 @@ fn loads(options: &Options) -> Vec<Load> {
             }
             let variants = [LowRate, ToOthers, Binary, Replay, PacketLoss, Churn, Stalled];
             loads.extend(variants.map(|variant| Load { variant, ..large }));
+            if stack == Stack::Rust {
+                loads.extend([Plain, Replay].map(|variant| Load { variant, is_ordered: false, ..large }));
+            }
             if stack == Stack::Uvicorn {
                 loads.push(Load { variant: Deflate, ..large });
                 loads.push(Load { stack: Stack::FastApi, ..large });
@@ -139,7 +144,8 @@ impl Load {
             Variant::Stalled => "one stalled client",
             Variant::Deflate => "permessage-deflate",
         };
-        format!("{}, {rooms} of {}, {variant}", self.stack.name(), self.members)
+        let handlers = if self.is_ordered { "" } else { ", handlers without order" };
+        format!("{}, {rooms} of {}, {variant}{handlers}", self.stack.name(), self.members)
     }
 
     /// The Redis adapters have no replay.
@@ -171,6 +177,7 @@ fn measure(run: &Run<'_, Load>, options: &Options, cores: Cores, half_rate: Opti
         "rooms": load.rooms,
         "members": load.members,
         "variant": variant,
+        "is_ordered": load.is_ordered,
         "rate": options.rate.or((variant == Variant::LowRate).then_some(LOW_RATE)),
         "search": !options.no_search,
         "half_rate": half_rate,

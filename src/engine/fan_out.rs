@@ -1,7 +1,7 @@
 //! The order in which a broadcast goes to local clients and to other servers (pure).
 
 /// With more local recipients, other servers get a broadcast first. `LARGE_ROOM` in `nodejs/lib/outgoing.ts` is the same.
-const LARGE_ROOM: usize = 64;
+pub(crate) const LARGE_ROOM: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FanOut {

@@ -14,7 +14,7 @@ use crate::base::event::Event;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::engine::router::Pushes;
 use crate::peers::config::LinkConfig;
-use crate::peers::link::{Broadcast, CpuLoad, LinkHost};
+use crate::peers::link::{Broadcast, CpuLoad, Delivered, LinkHost};
 use crate::peers::outbox::Gap;
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::flags::VOLATILE;
@@ -103,30 +103,38 @@ impl LinkHost for Engine {
     }
 
     fn takes_run_with(&self, header: &BroadcastHeader<'_>) -> bool {
-        // With replay, each message passes the log and its own gate. A traced one has its own span.
-        #[cfg(feature = "events")]
-        if self.replay.is_enabled() {
-            return false;
-        }
+        // A traced message has its own span.
         self.backlogs.has_websockets() && header.flags & VOLATILE == 0 && header.trace.is_none()
     }
 
-    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> bool {
-        for (header, payload) in run.iter_mut() {
-            #[cfg(feature = "events")]
-            super::replay::remove_trailer(header, payload);
-            if from.slot == PeerSlot::EMITTER {
-                self.router.taps.copy(Some(&from.id), header, payload);
+    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> Delivered {
+        let mut gates = None;
+        #[cfg(feature = "events")]
+        if self.replay.is_enabled() {
+            gates = (from.slot != PeerSlot::EMITTER).then(|| self.replay.receive_run(run, late_us)).flatten();
+            if gates.is_none() {
+                let deliver = |(header, payload): &&Broadcast<'_>| {
+                    self.deliver(from, &Header::Broadcast(header.clone()), payload.clone(), late_us)
+                };
+                return Delivered { is_limited: run.iter().filter(deliver).count() > 0, is_batch: false };
             }
+        } else {
+            run.iter_mut().for_each(|(header, payload)| super::replay::remove_trailer(header, payload));
         }
-        let Some((first, _)) = run.first() else { return false };
+        if from.slot == PeerSlot::EMITTER {
+            run.iter().for_each(|(header, payload)| self.router.taps.copy(Some(&from.id), header, payload));
+        }
+        let Some((first, _)) = run.first() else { return Delivered::default() };
         let (adapters, counters) = (self.adapters.of(first.ns), &self.router.counters);
-        adapters.iter().for_each(|adapter| adapter.deliver_run(run, late_us));
+        let batched =
+            adapters.iter().filter(|adapter| adapter.deliver_run(run, late_us, gates.as_mut())).count();
+        drop(gates);
         count(
             if adapters.is_empty() { &counters.no_namespace } else { &counters.delivered },
             run.len() as u64,
         );
-        adapters.iter().any(|adapter| adapter.has_small_buffers())
+        let is_limited = adapters.iter().any(|adapter| adapter.has_small_buffers());
+        Delivered { is_limited, is_batch: batched > 0 }
     }
 
     fn is_application_event(&self, id: u64) -> bool {

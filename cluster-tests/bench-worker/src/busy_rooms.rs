@@ -37,6 +37,8 @@ pub(crate) struct Plan {
     rooms: usize,
     members: usize,
     variant: Variant,
+    /// Whether the handlers keep the order of a client's events.
+    is_ordered: bool,
     /// Messages per second to all busy rooms together, for a single step instead of all others.
     rate: Option<f64>,
     /// The rate of the step at half load. The default is half of these servers' rate at saturation.

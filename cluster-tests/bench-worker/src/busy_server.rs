@@ -1,7 +1,8 @@
 //! The Socket.IO server of the benchmark `busy_rooms`, set up as in the tutorial. A client can `join` and `leave` a room. `share` and
-//! `share-bytes` go to all its members, and `say` to the others. The handlers are identical for every adapter, except for the types.
+//! `share-bytes` go to all its members, and `say` to the others, in the order of the client's events. `share-unordered` has a plain handler.
+//! The handlers are identical for every adapter, except for the types and for how they keep the order.
 
-use std::future::{poll_fn, ready};
+use std::future::{Ready, poll_fn, ready};
 use std::net::SocketAddr;
 use std::task::Poll;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use roomcast::connections::Connections;
-use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
+use roomcast::socketioxide::{Ordered, RoomcastAdapter, RoomcastAdapterCtr, ordered};
 use socketioxide::SocketIo;
 use socketioxide::adapter::Emitter;
 use socketioxide::extract::{AckSender, Data, SocketRef};
@@ -27,7 +28,7 @@ const MAX_QUEUED: usize = 1 << 16;
 const MAX_PIPELINED: usize = 256;
 
 macro_rules! app {
-    ($builder:expr, $Adapter:ty, $SocketRef:ty, |$socket:ident, $room:ident| $join:expr) => {{
+    ($builder:expr, $Adapter:ty, $SocketRef:ty, $Order:ty, |$socket:ident, $room:ident| $join:expr) => {{
         let (layer, io) = $builder.build_layer();
         let opened = io.ns("/", move |socket: $SocketRef| async move {
             socket.on(
@@ -44,23 +45,23 @@ macro_rules! app {
                     let _ = done.send(&());
                 },
             );
-            let pipeline = Pipeline::start();
-            let emits = pipeline.clone();
-            socket.on("say", move |socket: $SocketRef, Data((room, text)): Data<(String, String)>| {
-                emits.push(async move { socket.to(room).emit("said", &text).await });
-                ready(())
-            });
-            let emits = pipeline.clone();
-            socket.on("share", move |socket: $SocketRef, Data((room, text)): Data<(String, String)>| {
-                emits.push(async move { socket.within(room).emit("said", &text).await });
-                ready(())
-            });
+            let order = <$Order>::start();
+            socket.on(
+                "say",
+                order.keep(|socket: $SocketRef, Data((room, text)): Data<(String, String)>| async move {
+                    _ = socket.to(room).emit("said", &text).await;
+                }),
+            );
+            let share = |socket: $SocketRef, Data((room, text)): Data<(String, String)>| async move {
+                _ = socket.within(room).emit("said", &text).await;
+            };
+            socket.on("share", order.keep(share));
+            socket.on("share-unordered", share);
             socket.on(
                 "share-bytes",
-                move |socket: $SocketRef, Data((room, bytes)): Data<(String, Bytes)>| {
-                    pipeline.push(async move { socket.within(room).emit("said", &bytes).await });
-                    ready(())
-                },
+                order.keep(|socket: $SocketRef, Data((room, bytes)): Data<(String, Bytes)>| async move {
+                    _ = socket.within(room).emit("said", &bytes).await;
+                }),
             );
             // Events that arrive before the handlers are registered are dropped.
             let _ = socket.emit("ready", &());
@@ -79,21 +80,26 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             let node = start_node(name, address).await?;
             let adapter = RoomcastAdapterCtr::new(&node);
             let builder = if has_replay { adapter.keep_missed() } else { adapter }.into_builder();
-            let app =
-                app!(builder, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef, |socket, room| {
+            let app = app!(
+                builder,
+                RoomcastAdapter<Emitter>,
+                roomcast::socketioxide::SocketRef,
+                BuiltIn,
+                |socket, room| {
                     if has_replay {
                         socket.rejoin(room).await;
                     } else {
                         socket.join(room);
                     }
-                });
+                }
+            );
             Ok(roomcast::serve(&node, listen().await?, app).await?)
         }
         "redis" => {
             type Adapter = RedisAdapter<Emitter>;
             let adapter = redis_adapter(address).await?;
             let builder = SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<Adapter>(adapter);
-            let app = app!(builder, Adapter, SocketRef<Adapter>, |socket, room| socket.join(room));
+            let app = app!(builder, Adapter, SocketRef<Adapter>, Pipeline, |socket, room| socket.join(room));
             Ok(axum::serve(Connections::new().listener(listen().await?), app).await?)
         }
         _ => Err("no adapter has this name".into()),
@@ -107,11 +113,23 @@ async fn listen() -> Outcome<TcpListener> {
     Ok(http)
 }
 
-/// Keeps the emits of one client in order, on a runtime with one worker thread.
+/// Keeps the emits of one client in order with roomcast.
+struct BuiltIn;
+
+impl BuiltIn {
+    fn start() -> Self {
+        Self
+    }
+
+    fn keep<F>(&self, handler: F) -> Ordered<F> {
+        ordered(handler)
+    }
+}
+
+/// The same for Redis, on a runtime with one worker thread.
 ///
-/// `in_order` would do for roomcast, but the Redis adapter awaits the broker before it delivers locally. Awaiting one emit at a time
+/// The Redis adapter awaits the broker before it delivers locally. Awaiting one emit at a time
 /// would cost it a round trip each. So the waiting emits run together, and are always polled from the oldest to the newest.
-#[derive(Clone)]
 struct Pipeline(mpsc::Sender<BoxFuture<'static, ()>>);
 
 impl Pipeline {
@@ -131,8 +149,13 @@ impl Pipeline {
         Self(sender)
     }
 
-    fn push(&self, emit: impl Future + Send + 'static) {
+    fn keep<S, D, F, R>(&self, handler: F) -> impl Fn(S, D) -> Ready<()> + Clone + use<S, D, F, R>
+    where
+        F: Fn(S, D) -> R + Clone,
+        R: Future<Output = ()> + Send + 'static,
+    {
+        let emits = self.0.clone();
         // The clients detect lost messages.
-        let _ = self.0.try_send(Box::pin(async move { drop(emit.await) }));
+        move |socket, data| ready(_ = emits.try_send(Box::pin(handler(socket, data))))
     }
 }

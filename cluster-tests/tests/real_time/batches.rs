@@ -67,7 +67,7 @@ fn tls() -> ServerConfig {
 }
 
 /// The deliveries in batches, and the single ones.
-fn deliveries(node: &Node) -> [u64; 2] {
+pub(crate) fn deliveries(node: &Node) -> [u64; 2] {
     let report = json!(roomcast::status::Report::collect(node));
     ["batched", "single"]
         .map(|path| report["counters"][format!("client_deliveries_{path}")].as_u64().unwrap())

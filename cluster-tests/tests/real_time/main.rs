@@ -14,6 +14,7 @@ mod delivery;
 mod docs;
 mod forwarding;
 mod goodbye;
+mod groups;
 mod harness;
 mod last_hop;
 mod late_join;

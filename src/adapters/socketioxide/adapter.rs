@@ -65,6 +65,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Makes a socket join rooms. When this returns, broadcasts from every server reach the socket.
     pub(super) fn join(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
+        self.send_group();
         let since_us =
             since_us.or_else(|| self.members.lock().handle.as_ref()?.engine.router.rooms.backdated_us());
         let Some(session) = self.session(sid) else { return self.add_to_rooms(sid, rooms, since_us) };
@@ -83,6 +84,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     pub(super) fn leave(&self, sid: Sid, rooms: Vec<Room>) {
+        self.send_group();
         // This comes first, because the client's cursor must not advance past messages of a room that it still considers joined.
         self.session(sid)
             .inspect(|session| _ = session.leave(&room_names(&rooms), self.is_disconnecting(sid)));
@@ -261,6 +263,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
             ns,
             kind,
             backlogs: SocketBacklogs::default(),
+            group: Default::default(),
             me: OnceLock::new(),
             rejected,
             runtime: Handle::try_current().ok(),
@@ -308,7 +311,7 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     }
 
     async fn broadcast(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        self.emit(packet, &opts)
+        self.emit_in_group(packet, opts).await
     }
 
     /// Sends an event to the selected sockets on all servers, and collects their acknowledgements.

@@ -100,6 +100,7 @@ mod connection;
 mod disconnect;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod group;
 mod in_order;
 mod members;
 mod ordered;
@@ -173,6 +174,7 @@ pub struct RoomcastAdapter<E> {
     /// Held while a socket joins or leaves rooms, so that it changes atomically with `local`. Take the replay lock before this one.
     members: Mutex<RoomMembers>,
     backlogs: SocketBacklogs,
+    group: group::Group,
     me: OnceLock<Weak<Self>>,
     /// Why the namespace cannot be opened.
     rejected: Option<IdError>,

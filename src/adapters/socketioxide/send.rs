@@ -89,7 +89,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Rejects an event with a reserved name.
-    fn check_name(&self, packet: &Packet) -> Result<(), AskError> {
+    pub(super) fn check_name(&self, packet: &Packet) -> Result<(), AskError> {
         let (PacketData::Event(value, _) | PacketData::BinaryEvent(value, _)) = &packet.inner else {
             return Ok(());
         };
@@ -101,7 +101,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// The message to other servers, checked against all limits. `None` if no other server can have selected sockets.
-    fn message<'a>(
+    pub(super) fn message<'a>(
         &'a self,
         packet: &Packet,
         opts: &'a BroadcastOptions,
@@ -124,6 +124,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         opts: &BroadcastOptions,
         timeout: Option<Duration>,
     ) -> Result<AckStream<E>, AskError> {
+        self.send_group();
         self.check_name(&packet)?;
         let message = self.message(&packet, opts)?;
         if message.is_some() {
@@ -180,6 +181,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         opts: &BroadcastOptions,
         execute: impl FnOnce(BroadcastOptions),
     ) -> Result<(), AskError> {
+        self.send_group();
         let (engine, at_us) = (&self.ctr.engine, self.ctr.engine.router.clock.now_us());
         self.locally(opts, execute);
         let Some(command) = command else { return Ok(()) };
@@ -207,7 +209,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     }
 
     /// Builds a request or command without checking it. `None` if no other server can have selected sockets.
-    fn build_request<'a>(
+    pub(super) fn build_request<'a>(
         &'a self,
         op: Op,
         opts: &'a BroadcastOptions,

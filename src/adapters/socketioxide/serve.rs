@@ -8,17 +8,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use socketioxide_core::Sid;
+use socketioxide_core::adapter::errors::SocketError;
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketEmitter};
 use socketioxide_core::packet::Packet;
 
 use super::RoomcastAdapter;
 use super::acks::{StallTolerantAcks, respond_with_acks};
+use super::batches::Run;
 use super::selection::{everyone, is_listed};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
 use crate::engine::room_names::RoomNames;
 use crate::engine::{
-    Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
+    Adapter, CLOSE, Gate, Gates, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
 };
 use crate::peers::link::Broadcast;
 use crate::peers::peer::count;
@@ -36,11 +38,16 @@ impl<E: SocketEmitter> Adapter for RoomcastAdapter<E> {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
     ) {
-        self.deliver_except(header, payload, late_us, gate, None);
+        _ = self.deliver_except(header, payload, late_us, gate, None);
     }
 
-    fn deliver_run(&self, run: &[Broadcast<'_>], late_us: Option<u64>) {
-        self.deliver_in_batches(run, late_us);
+    fn deliver_run(
+        &self,
+        run: &[Broadcast<'_>],
+        late_us: Option<u64>,
+        gates: Option<&mut Gates<'_>>,
+    ) -> bool {
+        self.deliver_in_batches(Run { messages: run, late_us, gates }, |_, _| {})
     }
 
     fn recipients(&self, header: &BroadcastHeader<'_>) -> usize {
@@ -174,9 +181,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         late_us: Option<u64>,
         gate: Option<&mut Gate<'_>>,
         served: Option<&Room>,
-    ) {
+    ) -> Result<(), Vec<SocketError>> {
         if !self.is_for_this_server(header) || header.kind == PayloadKind::Native {
-            return;
+            return Ok(());
         }
         let selection = || -> Result<BroadcastOptions, FrameError> {
             let mut opts = options(header)?;
@@ -186,13 +193,17 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         match self.packet(header, payload).and_then(|packet| Ok((packet, selection()?))) {
             Ok((packet, opts)) => {
                 let delivered = self.with_ids(opts, |opts| self.deliver_locally(packet, opts, late_us, gate));
-                if let Err(errors) = delivered
+                if let Err(errors) = &delivered
                     && let Ok(opts) = selection()
                 {
-                    self.with_ids(opts, |opts| self.dropped(opts, &errors));
+                    self.with_ids(opts, |opts| self.dropped(opts, errors));
                 }
+                delivered
             }
-            Err(error) => self.warn_of_unreadable(&error),
+            Err(error) => {
+                self.warn_of_unreadable(&error);
+                Ok(())
+            }
         }
     }
 

@@ -41,7 +41,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.backlogs.with_recipients(|recipients| {
             for &(sid, session) in selected {
                 match session.zip(recipients.get(&sid)) {
-                    Some((id, it)) if it.may_share(bytes) && gate.may_share(id) => ready.push((sid, id)),
+                    Some((id, it)) if it.may_share(bytes) && gate.may_share(id) => ready.push(sid),
                     _ => others.push((sid, session)),
                 }
             }
@@ -49,7 +49,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if !pays(others.len()) {
             return None;
         }
-        let sids = || ready.iter().map(|(sid, _)| *sid);
+        let sids = || ready.iter().copied();
         let excepted: Vec<_> = others.iter().map(|(sid, _)| *sid).collect();
         let (plan, queued) = self.with_except(opts.clone(), &excepted, |opts| {
             let members = self.members.lock();
@@ -65,17 +65,24 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         })?;
         self.settle(plan, queued.is_err());
         self.count_single(ready.len());
-        if queued
-            .is_err_and(|errors| errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)))
-        {
-            // All get the message from the log, and clients drop a duplicate.
-            for (sid, id) in ready {
-                gate.hold(id);
-                if let Some(recipient) = self.backlogs.get(sid) {
-                    recipient.check_estimate();
-                }
-            }
-        }
+        self.hold_if_full(gate, sids(), &queued.err().unwrap_or_default());
         Some(others)
+    }
+
+    /// After a shared message has found a full buffer, all its clients get it from the log, and drop a duplicate.
+    pub(super) fn hold_if_full(
+        &self,
+        gate: &mut Gate<'_>,
+        clients: impl Iterator<Item = Sid>,
+        errors: &[SocketError],
+    ) {
+        if !errors.iter().any(|error| matches!(error, SocketError::InternalChannelFull)) {
+            return;
+        }
+        for sid in clients {
+            let session = self.members.lock().sessions.by_socket.get(&sid).map(|(id, _)| *id);
+            session.into_iter().for_each(|id| gate.hold(id));
+            self.backlogs.get(sid).inspect(|recipient| recipient.check_estimate());
+        }
     }
 }

@@ -178,6 +178,7 @@ impl<A: Adapter> SocketRef<A> {
         if self.has_gone(adapter) {
             return Ok(());
         }
+        adapter.send_group();
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let (names, (end, verdict)) = (room_names(&rooms), oneshot::channel());
         session.rejoin(&names, since.into(), |verdict| _ = end.send(verdict));
@@ -201,6 +202,7 @@ impl<A: Adapter> SocketRef<A> {
         match self.adapter() {
             Some(adapter) if self.is_replaced(&adapter) => {}
             Some(adapter) => {
+                adapter.send_group();
                 adapter
                     .session(self.id)
                     .inspect(|session| session.leave_all(adapter.is_disconnecting(self.id)));
@@ -300,7 +302,7 @@ impl<A: Adapter> SocketRef<A> {
             deferred.disconnects = true;
             return Ok(());
         }
-        let adapter = self.adapter();
+        let adapter = self.adapter().inspect(|adapter| adapter.send_group());
         if adapter.as_ref().is_some_and(|adapter| self.is_replaced(adapter)) {
             return Ok(());
         }

@@ -23,6 +23,18 @@ use crate::quic::wire::{BroadcastHeader, PayloadKind};
 pub(crate) type Gate<'a> = super::replay::Gate<'a>;
 #[cfg(not(feature = "events"))]
 pub(crate) type Gate<'a> = &'a ();
+/// The gates of a run.
+#[cfg(feature = "events")]
+pub(crate) type Gates<'a> = super::replay::Gates<'a>;
+#[cfg(not(feature = "events"))]
+pub(crate) struct Gates<'a>(Gate<'a>);
+
+#[cfg(not(feature = "events"))]
+impl Gates<'_> {
+    fn open(&mut self, _: usize) -> Option<Gate<'_>> {
+        Some(self.0)
+    }
+}
 
 /// Serves the clients of one namespace on this server.
 pub(crate) trait Adapter: PresenceSource + Any {
@@ -49,9 +61,17 @@ pub(crate) trait Adapter: PresenceSource + Any {
         self.deliver(header, payload, late_us, gate);
     }
 
-    /// Delivers a [run](crate::peers::link::LinkHost::deliver_run) of messages that are not stored for replay, and keeps nothing of it.
-    fn deliver_run(&self, run: &[Broadcast<'_>], late_us: Option<u64>) {
-        run.iter().for_each(|(header, payload)| self.deliver(header, payload, late_us, None));
+    /// Delivers a [run](crate::peers::link::LinkHost::deliver_run), and keeps nothing of it. Returns whether it has sent a batch.
+    fn deliver_run(
+        &self,
+        run: &[Broadcast<'_>],
+        late_us: Option<u64>,
+        mut gates: Option<&mut Gates<'_>>,
+    ) -> bool {
+        for (index, (header, payload)) in run.iter().enumerate() {
+            self.deliver(header, payload, late_us, gates.as_mut().and_then(|it| it.open(index)).as_mut());
+        }
+        false
     }
 
     /// An estimate of the clients that [`deliver`](Self::deliver) would serve one by one. It must not take longer with more clients.

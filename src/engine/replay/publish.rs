@@ -14,7 +14,7 @@ use super::offset::{Encoded, Offset};
 use super::room_id::Digest;
 use super::session::SessionState;
 use super::verdict::Incomplete;
-use super::{Gate, Replay, client_hash, room_keys};
+use super::{Gate, Replay, ReplayState, client_hash, room_keys};
 use crate::base::ids::{NamespaceId, PeerSlot, RoomKey};
 use crate::engine::fan_out::FanOut;
 use crate::engine::router::{Copies, Receipt};
@@ -53,40 +53,48 @@ impl Replay {
     /// message is logged.
     pub(crate) fn publish<T>(
         &self,
-        Publication { source, ns, route, header, payload, fan_out }: Publication<'_, '_>,
+        publication: Publication<'_, '_>,
         deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
     ) -> (T, Receipt) {
+        let Publication { source, ns, route, header, payload, fan_out } = publication;
         self.router.taps.copy(None, header, payload);
-        let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
-        if is_replayable(header) && self.is_enabled() && !matches!(source, Source::Unkept) {
-            let mut state = self.lock();
-            let offset = state.next_offset(source, self.router.config.is_emitter);
-            if let Some(wire) = encoded.with_trailer(Some(offset)) {
-                let trailed = BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
-                let Some(stamp) = offset.stamp() else {
-                    state.note_emitted(offset);
-                    return (
-                        deliver(None),
-                        self.router.emit_copies(ns, route, trailed, &wire, Copies::Everywhere).0,
-                    );
-                };
-                let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
-                let logged = state.log_message(message);
-                let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
-                let (delivered, (receipt, placement)) = fan_out.run(
-                    || state.deliver_logged(logged, None, deliver),
-                    || self.router.emit_copies(ns, route, trailed, &wire, copies),
-                );
-                state.ledger.note_copies(placement.replica, stamp);
-                state.replicas.add(placement.responsive, offset.origin, stamp);
-                state.note_activity();
-                return (delivered, receipt);
-            }
-        }
         if is_replayable(header) {
+            if self.is_enabled() && !matches!(source, Source::Unkept) {
+                return self.publish_kept(&mut self.lock(), publication, deliver);
+            }
             self.record_own_unkept(ns, &header.rooms);
         }
         fan_out.run(|| deliver(None), || self.router.emit(ns, route, header.clone(), payload))
+    }
+
+    pub(super) fn publish_kept<T>(
+        &self,
+        state: &mut ReplayState,
+        Publication { source, ns, route, header, payload, fan_out }: Publication<'_, '_>,
+        deliver: impl FnOnce(Option<&mut Gate<'_>>) -> T,
+    ) -> (T, Receipt) {
+        let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
+        let offset = state.next_offset(source, self.router.config.is_emitter);
+        let Some(wire) = encoded.with_trailer(Some(offset)) else {
+            self.add_own_unkept(state, ns, &header.rooms);
+            return fan_out.run(|| deliver(None), || self.router.emit(ns, route, header.clone(), payload));
+        };
+        let trailed = BroadcastHeader { flags: header.flags | HAS_TRAILER, ..header.clone() };
+        let Some(stamp) = offset.stamp() else {
+            state.note_emitted(offset);
+            return (deliver(None), self.router.emit_copies(ns, route, trailed, &wire, Copies::Everywhere).0);
+        };
+        let message = message(ns, offset, stamp, header, Bytes::copy_from_slice(payload));
+        let logged = state.log_message(message);
+        let copies = if state.handover.is_draining { Copies::Everywhere } else { Copies::Two };
+        let (delivered, (receipt, placement)) = fan_out.run(
+            || state.deliver_logged(logged, None, deliver),
+            || self.router.emit_copies(ns, route, trailed, &wire, copies),
+        );
+        state.ledger.note_copies(placement.replica, stamp);
+        state.replicas.add(placement.responsive, offset.origin, stamp);
+        state.note_activity();
+        (delivered, receipt)
     }
 
     /// Receives a broadcast from another server: logs it, and calls `deliver` with the event in the form for clients without replay.
@@ -156,12 +164,18 @@ impl Replay {
 
     /// The same for a broadcast of this server. A flush passes the record on, because no replica has the message.
     pub(super) fn record_own_unkept(&self, ns: &NamespaceId, rooms: &[&str]) {
-        if !self.is_enabled() || self.router.config.is_emitter {
-            return self.record_unkept(ns, rooms);
+        if self.is_enabled() {
+            self.add_own_unkept(&mut self.lock(), ns, rooms)
+        } else {
+            self.record_unkept(ns, rooms)
         }
-        let state = &mut *self.lock();
+    }
+
+    fn add_own_unkept(&self, state: &mut ReplayState, ns: &NamespaceId, rooms: &[&str]) {
         let stamp = state.add_loss(&room_keys(ns, rooms), Incomplete::Unkept);
-        state.replicas.add(None, state.own, stamp);
+        if !self.router.config.is_emitter {
+            state.replicas.add(None, state.own, stamp);
+        }
     }
 }
 

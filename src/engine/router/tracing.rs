@@ -9,6 +9,12 @@ use crate::base::ids::NodeId;
 use crate::base::trace::{EmitSpan, TraceContext, Traced};
 
 impl Router {
+    /// Whether a message that is sent now gets a span. Calls user code.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn is_traced(&self) -> bool {
+        self.tracer.get().and_then(|tracer| tracer.current()).is_some_and(|trace| trace.is_sampled())
+    }
+
     /// Begins the span of an outgoing message. `None` if there is no sampled trace. Calls user code, so the caller must not hold locks.
     #[inline]
     pub(crate) fn begin_span(&self, ns: &str, operation: &'static str) -> Option<EmitSpan> {

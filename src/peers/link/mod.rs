@@ -44,6 +44,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A received broadcast, and its payload.
 pub(crate) type Broadcast<'a> = (BroadcastHeader<'a>, Bytes);
 
+/// How a run has reached the clients.
+#[derive(Default)]
+pub(crate) struct Delivered {
+    /// Whether they have small buffers.
+    pub(crate) is_limited: bool,
+    pub(crate) is_batch: bool,
+}
+
 /// The interface through which links call the server.
 pub(crate) trait LinkHost: Send + Sync + 'static {
     fn clock(&self) -> &Clock;
@@ -69,7 +77,7 @@ pub(crate) trait LinkHost: Send + Sync + 'static {
     /// Whether this broadcast may be part of a run. Never true for a volatile one, which has no sequence number.
     fn takes_run_with(&self, header: &BroadcastHeader<'_>) -> bool;
     /// Like [`deliver`](Self::deliver), for a **run**: consecutive broadcasts to the same rooms, which were read together.
-    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> bool;
+    fn deliver_run(&self, from: &Arc<Peer>, run: &mut [Broadcast<'_>], late_us: Option<u64>) -> Delivered;
     /// Whether the request with this id, which this server has sent, is a server event of the application.
     fn is_application_event(&self, _id: u64) -> bool {
         false

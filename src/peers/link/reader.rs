@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backpressure::Backpressure;
-use super::{Broadcast, LinkHost, Shared, Signals};
+use super::{Broadcast, Delivered, LinkHost, Shared, Signals};
 use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
@@ -43,6 +43,8 @@ const SMALL_STEP_FRAMES: u32 = 32;
 const STEP_FRAMES: u32 = 256;
 /// The most broadcasts in a [run](LinkHost::deliver_run). Two runs fit into a small buffer, even if they are queued one by one.
 const RUN_FRAMES: usize = SMALL_STEP_FRAMES as usize;
+/// The same after a run that has gone out as a batch.
+const LONG_RUN_FRAMES: usize = STEP_FRAMES as usize;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
@@ -91,6 +93,8 @@ pub(super) struct Reader {
     step: u32,
     /// Whether some of these messages were for clients with small buffers.
     is_limited: bool,
+    /// Whether the last run has gone out as a batch.
+    has_batches: bool,
 }
 
 impl Reader {
@@ -127,6 +131,7 @@ impl Reader {
             backdated: None,
             step: 0,
             is_limited: false,
+            has_batches: false,
         }
     }
 
@@ -352,7 +357,7 @@ impl Reader {
     /// returns the length of the run. Any other frame ends the run, also an invalid one, and is left to the caller.
     fn deliver_run<'a>(&mut self, first: Broadcast<'a>, block: &'a Bytes, at: &mut usize) -> u32 {
         let mut run = vec![first];
-        while run.len() < RUN_FRAMES
+        while run.len() < if self.has_batches { LONG_RUN_FRAMES } else { RUN_FRAMES }
             && let Ok(Some(length)) = frame_len(&block[*at..], &self.reader.limits)
             && let (start, end) = (*at + LENGTH_BYTES, *at + LENGTH_BYTES + length)
             && let Ok((header, used)) = decode_header(&block[start..end])
@@ -370,7 +375,9 @@ impl Reader {
             }
             *at = end;
         }
-        self.is_limited |= self.host.deliver_run(&self.peer, &mut run, self.late_us);
+        let Delivered { is_limited, is_batch } = self.host.deliver_run(&self.peer, &mut run, self.late_us);
+        self.is_limited |= is_limited;
+        self.has_batches = is_batch && !is_limited;
         run.len() as u32
     }
 

@@ -34,6 +34,7 @@ mod frames;
 mod halves;
 pub(crate) mod hang_up;
 mod listener;
+mod one_by_one;
 mod read_progress;
 mod shutdown;
 mod tls;

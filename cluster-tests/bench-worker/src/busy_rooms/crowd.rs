@@ -42,8 +42,7 @@ enum Role {
 impl<'a> Crowd<'a> {
     /// Returns once all clients are in their rooms.
     pub(super) fn new(plan: &'a Plan) -> Outcome<Self> {
-        let group =
-            |room, count, role| (0..count).map(move |index| Seat::new(room, index, role, plan.variant));
+        let group = |room, count, role| (0..count).map(move |index| Seat::new(room, index, role, plan));
         let mut seats = Vec::from_iter(group(QUIET_ROOM, QUIET_MEMBERS, Role::Member));
         for room in 0..plan.rooms {
             seats.extend(group(FIRST_BUSY_ROOM + room, plan.members, Role::Member));
@@ -91,7 +90,7 @@ impl<'a> Crowd<'a> {
         let members = self.members(room);
         let author = turn % members.len().min(AUTHORS);
         let stamp = Stamp { author, number: self.ledger.expect(room, self.recipients(room), due_us) };
-        packets::send(stamp, room, self.plan.variant, &mut self.pool, members.start + author);
+        packets::send(stamp, room, self.plan, &mut self.pool, members.start + author);
     }
 
     /// Makes the visitor whose turn it is join or leave.
@@ -127,7 +126,7 @@ impl<'a> Crowd<'a> {
             ..self.plan.balancer.settings(client, format!("room-{room}"))
         };
         self.pool.connect(client, settings, &mut recorder(&mut self.ledger, &mut self.seats, variant))?;
-        self.seats[client] = Seat::new(room, index, role, variant);
+        self.seats[client] = Seat::new(room, index, role, self.plan);
         Ok(())
     }
 
@@ -137,9 +136,11 @@ impl<'a> Crowd<'a> {
 }
 
 impl Seat {
-    fn new(room: usize, index: usize, role: Role, variant: Variant) -> Self {
+    fn new(room: usize, index: usize, role: Role, plan: &Plan) -> Self {
         let recipient = match role {
-            Role::Member => Recipient::member(room, (variant == Variant::ToOthers).then_some(index)),
+            Role::Member => {
+                Recipient::member(room, (plan.variant == Variant::ToOthers).then_some(index), plan.is_ordered)
+            }
             Role::Visitor | Role::Stalled => Recipient::guest(room),
         };
         Self { room, index, role, has_left: false, recipient }

@@ -48,15 +48,17 @@ pub(super) struct Recipient {
     excluded: Option<usize>,
     /// The lowest number that each author's next message can have.
     next: [u32; AUTHORS],
+    /// If messages may overtake each other: a bit for each one that it has got.
+    seen: Option<Vec<u64>>,
 }
 
 impl Recipient {
-    pub(super) fn member(room: usize, excluded: Option<usize>) -> Self {
-        Self { room, is_member: true, excluded, next: [0; AUTHORS] }
+    pub(super) fn member(room: usize, excluded: Option<usize>, is_ordered: bool) -> Self {
+        Self { room, is_member: true, excluded, next: [0; AUTHORS], seen: (!is_ordered).then(Vec::new) }
     }
 
     pub(super) fn guest(room: usize) -> Self {
-        Self { is_member: false, ..Self::member(room, None) }
+        Self { is_member: false, ..Self::member(room, None, true) }
     }
 }
 
@@ -78,7 +80,14 @@ impl Ledger {
     pub(super) fn deliver(&mut self, to: &mut Recipient, stamp: Stamp, now_us: u64) -> Outcome<()> {
         let Stamp { author, number } = stamp;
         let next = to.next.get_mut(author).ok_or("a client received a message of an unknown author")?;
-        if number < *next {
+        if let Some(seen) = &mut to.seen {
+            let (word, bit) = (number as usize / 64, 1 << (number % 64));
+            seen.resize(seen.len().max(word + 1), 0);
+            if seen[word] & bit != 0 {
+                return Err(format!("duplicate: message {number} arrived twice").into());
+            }
+            seen[word] |= bit;
+        } else if number < *next {
             let last = *next - 1;
             return Err(format!(
                 "duplicate or wrong order: author {author}'s message {number} arrived after {last}"
@@ -156,13 +165,13 @@ mod tests {
     fn repeated_reordered_and_misrouted_messages_are_errors() {
         let mut ledger = Ledger::default();
         let [other, first, second] = [4, 3, 3].map(|author| Stamp { author, number: ledger.expect(1, 2, 0) });
-        let mut member = Recipient::member(1, None);
+        let mut member = Recipient::member(1, None, true);
         ledger.deliver(&mut member, second, 0).unwrap();
         ledger.deliver(&mut member, other, 0).unwrap();
         assert!(ledger.deliver(&mut member, second, 0).is_err());
         assert!(ledger.deliver(&mut member, first, 0).is_err());
-        assert!(ledger.deliver(&mut Recipient::member(2, None), first, 0).is_err());
-        assert!(ledger.deliver(&mut Recipient::member(1, Some(3)), first, 0).is_err());
+        assert!(ledger.deliver(&mut Recipient::member(2, None, true), first, 0).is_err());
+        assert!(ledger.deliver(&mut Recipient::member(1, Some(3), true), first, 0).is_err());
         ledger.begin_step();
         assert!(ledger.deliver(&mut member, second, 0).is_err());
     }
@@ -171,11 +180,11 @@ mod tests {
     fn a_missing_delivery_is_late_and_no_guest_makes_up_for_it() {
         let mut ledger = Ledger::default();
         let stamp = Stamp { author: 0, number: ledger.expect(1, 3, 0) };
-        ledger.deliver(&mut Recipient::member(1, None), stamp, 950).unwrap();
+        ledger.deliver(&mut Recipient::member(1, None, true), stamp, 950).unwrap();
         ledger.deliver(&mut Recipient::guest(1), stamp, 950).unwrap();
         ledger.expire(LIMIT_US - 1);
         assert_eq!(ledger.late, 0);
-        ledger.deliver(&mut Recipient::member(1, None), stamp, LIMIT_US).unwrap();
+        ledger.deliver(&mut Recipient::member(1, None, true), stamp, LIMIT_US).unwrap();
         ledger.expire(LIMIT_US);
         assert_eq!((ledger.late, ledger.missing, ledger.delivered), (2, 1, 3));
         assert_eq!([0.5, 0.99].map(|share| ledger.busy.quantile_ms(share)), [1.0, 250.1]);

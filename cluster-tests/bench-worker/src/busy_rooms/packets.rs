@@ -1,6 +1,6 @@
 //! The Socket.IO packets of a message. Its body is a stamp, followed by filler that compresses like JSON.
 
-use super::Variant;
+use super::{Plan, Variant};
 use crate::Outcome;
 use crate::client::Pool;
 
@@ -20,14 +20,18 @@ pub(super) struct Stamp {
 }
 
 /// Queues the packets that make a client's server emit this message to a room.
-pub(super) fn send(stamp: Stamp, room: usize, variant: Variant, pool: &mut Pool, client: usize) {
+pub(super) fn send(stamp: Stamp, room: usize, plan: &Plan, pool: &mut Pool, client: usize) {
     let body = body(stamp);
-    if variant == Variant::Binary {
+    if plan.variant == Variant::Binary {
         let packet = format!(r#"451-["share-bytes","room-{room}",{{"_placeholder":true,"num":0}}]"#);
         pool.send(client, packet.as_bytes());
         pool.send_attachment(client, &body);
     } else {
-        let event = if variant == Variant::ToOthers { "say" } else { "share" };
+        let event = match plan.variant {
+            Variant::ToOthers => "say",
+            _ if plan.is_ordered => "share",
+            _ => "share-unordered",
+        };
         let head = format!(r#"42["{event}","room-{room}",""#);
         pool.send(client, &[head.as_bytes(), &body, br#""]"#].concat());
     }

@@ -20,24 +20,21 @@ pub(crate) struct Gate<'a> {
     form: Option<Value>,
 }
 
-/// A message that has passed its gate, for a client whose earlier join is yet to be executed.
-#[cfg(feature = "bridge")]
+/// A message that has passed its gate, for a client whose earlier join is yet to be executed, or for a batch.
 pub(crate) struct ClosedGate {
     entry: Arc<Entry>,
     is_repeat: bool,
     is_late: bool,
 }
 
-#[cfg(feature = "bridge")]
 impl ClosedGate {
-    pub(super) fn reopen<'a>(&self, state: &'a mut ReplayState) -> Gate<'a> {
+    pub(in crate::engine::replay) fn reopen<'a>(&self, state: &'a mut ReplayState) -> Gate<'a> {
         let Self { entry, is_repeat, is_late } = self;
         Gate { state, entry: Arc::clone(entry), is_repeat: *is_repeat, is_late: *is_late, form: None }
     }
 }
 
 impl Gate<'_> {
-    #[cfg(feature = "bridge")]
     pub(crate) fn close(&self) -> ClosedGate {
         ClosedGate { entry: Arc::clone(&self.entry), is_repeat: self.is_repeat, is_late: self.is_late }
     }
@@ -93,6 +90,21 @@ impl Gate<'_> {
                     Admission::Always | Admission::IfJoined
                 )
         })
+    }
+
+    /// The payload of [`shared_form`](Self::shared_form).
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn shared_payload(&self) -> Option<bytes::Bytes> {
+        self.entry.message.encoded().wrapped(self.offset()).filter(|_| !self.is_repeat)
+    }
+
+    /// Whether a client [may share](Self::may_share) this message and the later ones of its run. Of all rules of admission, only an
+    /// exclusion in the client's gap can hold a later message but not this one.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn may_share_from_here(&mut self, id: SessionId) -> bool {
+        let stamp = self.entry.message.stamp;
+        self.may_share(id)
+            && self.state.sessions.get_mut(id).is_some_and(|it| it.gap_end.is_none_or(|end| stamp >= end))
     }
 
     /// A client's buffer may have been full. It gets this message and the next ones from the log.
