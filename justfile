@@ -72,9 +72,9 @@ key-oracle SEEDS="200" FIRST="1":
 fuzz:
     cd cluster-tests && cargo +nightly fuzz run decoders -- -max_total_time=60 -max_len=4096
 
-# Runs a benchmark: busy_rooms, many_clients, clients, server_to_server, start, soak or sticky. `just bench clients --help` lists its options.
+# Runs a benchmark: busy_rooms, many_clients, clients, features, server_to_server, start, soak or sticky. `just bench clients --help` lists its options.
 bench NAME *OPTIONS:
-    name=$1 && shift && if [ "$name" = soak ]; then cluster-tests/scripts/prepare-bench.sh nodejs && node cluster-tests/js/soak/main.mjs "$@"; elif [ "$name" = sticky ]; then python=$(cluster-tests/scripts/prepare-bench.sh python) && "$python" -m pip install --quiet nicegui && "$python" src/python/bench/sticky.py; else cargo bench -p roomcast-testing --bench "$name" -- "$@"; fi
+    name=$1 && shift && if [ "$name" = soak ]; then cluster-tests/scripts/prepare-bench.sh nodejs && node cluster-tests/js/soak/main.mjs "$@"; elif [ "$name" = features ]; then cluster-tests/scripts/prepare.sh packages cluster-tests/js && node cluster-tests/js/features/main.mjs "$@"; elif [ "$name" = sticky ]; then python=$(cluster-tests/scripts/prepare-bench.sh python) && "$python" -m pip install --quiet nicegui && "$python" src/python/bench/sticky.py; else cargo bench -p roomcast-testing --bench "$name" -- "$@"; fi
 
 # Measures all that `docs/performance.md` shows, and writes its tables; `just bench-figures 5` for five rounds, `5 busy-rooms` for one part.
 bench-figures *ARGUMENTS: && figures

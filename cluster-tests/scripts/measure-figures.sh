@@ -9,7 +9,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
 
-PARTS=(busy-rooms many-clients cluster-size clients)
+PARTS=(busy-rooms many-clients cluster-size clients features)
 ALL_WAYS=roomcast-sticky,roomcast-shared,roomcast
 
 # `measure BENCHMARK SECONDS SYSTEMS OPTION...`. A benchmark only starts the measured processes, so it needs no optimised build.
@@ -35,6 +35,11 @@ part_cluster-size() {
 
 part_clients() {
     measure clients 1 roomcast,redis,redis-sharded --case 'Node.js|uvicorn|Rust, 10 servers' --case WebSocket
+}
+
+part_features() {
+    "$SCRIPTS/prepare.sh" packages cluster-tests/js
+    node cluster-tests/js/features/main.mjs --record "$records/$part.jsonl" --rounds "$rounds" --worker "$worker" --nodejs "$nodejs" --python "$python"
 }
 
 rounds=3

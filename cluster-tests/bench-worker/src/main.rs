@@ -2,7 +2,7 @@
 //!
 //! `bench-worker emit SYSTEM ADDRESS BYTES SECONDS` sends messages to `bench-worker receive SYSTEM ADDRESS`. `ADDRESS` is the
 //! broker's or the emitter's listen address. `bench-worker serve SYSTEM NAME ADDRESS` is a Socket.IO server, and
-//! a further argument `busy-rooms` selects that benchmark's server.
+//! a further argument `busy-rooms` or `features` selects that benchmark's server.
 //! `bench-worker clients PLAN`, `many-clients PLAN` or `busy-rooms PLAN` runs all clients, for servers in any language.
 //! `bench-worker soak-server` is the Rust server of `just bench soak`. `bench-worker relay SERVER` is a TCP proxy in front of a server.
 //! `bench-worker certificate IP FOLDER` prepares TLS for a broker. Results are printed as lines: name, tab, value.
@@ -18,6 +18,8 @@ mod certificate;
 mod client;
 #[cfg(feature = "clients")]
 mod clients;
+#[cfg(feature = "clients")]
+mod features_server;
 #[cfg(feature = "clients")]
 mod many_clients;
 mod measure;
@@ -84,6 +86,10 @@ fn run(words: &[&str]) -> Outcome<()> {
             #[cfg(feature = "clients")]
             ["serve", system, name, address, "busy-rooms"] => {
                 busy_server::run(system, name, address.parse()?).await
+            }
+            #[cfg(feature = "clients")]
+            ["serve", system, name, address, "features"] => {
+                features_server::run(system, name, address.parse()?).await
             }
             #[cfg(feature = "clients")]
             ["soak-server"] => soak_server::run().await,

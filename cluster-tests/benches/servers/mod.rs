@@ -2,7 +2,7 @@
 //!
 //! A server takes the arguments `ADAPTER NUMBER ADDRESS`, where the address is that of Redis or of the first roomcast server. It prints its
 //! own HTTP address, followed by the id of its worker process if it has one, and ends when its standard input closes.
-//! A further argument `calls` or `busy-rooms` selects that [`Setup`].
+//! A further argument `calls` or `busy-rooms` selects that [`Setup`]. `cluster-tests/js/features` passes `features`.
 //!
 //! With an adapter that begins with `roomcast-shared`, all servers have the same HTTP address. In Python, each binds it with `SO_REUSEPORT`.
 //! In Node.js, one `node:cluster` primary takes the number of its workers as `NUMBER`, and each worker prints a line.

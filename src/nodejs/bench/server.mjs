@@ -50,14 +50,16 @@ const CALLS = {
 async function serve() {
   const { Server } = await import("socket.io");
   const { rejoin } = hasReplay ? await import("../dist/index.js") : {};
+  const features = setup === "features" ? await import("./features.mjs") : undefined;
   // The default would close the idle connections of long-polling clients between two measurements.
-  const http = createServer({ keepAliveTimeout: 600_000 });
+  const http = createServer({ keepAliveTimeout: 600_000 }, features?.routes(number));
   // The clients connect at once, so all their heartbeats would fall into one measurement.
   const heartbeat = isBusyRooms ? {} : { pingInterval: 600_000 };
   const io = new Server(http, {
     adapter: await ADAPTERS[system.startsWith("roomcast") ? "roomcast" : system](),
     ...heartbeat,
   });
+  features?.addFeatures(io, number, system.startsWith("roomcast"));
   io.on("connection", (socket) => {
     socket.on("join", (room, done) => {
       if (rejoin) {

@@ -89,6 +89,10 @@ def create_asgi_app() -> Any:
     async def announce(_sid: str, text: str) -> None:
         await sio.emit("said", text)
 
+    if sys.argv[5:] == ["features"]:
+        import features
+
+        return features.create_app(sio, manager, NUMBER)
     if MODE == "fastapi":
         from fastapi import FastAPI
 

@@ -21,6 +21,8 @@ from typing import NamedTuple
 from websockets.sync.client import connect
 
 ROUNDS = 7
+# A page has a label, a button and this many further labels.
+LINES = (20, 200)
 PAGES = 100
 CLICKS = 1000
 APPLICATION = """
@@ -29,10 +31,10 @@ from fastapi import FastAPI
 from nicegui import core, ui
 
 @ui.page("/")
-def index():
+def index(lines: int = 0):
     label = ui.label(f"pid {os.getpid()} ")
     ui.button("Add", on_click=lambda: label.set_text(os.urandom(8).hex()))
-    for number in range(20):
+    for number in range(lines):
         ui.label(f"line {number}")
 
 app = FastAPI()
@@ -67,19 +69,19 @@ def serve(folder: str, is_sticky: bool) -> Iterator[Server]:
                 process.kill()
 
 
-def load_pages(route: Route, count: int = PAGES) -> tuple[str, str]:
+def load_pages(route: Route, lines: int, count: int = PAGES) -> tuple[str, str]:
     """Returns the last page, and the cookie that it has set."""
     headers = {"Accept": "text/html", "Cookie": route.cookie}
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", route.entrance.port)) as link:
         for _ in range(count):
-            link.request("GET", "/", headers=headers)
+            link.request("GET", f"/?lines={lines}", headers=headers)
             response = link.getresponse()
             page = response.read().decode()
     return page, response.getheader("set-cookie", "").partition(";")[0]
 
 
-def click(route: Route) -> None:
-    page, _ = load_pages(route, 1)
+def click(route: Route, lines: int) -> None:
+    page, _ = load_pages(route, lines, 1)
     [client] = re.findall(r"""client_id['"]: ?['"]([\w-]+)""", page)
     [(button, listener)] = re.findall(r'"(\d+)":{"tag":"q-btn".*?"listener_id":(\d+)', page)
     query = f"client_id={client}&tab_id={uuid.uuid4()}&document_id={uuid.uuid4()}"
@@ -101,13 +103,13 @@ def cpu_seconds(servers: list[Server]) -> float:
     return sum(int((it / "schedstat").read_text().split()[0]) for it in threads) / 1e9
 
 
-def measure(routes: dict[str, Route], work: Callable[[Route], object], count: int) -> str:
+def measure(routes: dict[str, Route], work: Callable[[Route, int], object], lines: int, count: int) -> str:
     """The routes take turns. The first round warms them up."""
     times: dict[str, list[float]] = {name: [] for name in routes}
     for _ in range(ROUNDS + 1):
         for name, route in routes.items():
             before = cpu_seconds(route.measured)
-            work(route)
+            work(route, lines)
             times[name].append(1e6 * (cpu_seconds(route.measured) - before) / count)
     rounds = (it[1:] for it in times.values())
     return " | ".join(f"{statistics.median(it):,.0f} ({min(it):,.0f} to {max(it):,.0f})" for it in rounds)
@@ -120,15 +122,16 @@ def main() -> None:
         page = ""
         while f"pid {holder.pid} " not in page:
             time.sleep(0.5)
-            page, cookie = load_pages(Route(other, "", []), 1)
+            page, cookie = load_pages(Route(other, "", []), 0, 1)
         routes = {
             "without roomcast": Route(plain, "", [plain]),
             "direct": Route(holder, cookie, [holder]),
             "forwarded": Route(other, cookie, [holder, other]),
         }
         print(f"| CPU time in µs | {' | '.join(routes)} |\n|---|---|---|---|")
-        print(f"| a click and its update | {measure(routes, click, CLICKS)} |")
-        print(f"| a page load | {measure(routes, load_pages, PAGES)} |")
+        for lines in LINES:
+            print(f"| a click and its update, {lines + 2} elements | {measure(routes, click, lines, CLICKS)} |")
+            print(f"| a page load, {lines + 2} elements | {measure(routes, load_pages, lines, PAGES)} |")
 
 
 if __name__ == "__main__":
