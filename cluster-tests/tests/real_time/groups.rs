@@ -65,21 +65,20 @@ async fn start(id: &str, has_replay: bool, secret: &ClusterSecret, seed: Option<
     let connect = async move |socket: SocketRef, Data(auth): Data<Value>| {
         let (seen, checked) = (Arc::clone(&shared), Arc::clone(&shared));
         seen.lock().unwrap().sids.push((auth["number"].as_u64().unwrap() as usize, socket.id));
-        let say = async move |socket: SocketRef,
-                              io: SocketIo,
-                              Data(event): Data<(usize, usize)>,
-                              ack: AckSender| {
-            socket.to("room").emit("first", &[event]).await.unwrap();
-            let watcher = seen.lock().unwrap().sid(WATCHER);
-            io.get_socket(watcher).unwrap().emit("direct", &[event]).unwrap();
-            ack.send(&()).unwrap();
-            if event.1 % 10 == 9 {
-                socket.within("room").emit("second", &[event]).await.unwrap();
-            }
-            seen.lock().unwrap().ended[event.0] += 1;
-        };
+        let say =
+            async move |socket: SocketRef, io: SocketIo, Data(event): Data<Vec<usize>>, ack: AckSender| {
+                socket.to("room").emit("first", &event).await.unwrap();
+                let watcher = seen.lock().unwrap().sid(WATCHER);
+                io.get_socket(watcher).unwrap().emit("direct", &event).unwrap();
+                ack.send(&()).unwrap();
+                if event[1] % 10 == 9 {
+                    socket.within("room").emit("second", &event).await.unwrap();
+                }
+                seen.lock().unwrap().ended[event[0]] += 1;
+            };
         socket.on("say", ordered(say));
-        socket.on("check", move |Data((author, number)): Data<(usize, usize)>| {
+        socket.on("check", move |Data(event): Data<Vec<usize>>| {
+            let (author, number) = (event[0], event[1]);
             let seen = &mut *checked.lock().unwrap();
             seen.overtakers.extend((seen.ended[author] <= number).then_some((author, number)));
             ready(())
@@ -126,7 +125,7 @@ async fn received(clients: &Clients, io: &SocketIo) -> Vec<Vec<(String, Value)>>
     for line in clients.0.lines_from(0) {
         let line: Value = serde_json::from_str(&line).unwrap();
         let (member, event) = (line[0].as_str().unwrap(), line[1].as_str().unwrap());
-        if !["connect", "end"].contains(&event) && !event.starts_with("~rc") {
+        if !["connect", "rejoined", "end"].contains(&event) && line[2] != "check" {
             members[member.parse::<usize>().unwrap()].push((event.to_owned(), line[2].clone()));
         }
     }
@@ -163,17 +162,15 @@ async fn ordered_handlers_keep_their_order(has_replay: bool) {
                 ]
             };
             let expected = (0..events).flat_map(|number| {
-                let data =
-                    move |name| if name == "answer" { json!("say") } else { json!([[author, number]]) };
+                let data = move |name| if name == "answer" { json!("say") } else { json!([author, number]) };
                 names(number)
                     .into_iter()
                     .filter(|it| it.1)
                     .map(move |(name, _)| (name.to_owned(), data(name)))
             });
-            let own =
-                got.iter().filter(
-                    |(name, data)| if name == "answer" { member == author } else { data[0][0] == author },
-                );
+            let own = got
+                .iter()
+                .filter(|(name, data)| if name == "answer" { member == author } else { data[0] == author });
             assert_eq!(
                 own.cloned().collect::<Vec<_>>(),
                 expected.collect::<Vec<_>>(),

@@ -205,7 +205,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         // The sender of `socket.to(room)` gets a batch without its own messages.
         let all_senders: HashSet<Sid> = events.iter().filter_map(|(sender, _)| *sender).collect();
         let (senders, listeners): (Vec<Sid>, Vec<Sid>) =
-            clients.iter().partition(|sid| all_senders.contains(sid));
+            clients.iter().partition(|sid| all_senders.contains(*sid));
         let aside = self.join_temporary_room(&senders);
         opts.except.push(aside.clone());
         queue(packet, &listeners, len, opts);

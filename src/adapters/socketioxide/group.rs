@@ -49,7 +49,7 @@ pub(super) struct Group {
 struct State {
     emits: Vec<Emit>,
     /// The tasks that have waited in vain for the last group. They do not wait again until another task has.
-    lonely: SmallVec<[task::Id; MIN_EMITS]>,
+    lonely: SmallVec<task::Id, MIN_EMITS>,
 }
 
 struct Emit {
