@@ -630,11 +630,11 @@ export class RoomcastAdapter extends ServingAdapter {
       // No other server was left to ask, or the request is about sessions that this server no longer has.
       return this.node.end(id, []);
     }
-    const isLate = this.node.hasLeft && "this server has left the cluster";
-    const error = isLate || this.sendNow({ ask: [id, waitMs, op, names, to] }, payload?.body);
-    if (error) {
-      this.node.end(id, [], error);
+    const fail = (error: string) => this.node.end(id, [], error);
+    if (this.node.hasLeft) {
+      return fail("this server has left the cluster");
     }
+    this.sendQuestion({ ask: [id, waitMs, op, names, to] }, payload?.body, fail);
   }
 }
 

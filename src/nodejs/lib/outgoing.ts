@@ -4,7 +4,7 @@
 
 import type { Entry } from "./records";
 import type { Warnings } from "./warnings";
-import { setImmediate } from "./timers";
+import { nextTick, setImmediate } from "./timers";
 
 /** The memory of a record without its payload, in bytes. */
 const RECORD_BYTES = 200;
@@ -41,6 +41,8 @@ export class Outgoing {
   private bytes = 0;
   /** The memory of the records in the last piece. */
   private pieceBytes = 0;
+  /** Whether a request has gone out in this turn. */
+  private hasAsked = false;
   /** The messages of this emitter that never reached the engine. */
   lost = 0;
 
@@ -81,6 +83,22 @@ export class Outgoing {
     } else {
       this.unsent.push({ from, records: [record] });
     }
+  }
+
+  /** The first request of a turn goes at once. Each further one would wake the engine, and cost a packet to every server. */
+  ask(from: Sender, record: Entry, fail: (error: string) => void): void {
+    if (!this.hasAsked || !this.node.isLinked) {
+      this.hasAsked = true;
+      setImmediate(() => (this.hasAsked = false));
+      this.flush();
+      return from.send([record]).forEach(fail);
+    }
+    const send = (records: Entry[]): string[] => {
+      // Not during the flush, because the application may emit.
+      from.send(records).forEach((error) => nextTick(() => fail(error)));
+      return [];
+    };
+    this.add({ send }, record);
   }
 
   isEmpty(): boolean {

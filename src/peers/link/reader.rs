@@ -45,6 +45,9 @@ const STEP_FRAMES: u32 = 256;
 const RUN_FRAMES: usize = SMALL_STEP_FRAMES as usize;
 /// The same after a run that has gone out as a batch.
 const LONG_RUN_FRAMES: usize = STEP_FRAMES as usize;
+/// The yields after a short batch. A batch costs about the same whatever its length, so a busy server lets the next one grow. On an idle
+/// server, they take no time.
+const GATHER_YIELDS: usize = 4;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
@@ -95,6 +98,8 @@ pub(super) struct Reader {
     is_limited: bool,
     /// Whether the last run has gone out as a batch.
     has_batches: bool,
+    /// Whether the last block has had a short one.
+    gathers: bool,
 }
 
 impl Reader {
@@ -132,6 +137,7 @@ impl Reader {
             step: 0,
             is_limited: false,
             has_batches: false,
+            gathers: false,
         }
     }
 
@@ -142,6 +148,9 @@ impl Reader {
         let (mut silent_ticks, mut heard_ms) = (0, 0);
         loop {
             let Some(block) = self.reader.block()? else {
+                for _ in 0..if std::mem::take(&mut self.gathers) { GATHER_YIELDS } else { 0 } {
+                    yield_now().await;
+                }
                 tokio::select! {
                     biased;
                     more = self.reader.fill() => {
@@ -378,6 +387,7 @@ impl Reader {
         let Delivered { is_limited, is_batch } = self.host.deliver_run(&self.peer, &mut run, self.late_us);
         self.is_limited |= is_limited;
         self.has_batches = is_batch && !is_limited;
+        self.gathers |= self.has_batches && run.len() < RUN_FRAMES;
         run.len() as u32
     }
 

@@ -85,6 +85,7 @@ pub(super) fn split<I: Io>(
         waiting: None,
         is_over: false,
         has_blocked: false,
+        has_split: false,
         turn: WriteTurn::Quiet,
         backlog: None,
         session,
@@ -159,6 +160,8 @@ pub struct Writer<I> {
     is_over: bool,
     /// Whether a call has been pending since the last flush.
     has_blocked: bool,
+    /// Whether a batch has been written since the last turn.
+    has_split: bool,
     turn: WriteTurn,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
@@ -312,7 +315,7 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
             None => self.write(cx, bufs),
             Some(Split::Unchanged(bytes)) => self.write(cx, &[IoSlice::new(&bufs[0][..bytes])]),
             Some(Split::Replaced(bytes, frames)) => {
-                self.unsent = frames.into();
+                (self.unsent, self.has_split) = (frames.into(), true);
                 // The next write or the flush continues.
                 let _ = self.poll_unsent(cx)?;
                 Poll::Ready(Ok(bytes))
@@ -330,11 +333,11 @@ impl<I: AsyncWrite> AsyncWrite for Writer<I> {
         if let Some(output) = &self.output {
             output.on_flushed();
         }
-        let Self { has_blocked, backlog, turn, .. } = &mut *self;
+        let Self { has_blocked, has_split, backlog, turn, .. } = &mut *self;
         if !std::mem::take(has_blocked)
             && let Some(backlog) = backlog
         {
-            turn.end(backlog.fill.messages());
+            turn.end(backlog.fill.messages(), std::mem::take(has_split));
             backlog.websocket_flushed();
         }
         Poll::Ready(flushed)

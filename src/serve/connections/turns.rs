@@ -72,9 +72,9 @@ impl WriteTurn {
         }
     }
 
-    /// The connection's queue is empty, after this many messages.
-    pub(super) fn end(&mut self, messages: usize) {
-        *self = if messages >= BATCH_MESSAGES { Self::Busy } else { Self::Quiet };
+    /// The connection's queue is empty, after this many messages. `has_batch` is whether one of them stood for several.
+    pub(super) fn end(&mut self, messages: usize, has_batch: bool) {
+        *self = if has_batch || messages >= BATCH_MESSAGES { Self::Busy } else { Self::Quiet };
     }
 }
 
@@ -158,8 +158,8 @@ mod tests {
         line.next(2);
         let writes: Vec<_> = turns.iter_mut().map(|turn| may_write(turn, &line, &one)).collect();
         assert_eq!(writes, [true, true, false]);
-        turns[0].end(1);
-        turns[1].end(BATCH_MESSAGES);
+        turns[0].end(1, false);
+        turns[1].end(BATCH_MESSAGES, false);
         assert!(may_write(&mut turns[0], &line, &one) && !may_write(&mut turns[1], &line, &one));
     }
 

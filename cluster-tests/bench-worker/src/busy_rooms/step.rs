@@ -84,7 +84,10 @@ pub(super) fn run(crowd: &mut Crowd<'_>, pace: Pace, seconds: f64) -> Outcome<Re
         crowd.ledger.expire(now_us);
     }
     drain(crowd)?;
-    let usage = stopwatch.stop()?;
+    let mut usage = stopwatch.stop()?;
+    if crowd.ledger.missing > 0 {
+        usage.seconds -= SILENCE.as_secs_f64();
+    }
 
     let ledger = &mut crowd.ledger;
     ledger.expire(u64::MAX);
