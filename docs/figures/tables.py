@@ -14,7 +14,26 @@ Rows = dict[str, Quantity]
 # The first row is the header.
 Table = list[list[str]]
 
-SECTIONS = {"busy-rooms": "busy rooms", "many-clients": "many clients", "cluster-size": "cluster size", "clients": "small rooms"}
+SECTIONS = {
+    "busy-rooms": "busy rooms",
+    "many-clients": "many clients",
+    "cluster-size": "cluster size",
+    "clients": "small rooms",
+    "features": "features",
+}
+FEATURES = {
+    "routing": ["direct request", "forwarded request", "direct message", "forwarded message"],
+    "claim": ["free key", "free keys at once", "own key", "another's key"],
+    "presence": ["broadcast", "join", "joins at once", "list"],
+    "flush": ["emit", "emit and flush", "emit in a burst", "emit and flush in a burst"],
+}
+FEATURES_WITH_REDIS = {
+    "list of 100": ("presence", "list, 1x"),
+    "list of 1,000": ("presence", "list, 10x"),
+    "`fetchSockets()` in a burst, 12 servers": ("calls", "fetchSockets in a burst"),
+    "acknowledged emit in a burst, 12 servers": ("calls", "acknowledged emit in a burst"),
+    "`serverSideEmitWithAck()` in a burst, 12 servers": ("calls", "server event in a burst"),
+}
 BUSY_ROOMS = {
     "Node.js, 900 members": "Node.js, one room of 900",
     "Python, 300 members": "Python, uvicorn, one room of 300",
@@ -98,6 +117,7 @@ def tables() -> dict[str, Table]:
         "small rooms": against_redis("CPU time (µs)", small_rooms),
         "memory": against_redis("KiB for each client", memory),
         "cluster size": against_redis("CPU time (µs)", by_size | calls),
+        **features(),
     }
 
 
@@ -121,6 +141,28 @@ def many_clients(label: str, result: str) -> Rows:
 
 def cluster_size(language: str, servers: int, result: str) -> Quantity:
     return Quantity("cluster-size", f"{language}, {servers} servers with {CLUSTER_CLIENTS // servers} clients each", result)
+
+
+def features() -> dict[str, Table]:
+    def sizes(language: str, feature: str, operation: str, quantity: str) -> str:
+        system = "roomcast-missed" if feature == "flush" else "roomcast"
+        results = (Quantity("features", f"{language}, {feature}", f"{operation}, {scale}x: {quantity}") for scale in (1, 10))
+        return " / ".join(rounded(median(result.rounds(system)), 2) for result in results)
+
+    columns = [(language, quantity) for quantity in ["CPU time", "latency"] for language in ["Node.js", "Python", "Rust"]]
+    rows = [
+        [f"{feature}: {operation}", *(sizes(language, feature, operation, f"{quantity} (µs)") for language, quantity in columns)]
+        for feature, operations in FEATURES.items()
+        for operation in operations
+    ]
+    with_redis = {
+        label: Quantity("features", f"Node.js, {feature}", f"{operation}: CPU time (µs)")
+        for label, (feature, operation) in FEATURES_WITH_REDIS.items()
+    }
+    return {
+        "features": [["µs", *(f"{language}, {quantity}" for language, quantity in columns)], *rows],
+        "features with Redis": against_redis("Node.js, CPU time (µs)", with_redis),
+    }
 
 
 def against_redis(title: str, rows: Rows, more_systems: dict[str, str] | None = None) -> Table:

@@ -16,7 +16,6 @@ use tokio::net::TcpListener;
 use crate::Outcome;
 use crate::serve::{BUFFER, exit_with_bench, start_node};
 
-/// A failed operation is not acknowledged, which ends the benchmark.
 struct App {
     node: Node,
     keys: Keys,
@@ -49,6 +48,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
 }
 
 impl App {
+    /// A failed operation is not acknowledged, which ends the benchmark.
     fn on_connect(&'static self, socket: &SocketRef) {
         socket.on("echo", async move |Data(text): Data<String>, done: AckSender| {
             let _ = done.send(&format!("{}{text}", self.node.id()));

@@ -54,7 +54,7 @@ export const CASES = [
     },
     { language, feature: "flush", measure: flush, systems: ["roomcast-missed"] },
   ]),
-  { language: "Node.js", feature: "calls", measure: calls, systems: WITH_REDIS, servers: 12, slowness: 3 },
+  { language: "Node.js", feature: "calls", measure: calls, systems: WITH_REDIS, servers: 12, slowness: 2 },
 ].map((it) => ({ ...DEFAULTS, ...it }));
 
 /** Keys, or `sticky` in Python. @param {Cluster} cluster @param {Meter} meter */

@@ -1,10 +1,9 @@
 // The processes and clients of one case. The servers take the arguments that `cluster-tests/benches/servers/mod.rs` describes.
 
 import { spawn } from "node:child_process";
-import { once } from "node:events";
+import { on, once } from "node:events";
 import { readFileSync, readdirSync } from "node:fs";
 import { createServer } from "node:net";
-import { createInterface } from "node:readline";
 import { io } from "socket.io-client";
 
 /** @typedef {import("socket.io-client").Socket} Client */
@@ -30,7 +29,7 @@ export class Cluster {
     /** @param {number} number */
     const serve = async (number) => {
       const args = [system, `${number}`, `127.0.0.1:${port}`, "features"];
-      this.urls[number] = `http://${await this.#spawn([...command, ...args], /^127\.0\.0\.1:\d+/)}`;
+      this.urls[number] = `http://${await this.#spawn([...command, ...args], /127\.0\.0\.1:\d+(?=\s)/)}`;
     };
     await serve(0);
     await Promise.all(Array.from({ length: size - 1 }, (_, index) => serve(index + 1)));
@@ -65,13 +64,13 @@ export class Cluster {
     const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"] });
     await once(child, "spawn");
     this.#processes.push(child);
-    for await (const line of createInterface({
-      input: child.stdout,
-      signal: AbortSignal.timeout(DEADLINE_MS),
-    })) {
-      if (ready.test(line)) return line.match(ready)?.[0];
+    const signal = AbortSignal.timeout(DEADLINE_MS);
+    let output = "";
+    for await (const [chunk] of on(child.stdout, "data", { signal, close: ["end"] })) {
+      const found = ready.exec((output += chunk));
+      if (found) return found[0];
     }
-    throw new Error(`${program} has not started`);
+    throw new Error(`${program} has ended during its start: ${output}`);
   }
 }
 

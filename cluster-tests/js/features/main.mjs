@@ -14,7 +14,7 @@ const HELP = `just bench features [options]
 
   --case PATTERN     only the cases that match this regular expression
   --rounds N         default is 1
-  --seconds N        the measuring time of a repeated operation, and that of its warm-up; default is 0.4
+  --seconds N        the measuring time of a repeated operation; default is 0.4
   --record FILE      appends each measurement as a line of JSON, and repeats none that the file has
   --nodejs FOLDER    a built copy of src/nodejs; by default it is built
   --baseline FOLDER  another one, which runs in turns with it
@@ -23,6 +23,8 @@ const HELP = `just bench features [options]
 
 The cases:
 ${CASES.map((it) => `  ${nameOf(it)}`).join("\n")}`;
+/** The warm-up, as a multiple of the measuring time. V8 optimises a function only after thousands of calls. */
+const WARM_UPS = { "Node.js": 3, Python: 0.25, Rust: 0.25 };
 const ROOT = join(import.meta.dirname, "../../..");
 
 const { values: options } = parseArgs({
@@ -84,7 +86,7 @@ async function measure(it, column) {
   const [system, folder] = column === "baseline" ? [it.systems[0], options.baseline] : [column];
   await using cluster = new Cluster();
   await cluster.start(COMMANDS[it.language](folder), system, it.servers);
-  const meter = new Meter(cluster, seconds * it.slowness);
+  const meter = new Meter(cluster, seconds * it.slowness, seconds * it.slowness * WARM_UPS[it.language]);
   await it.measure(cluster, meter, system);
   return meter.results;
 }

@@ -7,9 +7,11 @@ export class Meter {
   results = {};
   #cluster;
   #seconds;
+  #warmUpSeconds;
 
-  /** @param {import("./cluster.mjs").Cluster} cluster @param {number} seconds */
-  constructor(cluster, seconds) {
+  /** @param {import("./cluster.mjs").Cluster} cluster @param {number} seconds @param {number} warmUpSeconds */
+  constructor(cluster, seconds, warmUpSeconds) {
+    this.#warmUpSeconds = warmUpSeconds;
     this.#cluster = cluster;
     this.#seconds = seconds;
   }
@@ -22,24 +24,24 @@ export class Meter {
     this.results[`${name}: latency (µs)`] = latency;
   }
 
-  /** Repeats a batch for the measuring time, after a warm-up of the same length. @param {string} name @param {() => Promise<Batch>} run */
+  /** Repeats a batch for the measuring time, after a warm-up. @param {string} name @param {() => Promise<Batch>} run */
   async repeat(name, run) {
-    await this.#fill(run);
-    await this.once(name, () => this.#fill(run));
+    await fill(this.#warmUpSeconds, run);
+    await this.once(name, () => fill(this.#seconds, run));
   }
+}
 
-  /** @param {() => Promise<Batch>} run @returns {Promise<Batch>} */
-  async #fill(run) {
-    const end = performance.now() + 1000 * this.#seconds;
-    const latencies = [];
-    let count = 0;
-    while (performance.now() < end) {
-      const batch = await run();
-      count += batch.count;
-      latencies.push(batch.latency);
-    }
-    return { count, latency: median(latencies) };
+/** @param {number} seconds @param {() => Promise<Batch>} run @returns {Promise<Batch>} */
+async function fill(seconds, run) {
+  const end = performance.now() + 1000 * seconds;
+  const latencies = [];
+  let count = 0;
+  while (performance.now() < end) {
+    const batch = await run();
+    count += batch.count;
+    latencies.push(batch.latency);
   }
+  return { count, latency: median(latencies) };
 }
 
 /**
