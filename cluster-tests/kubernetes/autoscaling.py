@@ -58,7 +58,7 @@ def take_autoscaling(found: dict[tuple[str, str], Manifest], kind: str, name: st
 
 # With any other components and in either order, nothing else changes. The database keeps its `replicas`.
 RENAMED = {"namespace": "shop", "namePrefix": "eu-", "nameSuffix": "-a", "labels": [{"pairs": {"team": "chat"}, "includeSelectors": True}]}
-OTHERS = ["roomcast", "workers", "short-notice", "network-policy", "gateway", "prometheus"]
+OTHERS = ["roomcast", "workers", "short-notice", "network-policy", "gateway", "envoy", "prometheus"]
 for kind, fields in [("Deployment", {}), ("Deployment", {"replicas": 5}), ("StatefulSet", {"replicas": 3, "serviceName": "live"})]:
     workloads = [workload(kind, "live", **fields), workload(kind, "database", "none", replicas=2)]
     expected = rendered(kustomization("one", workloads, OTHERS, **RENAMED))

@@ -55,6 +55,10 @@ if has kubectl "the manifests"; then
     echo "each autoscaler finds its server, which has its own pool and no fixed number of pods"
     "$venv/bin/python" cluster-tests/kubernetes/autoscaling.py "$out/plain" >"$out/autoscaling.yaml"
     validate "$out/autoscaling.yaml"
+
+    echo "only Envoy's route has a timeout, and the ports of service meshes are closed by default"
+    "$venv/bin/python" cluster-tests/kubernetes/gateways.py "$out/plain" >"$out/meshed.yaml"
+    validate "$out/meshed.yaml"
 fi
 
 # The block of docs/kubernetes.md in which a text stands.

@@ -10,4 +10,5 @@ components:
   - ../../examples/kubernetes/components/autoscaling
   - ../../examples/kubernetes/components/network-policy
   - ../../examples/kubernetes/components/gateway
+  - ../../examples/kubernetes/components/envoy
   - ../../examples/kubernetes/components/prometheus

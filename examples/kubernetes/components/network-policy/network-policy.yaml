@@ -40,6 +40,14 @@ spec:
     - ports:
         - port: http
           protocol: TCP
+    # Linkerd and Istio ambient tunnel all TCP ports through one of their own, so clients need the rules for your mesh below. They also let
+    # every meshed pod reach ports 9001 and 6379: restrict these with an authorization policy of the mesh.
+    # Linkerd:
+    # - ports: [{ port: 4143, protocol: TCP }]
+    # Istio ambient, and the address from which it passes on probes:
+    # - ports: [{ port: 15008, protocol: TCP }]
+    # - from: [{ ipBlock: { cidr: 169.254.7.127/32 } }]
+    #   ports: [{ port: 9001, protocol: TCP }]
   egress:
     # The other servers.
     - to:
