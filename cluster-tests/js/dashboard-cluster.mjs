@@ -33,6 +33,7 @@ async function checkClusterViews() {
     problemsFitAPhone,
     alternatingServersRepeatNoEvents,
     serversAreGroupedByDomain,
+    noLabelCoversAnother,
   ];
   for (const [index, check] of checks.entries()) {
     await check(page);
@@ -149,6 +150,56 @@ async function serversAreGroupedByDomain(page) {
   await banner(page, "good", "Healthy");
   await serve(page, [cluster(IDS)]);
   await page.locator("#domains-part").waitFor({ state: "hidden" });
+}
+
+/** @param {Page} page */
+async function noLabelCoversAnother(page) {
+  for (const [servers, zones] of [
+    [3, 3],
+    [4, 2],
+    [5, 5],
+    [6, 3],
+    [9, 3],
+    [10, 10],
+    [30, 3],
+  ]) {
+    const ids = Array.from({ length: servers }, (_, at) => `chat-7d9f8c6b54-${servers}x${at + 10}z`);
+    const zoneOf = (at) => `europe-west4-${"abcdefghij"[at % zones]}`;
+    const changes = Object.fromEntries(ids.map((id, at) => [id, { failure_domain: zoneOf(at) }]));
+    await serve(page, [cluster(ids, changes)]);
+    await drawn(page.locator(`[data-node=${ids[0]}]`));
+    for (const width of [320, 390, 700, 1280]) {
+      await page.setViewportSize({ width, height: 900 });
+      const { names, overlaps } = await labelsOf(page);
+      assert.deepEqual(overlaps, [], `${servers} servers at ${width} px`);
+      assert.equal(names.filter((name) => name.startsWith("europe-west4-")).length, zones);
+    }
+  }
+}
+
+/**
+ * The horizontal labels of the picture and the pairs among them that overlap, once it is drawn for its width.
+ * @param {Page} page
+ * @returns {Promise<{ names: string[], overlaps: string[] }>}
+ */
+async function labelsOf(page) {
+  const found = await page.waitForFunction(() => {
+    const picture = document.querySelector("#near-picture svg");
+    if (picture.viewBox.baseVal.width !== picture.parentElement.clientWidth) return null;
+    const labels = [...picture.querySelectorAll("text:not([transform])")];
+    const covers = (one, other) => {
+      const [a, b] = [one, other].map((label) => label.getBoundingClientRect());
+      // A line's box is higher than its letters.
+      return a.left < b.right && b.left < a.right && a.top + 2 < b.bottom && b.top + 2 < a.bottom;
+    };
+    const overlaps = labels.flatMap((one, at) =>
+      labels
+        .slice(at + 1)
+        .flatMap((other) => (covers(one, other) ? `${one.textContent} and ${other.textContent}` : [])),
+    );
+    return { names: labels.map((label) => label.textContent), overlaps };
+  });
+  return found.jsonValue();
 }
 
 /** @param {Page} page */

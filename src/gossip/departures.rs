@@ -31,6 +31,9 @@ pub(crate) struct Departure {
     pub(crate) age_ms: u64,
     /// The time since the next incarnation has linked.
     pub(crate) restart_age_ms: Option<u64>,
+    /// Whether its link has ended during its shutdown, without a clean goodbye.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_leaving: bool,
 }
 
 #[derive(Default)]
@@ -47,6 +50,7 @@ struct Record {
     restarted_ms: Option<u64>,
     address_taken_ms: Option<u64>,
     domain: Option<String>,
+    was_leaving: bool,
 }
 
 impl Departures {
@@ -91,6 +95,7 @@ impl Departures {
                 restarted_ms: None,
                 address_taken_ms: None,
                 domain: None,
+                was_leaving: false,
             });
         }
     }
@@ -99,6 +104,13 @@ impl Departures {
     pub(super) fn set_domain(&mut self, instance: &Instance, domain: &str) {
         if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
             record.domain = Some(domain.to_owned());
+        }
+    }
+
+    /// Notes that a departed server had announced its shutdown.
+    pub(super) fn set_leaving(&mut self, instance: &Instance) {
+        if let Some(record) = self.records.iter_mut().find(|record| is_same(&record.instance, instance)) {
+            record.was_leaving = true;
         }
     }
 
@@ -123,6 +135,7 @@ impl Departures {
                 end: if may_run { record.end } else { record.end.max(ExitKind::Vanished) },
                 age_ms: now_ms.saturating_sub(record.heard_ms),
                 restart_age_ms: record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+                was_leaving: record.was_leaving && record.end < ExitKind::Stopped,
             }
         };
         self.records.iter().map(departure).filter(|it| it.age_ms < REMEMBERED_MS).collect()

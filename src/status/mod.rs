@@ -66,6 +66,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/domains.js"),
     include_str!("page/servers.js"),
     include_str!("page/charts.js"),
+    include_str!("page/outage.js"),
     include_str!("page/overview.js"),
     include_str!("page/page.js")
 );
@@ -110,6 +111,7 @@ pub async fn serve(node: &Node, addr: impl ToSocketAddrs) -> io::Result<StatusSe
 pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> {
     let addr = listener.local_addr()?;
     tracing::info!(node = %node.id(), %addr, "the status endpoint listens");
+    node.inner.surveys.set_status_address(addr);
     let router = router(node);
     Ok(StatusServer {
         addr,
@@ -124,7 +126,9 @@ pub fn serve_on(node: &Node, listener: TcpListener) -> io::Result<StatusServer> 
 
 /// Like [`serve`], until the server stops. Does not keep the server running.
 pub(crate) fn serve_until_stopped(node: &Node, listener: std::net::TcpListener) -> io::Result<()> {
-    tracing::info!(node = %node.id(), cluster = %node.cluster(), addr = %listener.local_addr()?, "the status endpoint listens");
+    let addr = listener.local_addr()?;
+    tracing::info!(node = %node.id(), cluster = %node.cluster(), %addr, "the status endpoint listens");
+    node.inner.surveys.set_status_address(addr);
     serve_with(node, listener, router, |_| false)
 }
 

@@ -136,6 +136,10 @@ impl Check<'_> {
         };
         match &*problem.kind {
             "crashed" => named.iter().all(has_crashed),
+            "missing" => named.iter().all(|server| {
+                self.faults
+                    .any(&(Duration::ZERO..self.time.end), Duration::ZERO, |it| it == Cause::Crash(*server))
+            }),
             "unreachable" | "no_answer" => named.iter().all(is_hidden),
             "link_down" => named[1..]
                 .iter()

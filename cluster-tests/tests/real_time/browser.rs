@@ -77,6 +77,37 @@ async fn follow_the_readme(missed_time: Option<&str>) {
     assert!(status.success(), "{status}");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_chat_stays_usable_on_a_phone_and_through_stalls_and_restarts() {
+    play_in_namespaces("chat-faults.mjs").await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_dashboard_shows_missing_servers_key_conflicts_and_its_own_outage() {
+    if support::prepare::npm_package().is_some() {
+        play_in_namespaces("dashboard-faults.mjs").await;
+    }
+}
+
+/// Runs a script that starts its own servers, in namespaces that end all of them with it. The script has its own deadlines.
+#[cfg(target_os = "linux")]
+async fn play_in_namespaces(name: &str) {
+    let Some((node, chromium)) = processes::node().zip(processes::chromium()) else { return };
+    let Some(mut script) = crate::cli::in_own_network(Path::new("unshare")).await else { return };
+    let screenshots = env!("CARGO_TARGET_TMPDIR");
+    let options = json!({ "chromium": chromium, "chat": processes::chat(), "screenshots": screenshots });
+    script.args(["--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]);
+    script.arg(node).arg(Path::new(JS).join(name)).arg(options.to_string()).kill_on_drop(true);
+    let _browser = BROWSER.lock().await;
+    let output = tokio::time::timeout(10 * processes::DEADLINE, script.output()).await.unwrap().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_that_a_server_is_killed() {
     let Some(script) = script("dashboard.mjs") else { return };
@@ -98,7 +129,7 @@ async fn the_dashboard_shows_partitions_splits_and_rollouts() {
     let _browser = BROWSER.lock().await;
     let [a] = Server::cluster(&[]).await;
     let mut script = script(&[("a", a.admin)]);
-    for check in 0..13 {
+    for check in 0..14 {
         script.line(&format!("passed {check}")).await;
     }
     let status = script.end().await;

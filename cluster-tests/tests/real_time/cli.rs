@@ -304,6 +304,20 @@ async fn the_first_command_starts_three_servers() {
     assert!(chat.end().await.success());
 }
 
+#[tokio::test]
+async fn the_chat_explains_its_arguments_and_variables() {
+    let run =
+        async |arguments: &[&str]| Command::new(processes::chat()).args(arguments).output().await.unwrap();
+    for arguments in [&["--help"][..], &["-h"], &["--node", "--help"]] {
+        let output = run(arguments).await;
+        let help = String::from_utf8(output.stdout).unwrap();
+        let names = ["--node", "ROOMCAST_HTTP", "ROOMCAST_ADMIN", "ROOMCAST_SEEDS"];
+        assert!(output.status.success() && names.iter().all(|name| help.contains(name)), "{help}");
+    }
+    let output = run(&["--node", "3001"]).await;
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--help"));
+}
+
 /// Starts the tutorial's servers and client with the tutorial's own commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works() {

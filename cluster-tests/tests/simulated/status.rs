@@ -73,7 +73,7 @@ fn a_server_that_starts_during_a_split_reports_its_silent_seed() {
 }
 
 #[test]
-fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_for_a_minute() {
+fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_until_a_server_replaces_it() {
     seeded::play([1], |seed| {
         let mut simulation = start(seed, 3, 3);
         for new in 3..5 {
@@ -96,8 +96,34 @@ fn a_rollout_is_healthy_throughout_and_a_crash_is_a_problem_for_a_minute() {
         assert_eq!(states(&report), ["ready", "ended", "ready"]);
         assert_eq!(problems(&report), [format!("crashed {}", id(3))]);
         simulation.run(45 * SECOND);
+        assert_eq!(problems(&collect_report(&mut simulation, 2)), [format!("missing {}", id(3))]);
+        simulation.start(5, 3);
+        simulation.run(5 * SECOND);
         let report = collect_report(&mut simulation, 2);
         assert!(report.healthy && report.incidents.iter().any(|it| it.kind == "crashed"), "{report:?}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_is_missing_for_ten_minutes_unless_it_was_shutting_down() {
+    seeded::play([1], |seed| {
+        let mut simulation = start(seed, 4, 1);
+        simulation.on(3, SECOND, async |node| node.leave());
+        simulation.run(2 * SECOND);
+        simulation.kill(3);
+        simulation.kill(2);
+        for time in [65 * SECOND, 525 * SECOND] {
+            simulation.run(time);
+            for server in [0, 1] {
+                assert_eq!(
+                    problems(&collect_report(&mut simulation, server)),
+                    [format!("missing {}", id(2))]
+                );
+            }
+        }
+        simulation.run(15 * SECOND);
+        assert!(collect_report(&mut simulation, 0).healthy);
     });
 }
 

@@ -55,6 +55,7 @@ pub(super) fn serve(
     let router = move |node: &Node| {
         crate::status::router(node).layer(from_fn_with_state((node.clone(), Arc::clone(&siblings)), respond))
     };
+    node.inner.surveys.set_status_address(listener.local_addr()?);
     crate::status::serve_with(node, listener, router, defers)
 }
 

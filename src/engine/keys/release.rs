@@ -132,6 +132,7 @@ impl Keys {
         let (scope, disconnects) = (holding.scope.clone(), holding.disconnects.clone());
         let is_used = holding.uses > 0;
         if reason == ReleaseReason::Conflict && holding.release != Some(reason) {
+            *self.router.counters.last_key_conflict_ms.lock() = Some(self.router.clock.uptime_ms());
             count(&self.router.counters.key_conflicts, 1);
             if self.conflict_warning.is_due() {
                 tracing::warn!(node = %self.router.id, key = ?key.name,

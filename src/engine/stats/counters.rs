@@ -63,6 +63,8 @@ pub(crate) struct Counters {
     pub(crate) keys: AtomicU64,
     /// Keys that this server has given up, because another one held them too.
     pub(crate) key_conflicts: AtomicU64,
+    /// The uptime at the last of these.
+    pub(crate) last_key_conflict_ms: Mutex<Option<u64>>,
     /// Requests and claims for a key that have ended with an error.
     pub(crate) key_refusals: AtomicU64,
     pub(crate) key_release_failures: AtomicU64,

@@ -148,6 +148,11 @@ impl Membership {
         if let Some(domain) = peer.domain() {
             self.departures.set_domain(instance, domain.as_str());
         }
+        let is_current =
+            self.servers.get(&instance.id).is_some_and(|it| it.incarnation == instance.incarnation);
+        if is_current && self.servers.owes_goodbye(&instance.id) {
+            self.departures.set_leaving(instance);
+        }
     }
 
     fn link_up(&mut self, instance: Instance, ctx: &mut Context<Self>) {

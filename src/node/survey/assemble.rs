@@ -8,7 +8,7 @@ use super::domains::{Domains, Placement, are_too_few, group_by_domain};
 use super::evidence::{Evidence, Response, STARTING_MS, Server, ServerState};
 use super::report::{BrokenLink, ClusterReport, Outcomes, ServerReport};
 use super::summary::{Linked, Phase, Summary};
-use super::{causes, incidents, problems};
+use super::{causes, incidents, missing, problems};
 use crate::gossip::departures::{Departure, SKEW_MS};
 use crate::gossip::member::Facts;
 use crate::gossip::table::Absence;
@@ -105,6 +105,22 @@ impl Responses {
         })
     }
 
+    /// The id and the incarnation of each responding or departed process.
+    fn incarnations<'a>(&'a self, departures: &'a [Departure]) -> impl Iterator<Item = (&'a str, u64)> {
+        let running = self.by_server.iter().filter_map(|(id, it)| Some((&**id, it.summary.incarnation?)));
+        running.chain(departures.iter().map(|it| (&*it.id, it.incarnation)))
+    }
+
+    /// Where an operator finds the status endpoint of a server.
+    fn status_address(&self, summary: &Summary) -> Option<SocketAddr> {
+        let (mut address, host) = (summary.status_address?, summary.address.ip());
+        if address.ip().is_unspecified() {
+            address.set_ip(host);
+        }
+        let is_local = host == self.by_server[&self.requester].summary.address.ip() || host.is_loopback();
+        (is_local || !address.ip().is_loopback()).then_some(address)
+    }
+
     fn servers<'a>(&'a self, departures: &'a [Departure]) -> BTreeMap<&'a str, Server<'a>> {
         let mut all: BTreeMap<&str, Evidence<'_>> = BTreeMap::new();
         for (id, response) in &self.by_server {
@@ -179,7 +195,11 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
     let mut servers = responses.servers(&departures);
     let links: Vec<_> = servers.values().map(|it| responses.broken_links(it, &servers, now_ms)).collect();
     servers.values_mut().zip(links).for_each(|(server, links)| server.links = links);
-    let problems = problems::find(&responses.requester, &servers, &departures, now_ms);
+    // Without its links, a server cannot count the others.
+    let is_draining = responses.by_server[&responses.requester].summary.phase == Phase::Draining;
+    let missing = if is_draining { Vec::new() } else { missing::find(&servers, &departures, now_ms) };
+    let problems = problems::find(&responses.requester, &servers, &departures, &missing, now_ms);
+    let missing = missing.into_iter().map(|departure| departure.id.clone()).collect();
     let report = |(id, server): (&str, _)| server_report(id, server, responses, now_ms);
     let servers: Vec<ServerReport> = servers.into_iter().map(report).collect();
     let running = servers.iter().filter(|server| server.state != ServerState::Ended.name());
@@ -198,9 +218,11 @@ pub(super) fn assemble(cluster: &str, responses: &Responses, now_ms: u64) -> Clu
         healthy: problems.is_empty(),
         problems,
         servers,
+        missing,
         incidents: incidents::list(&departures, &responses.by_server, now_ms),
         incomplete_causes: causes::list(
             &responses.by_server.iter().map(|(id, it)| (&**id, &*it.summary.incomplete_causes)).collect(),
+            &causes::names(responses.incarnations(&departures)),
             now_ms,
         ),
         outcomes: total(responses.by_server.values().map(|response| &response.summary), now_ms),
@@ -277,6 +299,7 @@ fn server_report(
     ServerReport {
         id: id.to_owned(),
         address: address.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
+        status_address: summary.and_then(|it| responses.status_address(it)).map(|it| it.to_string()),
         failure_domain: summary.map_or_else(last_domain, |it| it.failure_domain.as_ref()).cloned(),
         state: state.name().to_owned(),
         version: summary.map(|it| &it.version).or(linked.map(|it| &it.version)).cloned(),
@@ -287,5 +310,36 @@ fn server_report(
         metrics: summary.map(|it| it.metrics),
         outcomes: summary.map(|it| outcomes(it, now_ms)).filter(|it| *it != Outcomes::default()),
         links,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_status_address_is_reported_if_it_is_reachable_from_the_requester() {
+        let response = |address: &str, status: &str| {
+            let summary = json!({
+                "address": address, "status_address": status, "version": "1.0.0", "phase": "running", "clients": 0, "rooms": 0,
+                "metrics": {}, "unlinked": [],
+            });
+            Response { summary: serde_json::from_value(summary).unwrap(), relayed_by: None }
+        };
+        let by_server = [("a".to_owned(), response("10.0.0.1:1", "127.0.0.1:9001"))].into();
+        let responses =
+            Responses { requester: "a".into(), by_server, gossiped: [].into(), domains: [].into() };
+        for (address, status, expected) in [
+            ("10.0.0.2:1", "0.0.0.0:9001", Some("10.0.0.2:9001")),
+            ("[fd00::2]:1", "[::]:9001", Some("[fd00::2]:9001")),
+            ("10.0.0.2:1", "10.1.0.2:9001", Some("10.1.0.2:9001")),
+            ("10.0.0.1:2", "127.0.0.1:9002", Some("127.0.0.1:9002")),
+            ("10.0.0.2:1", "127.0.0.1:9001", None),
+        ] {
+            let reported = responses.status_address(&response(address, status).summary);
+            assert_eq!(reported.map(|it| it.to_string()).as_deref(), expected);
+        }
     }
 }

@@ -14,6 +14,8 @@ use crate::peers::close::ExitKind;
 
 /// The most incidents in a report. Restarts are left out first.
 const MAX_INCIDENTS: usize = 64;
+/// A crash this soon after the start points to the release or its settings.
+pub(super) const EARLY_CRASH_MS: u64 = 60_000;
 
 /// One departure for each incarnation, sorted by id and incarnation. A goodbye that any server has heard counts.
 pub(super) fn departures(responses: &BTreeMap<String, Response>) -> Vec<Departure> {
@@ -25,6 +27,7 @@ pub(super) fn departures(responses: &BTreeMap<String, Response>) -> Vec<Departur
         known.end = known.end.max(departure.end);
         known.age_ms = known.age_ms.min(departure.age_ms);
         known.restart_age_ms = known.restart_age_ms.max(departure.restart_age_ms);
+        known.was_leaving |= departure.was_leaving;
         known.address = known.address.and(departure.address);
     }
     let still_runs = |departure: &Departure| {
@@ -34,6 +37,21 @@ pub(super) fn departures(responses: &BTreeMap<String, Response>) -> Vec<Departur
             && summary.incarnation.map_or(is_older, |it| it == departure.incarnation)
     };
     merged.into_values().filter(|departure| !still_runs(departure)).collect()
+}
+
+/// Whether it has exited with an error, or was killed.
+pub(super) fn has_crashed(departure: &Departure) -> bool {
+    matches!(departure.end, ExitKind::Vanished | ExitKind::Failed)
+}
+
+pub(super) fn is_early_crash(departure: &Departure, now_ms: u64) -> bool {
+    has_crashed(departure) && start_age_ms(departure, now_ms).abs_diff(departure.age_ms) < EARLY_CRASH_MS
+}
+
+/// The time since its start, if its clock agrees with this server's.
+pub(super) fn start_age_ms(departure: &Departure, now_ms: u64) -> u64 {
+    // An incarnation is the start time in microseconds.
+    now_ms.saturating_sub(departure.incarnation / 1000)
 }
 
 /// The newest first.

@@ -10,6 +10,7 @@ mod domains;
 mod evidence;
 mod exchange;
 mod incidents;
+mod missing;
 mod problems;
 #[cfg(test)]
 mod recorded;
@@ -17,9 +18,10 @@ mod report;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::Mutex;
@@ -66,6 +68,7 @@ pub(crate) struct Surveys {
     /// Each waiting caller holds a clone.
     waiters: Arc<()>,
     is_wanted: AtomicBool,
+    status_address: OnceLock<SocketAddr>,
     last: parking_lot::Mutex<Option<(Instant, Arc<ClusterReport>)>>,
 }
 
@@ -73,6 +76,11 @@ impl Surveys {
     /// Notes that somebody may ask this server for reports.
     pub(crate) fn expect_callers(&self) {
         self.is_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the other servers' reports name this server's first status endpoint.
+    pub(crate) fn set_status_address(&self, address: SocketAddr) {
+        let _ = self.status_address.set(address);
     }
 
     fn cached(&self, max_age: Duration) -> Option<Arc<ClusterReport>> {

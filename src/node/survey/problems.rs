@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::evidence::{STARTING_MS, Server, ServerState};
+use super::incidents::has_crashed;
 use super::report::{BrokenLink, Problem};
 use super::summary::{BLOCKED_TIME, Phase, Summary};
-use crate::gossip::departures::Departure;
+use crate::gossip::departures::{Departure, REMEMBERED_MS};
 use crate::gossip::table::Unlinked;
 use crate::peers::LinkError;
 use crate::peers::close::ExitKind;
 
-/// For this long, a crash is a problem, also if the server has restarted. After that, it is only an incident.
+/// For this long, a crash is a problem, also if the server has restarted. After that, only a missing server is.
 const CRASH_MS: u64 = 60_000;
 /// For this long after a server has said goodbye, the seeds on its machine may be silent. The machine may be rebooting, and Linux refuses
 /// too few packets to show that all ports of a range are closed.
@@ -49,6 +50,7 @@ pub(super) fn find(
     requester: &str,
     servers: &Servers<'_>,
     departures: &[Departure],
+    missing: &[&Departure],
     now_ms: u64,
 ) -> Vec<Problem> {
     let mut found = Found { now_ms, problems: Vec::new() };
@@ -83,6 +85,8 @@ pub(super) fn find(
             found.add("blocked", &[id], summary.blocked_ms, format!("the event loop of {id} is blocked"));
         }
     }
+    key_conflicts(&responders, &mut found);
+    still_missing(servers, missing, &mut found);
     keys(servers, &responders, &mut found);
     losses(&responders, &mut found);
     backlogs(&responders, &mut found);
@@ -113,14 +117,31 @@ fn fenced(responders: &[(&str, &Summary)], found: &mut Found) {
 }
 
 fn crashed(departures: &[Departure], found: &mut Found) {
-    let crashes = departures
-        .iter()
-        .filter(|it| matches!(it.end, ExitKind::Vanished | ExitKind::Failed) && it.age_ms < CRASH_MS);
+    let crashes = departures.iter().filter(|it| has_crashed(it) && it.age_ms < CRASH_MS);
     let (mut ids, ages): (Vec<&str>, Vec<u64>) = crashes.map(|it| (it.id.as_str(), it.age_ms)).unzip();
     ids.dedup();
     if let Some(age_ms) = ages.into_iter().max() {
         found.add("crashed", &ids, age_ms, format!("{} crashed, and ended without draining", list(&ids)));
     }
+}
+
+/// Follows the problem `crashed`.
+fn still_missing(servers: &Servers<'_>, missing: &[&Departure], found: &mut Found) {
+    if let Some(age_ms @ CRASH_MS..) = missing.iter().map(|it| it.age_ms).max() {
+        let ids: Vec<&str> = missing.iter().map(|it| it.id.as_str()).collect();
+        let running = in_state(servers, |state| state != ServerState::Ended).len();
+        found.add("missing", &ids, age_ms, describe_missing(&ids, running));
+    }
+}
+
+pub(super) fn describe_missing(ids: &[&str], running: usize) -> String {
+    format!(
+        "{} {} not been replaced after a crash, so the cluster has {} instead of {}",
+        list(ids),
+        if ids.len() == 1 { "has" } else { "have" },
+        count(running as u64, "server"),
+        running + ids.len()
+    )
 }
 
 fn unreachable(servers: &Servers<'_>, found: &mut Found) {
@@ -252,6 +273,23 @@ fn seeds(
     }
 }
 
+fn key_conflicts(responders: &[(&str, &Summary)], found: &mut Found) {
+    let recent_age_ms = |summary: &Summary| {
+        // A server of 0.10.0 does not say when, but it was after its start.
+        let age_ms = summary.key_conflict_age_ms.unwrap_or(summary.metrics.uptime_ms);
+        (summary.metrics.key_conflicts > Some(0) && age_ms < REMEMBERED_MS).then_some(age_ms)
+    };
+    let (ids, ages): (Vec<&str>, Vec<u64>) =
+        responders.iter().filter_map(|(id, summary)| Some((*id, recent_age_ms(summary)?))).unzip();
+    if let Some(age_ms) = ages.into_iter().max() {
+        let message = format!(
+            "{} lost unsaved state in the last 10 minutes, because another process held the same key",
+            list(&ids)
+        );
+        found.add("key_conflict", &ids, age_ms, message);
+    }
+}
+
 /// Reports servers with clients that do not route by key, although others in their language do.
 fn keys(servers: &Servers<'_>, responders: &[(&str, &Summary)], found: &mut Found) {
     let routes =
@@ -326,6 +364,11 @@ fn backlogs(responders: &[(&str, &Summary)], found: &mut Found) {
 
 fn in_state<'a>(servers: &Servers<'a>, is_wanted: impl Fn(ServerState) -> bool) -> Vec<&'a str> {
     servers.iter().filter(|(_, server)| is_wanted(server.state)).map(|(id, _)| *id).collect()
+}
+
+/// "1 server", "2 servers".
+pub(super) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Names for a sentence: "a", "a and b", "a, b, c, d and 7 more".

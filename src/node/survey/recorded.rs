@@ -60,6 +60,7 @@ fn departures_refusals_and_delivery_match_the_released_bytes() {
         end,
         age_ms: 26,
         restart_age_ms: (end == ExitKind::Vanished).then_some(27),
+        was_leaving: false,
     };
     let summary = Summary {
         incarnation: Some(1_797_000_000_000_000),
@@ -191,6 +192,8 @@ fn summary() -> Summary {
         impact: Impact::default(),
         rebalancing: None,
         key_routing: None,
+        key_conflict_age_ms: None,
+        status_address: None,
     }
 }
 

@@ -22,6 +22,9 @@ pub struct ClusterReport {
     pub problems: Vec<Problem>,
     /// Every server known to any responding server, sorted by name.
     pub servers: Vec<ServerReport>,
+    /// The servers that have crashed in the last 10 minutes, and that no other one has replaced, sorted. `servers` may no longer list them.
+    #[serde(default)]
+    pub missing: Vec<String>,
     /// What happened to servers in the last 10 minutes, the newest first.
     #[serde(default)]
     pub incidents: Vec<Incident>,
@@ -91,7 +94,7 @@ pub struct Incident {
 pub struct IncompleteCause {
     /// For example `second_end` or `silent`. `message` explains it.
     pub kind: String,
-    /// The servers or emitters involved. One that the reporting server has never met appears as `#` and a hash.
+    /// The servers or emitters involved. One that no responding server remembers appears as `#` and a hash.
     pub servers: Vec<String>,
     /// The servers that have noticed the event, sorted.
     pub reported_by: Vec<String>,
@@ -126,8 +129,8 @@ pub struct Outcomes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// `fenced`, `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `keys`, `losses`, `drops`,
-    /// `backlog` or `memory`.
+    /// `fenced`, `crashed`, `unreachable`, `link_down`, `no_answer`, `seed`, `not_ready`, `blocked`, `key_conflict`, `missing`, `keys`,
+    /// `losses`, `drops`, `backlog` or `memory`.
     pub kind: String,
     /// The servers concerned. For `link_down`, the first one has no link to the others.
     pub servers: Vec<String>,
@@ -145,6 +148,9 @@ pub struct ServerReport {
     pub id: String,
     /// The UDP address at which other servers dial it.
     pub address: String,
+    /// The address of its status endpoint, if it has reported one that the queried server's machine can reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_address: Option<String>,
     /// The failure domain that it names, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_domain: Option<String>,

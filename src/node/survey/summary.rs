@@ -81,6 +81,12 @@ pub(super) struct Summary {
     /// The language of its Socket.IO server, if that can route by key, and whether it does.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) key_routing: Option<(String, bool)>,
+    /// The time since it has last given up a key in a conflict.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) key_conflict_age_ms: Option<u64>,
+    /// The address that its status endpoint listens on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) status_address: Option<SocketAddr>,
 }
 
 impl Summary {
@@ -245,6 +251,7 @@ impl Node {
         let refusals = router.counters.rejections.lock().newest(uptime_ms, REMEMBERED_MS);
         let incomplete_causes = router.counters.causes.lock().newest(uptime_ms, REMEMBERED_MS);
         let facts = own_facts(self.engine());
+        let last_key_conflict_ms = *router.counters.last_key_conflict_ms.lock();
         Summary {
             address: self.advertise_addr(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -272,6 +279,8 @@ impl Node {
             impact: self.impact(),
             rebalancing: self.engine().rebalancing.get().and_then(|it| it.status()),
             key_routing: language.map(|it| (it.to_owned(), self.engine().keys.takes_requests())),
+            key_conflict_age_ms: last_key_conflict_ms.map(|at_ms| uptime_ms.saturating_sub(at_ms)),
+            status_address: self.inner.surveys.status_address.get().copied(),
         }
     }
 

@@ -1,6 +1,6 @@
 // The banner: the health of the cluster in one line, the three answers, and the problems.
 
-const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "losses", "drops"];
+const SEVERE_PROBLEMS = ["fenced", "crashed", "unreachable", "link_down", "key_conflict", "losses", "drops"];
 
 /** @param {Problem} problem @returns {Grade} */
 const gradeOf = (problem) => (SEVERE_PROBLEMS.includes(problem.kind) ? "bad" : "warn");
@@ -80,7 +80,9 @@ function listProblems(list, problems, now, names) {
     text.setAttribute("title", message);
     write(
       age,
-      kind === "crashed" ? timeAgo(since_unix_ms, now) : `for ${duration(Math.max(0, now - since_unix_ms))}`,
+      ["crashed", "key_conflict"].includes(kind)
+        ? timeAgo(since_unix_ms, now)
+        : `for ${duration(Math.max(0, now - since_unix_ms))}`,
     );
   });
 }

@@ -3,14 +3,18 @@
 // With more bands, the names would overlap, and are only tooltips.
 const LABELLED_BANDS = 10;
 const LONGEST_BAND_NAME = 16;
+// The length of a name in the key, which fits the narrowest picture.
+const LONGEST_KEY_NAME = 30;
+const KEY_ROW_PX = 22;
 
 /**
  * @param {Server[]} servers Those of one domain are neighbours, unless a partition has reordered them.
  * @param {Point[]} places The position of each server.
  * @param {number} radius The radius of a server's symbol.
- * @returns {Record<"bands" | "labels", SVGElement[]>} The parts below and above the links.
+ * @param {number} height The height of the picture. If the names do not fit, the bands get numbers, and a key follows below.
+ * @returns {Record<"bands" | "labels", SVGElement[]> & { keyHeight: number }} The parts below and above the links.
  */
-function drawGroups(servers, places, radius) {
+function drawGroups(servers, places, radius, height) {
   /** @type {Array<{ domain: string, points: Point[] }>} */
   const runs = [];
   servers.forEach(({ domain }, at) => {
@@ -23,21 +27,58 @@ function drawGroups(servers, places, radius) {
     const attributes = { class: "band", d, "stroke-width": 3.8 * radius, "data-domain": domain };
     return svg("path", attributes, svg("title", {}, domain));
   });
-  const labels = (runs.length > LABELLED_BANDS ? [] : runs).map(({ domain, points }) => {
-    const name = bandName(domain);
-    return svg("g", { class: "band-name" }, ...plate(insideOf(points, middle(places), name, radius), name));
+  const labelled = runs.length > LABELLED_BANDS ? [] : runs;
+  /** @param {(domain: string) => string} nameOf */
+  const place = (nameOf) =>
+    labelled.map(({ domain, points }) => {
+      const name = nameOf(domain);
+      return { name, center: insideOf(points, middle(places), name, radius) };
+    });
+  const named = place((domain) => bandName(domain, LONGEST_BAND_NAME));
+  const keyed = areApart(named, places, radius) ? [] : [...new Set(labelled.map(({ domain }) => domain))];
+  const shown = keyed.length ? place((domain) => `${keyed.indexOf(domain) + 1}`) : named;
+  const labels = shown.map(({ name, center }) => svg("g", { class: "band-name" }, ...plate(center, name)));
+  const key = keyed.map((domain, at) => {
+    const y = height + KEY_ROW_PX * (at + 0.5);
+    const name = svg("text", { x: 32, y: y + 4 }, bandName(domain, LONGEST_KEY_NAME));
+    return svg("g", { class: "band-key" }, ...plate({ x: 16, y }, `${at + 1}`), name);
   });
-  return { bands, labels };
+  return { bands, labels: [...labels, ...key], keyHeight: KEY_ROW_PX * key.length };
+}
+
+/**
+ * Whether no name covers another one, or a server.
+ * @param {Array<{ name: string, center: Point }>} names
+ * @param {Point[]} places
+ * @param {number} radius
+ */
+function areApart(names, places, radius) {
+  const boxes = [
+    ...names.map(({ name, center }) => ({ center, half: plateHalves(name) })),
+    ...places.map((center) => ({ center, half: { x: radius, y: radius } })),
+  ];
+  return boxes
+    .slice(0, names.length)
+    .every((one, at) =>
+      boxes
+        .slice(at + 1)
+        .every(
+          (other) =>
+            Math.abs(one.center.x - other.center.x) >= one.half.x + other.half.x ||
+            Math.abs(one.center.y - other.center.y) >= one.half.y + other.half.y,
+        ),
+    );
 }
 
 /**
  * Host names differ at the end of their first label, as in `ip-10-0-1-7.ec2.internal`.
  * @param {string} domain
+ * @param {number} limit
  */
-function bandName(domain) {
-  if (domain.length <= LONGEST_BAND_NAME) return domain;
+function bandName(domain, limit) {
+  if (domain.length <= limit) return domain;
   const [host] = domain.split(".");
-  return host.length < LONGEST_BAND_NAME ? `${host}\u2026` : `\u2026${host.slice(1 - LONGEST_BAND_NAME)}`;
+  return host.length < limit ? `${host}\u2026` : `\u2026${host.slice(1 - limit)}`;
 }
 
 /**
@@ -53,8 +94,8 @@ function insideOf(points, center, name, radius) {
   const { x, y } = middle([points[Math.floor(half)], points[Math.ceil(half)]]);
   const isCentered = Math.hypot(center.x - x, center.y - y) < 1;
   const angle = isCentered ? Math.PI / 2 : Math.atan2(center.y - y, center.x - x);
-  return {
-    x: x + Math.cos(angle) * (2 * radius + 3.4 * name.length),
-    y: y + Math.sin(angle) * (2 * radius + 7),
-  };
+  const [cos, sin, size] = [Math.cos(angle), Math.sin(angle), plateHalves(name)];
+  // The nearest place at which the name is beside the band, or above or below it.
+  const distance = Math.min((size.x + 2 * radius) / Math.abs(cos), (size.y + 2 * radius) / Math.abs(sin));
+  return { x: x + cos * distance, y: y + sin * distance };
 }

@@ -29,7 +29,10 @@ function labelledServers(servers, radius) {
 
 /** @param {Server} server */
 const isTroubled = (server) =>
-  server.cutFrom.length > 0 || !["good", "neutral"].includes(server.grade) || server.isBlocked;
+  server.cutFrom.length > 0 ||
+  !["good", "neutral"].includes(server.grade) ||
+  server.isBlocked ||
+  server.hasKeyConflict;
 
 /**
  * Abbreviations of long server names, for running text.

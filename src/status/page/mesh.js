@@ -86,12 +86,22 @@ function drawMesh({ servers, links }, places, hasRoundTrips) {
  * @param {string} text
  */
 function plate({ x, y }, text) {
-  const half = 4 + 3.4 * text.length;
+  const half = plateHalves(text);
   return [
-    svg("rect", { class: "plate", x: x - half, y: y - 9, width: 2 * half, height: 18, rx: 4 }),
+    svg("rect", {
+      class: "plate",
+      x: x - half.x,
+      y: y - half.y,
+      width: 2 * half.x,
+      height: 2 * half.y,
+      rx: 4,
+    }),
     svg("text", { class: "time", x, y: y + 4, "text-anchor": "middle" }, text),
   ];
 }
+
+/** @type {(text: string) => Point} */
+const plateHalves = (text) => ({ x: 4 + 3.4 * text.length, y: 9 });
 
 /** @param {Point[]} points @returns {Point} */
 const middle = (points) => ({

@@ -10,6 +10,7 @@ class Overview {
   #feed;
   /** @type {StatusReport | null} */
   #status = null;
+  #statusAt = 0;
   #hasStatusFailed = false;
   #isPaused = false;
   #wasFresh = false;
@@ -49,6 +50,7 @@ class Overview {
   setStatus(status) {
     const isFirst = !this.#status;
     this.#status = status ?? this.#status;
+    if (status) this.#statusAt = Date.now();
     this.#hasStatusFailed = !status;
     // Otherwise the next report draws it, which halves the work with 100 servers.
     if (!this.#wasFresh || !status || isFirst) this.#draw();
@@ -75,6 +77,8 @@ class Overview {
     // Trouble keeps ageing while the report is stale.
     const now = fresh?.time_unix_ms ?? Date.now() + (report ? report.time_unix_ms - receivedAt : 0);
     const topology = topologyOf(source, this.#status, now);
+    if (!fresh && this.#hasStatusFailed) markAsLastKnown(topology);
+    showOutage(topology, local ? this.#statusAt : receivedAt);
     if (fresh) showHealth(fresh, topology);
     if (fresh) this.#states.add(topology);
     if (this.#status) this.#own.show(this.#status, topology);

@@ -14,7 +14,7 @@ class OwnServer {
    * @param {StatusReport} status
    * @param {Topology} topology
    */
-  show(status, { servers, links }) {
+  show(status, { servers, links, isStale }) {
     const { node, version } = status;
     const own = servers.find((server) => server.id === node);
     write($("self"), node);
@@ -27,7 +27,7 @@ class OwnServer {
         const drawn = ownLinks.find(({ from, to }) => [from.id, to.id].includes(link.peer));
         const isNew =
           !servers.some((server) => server.id === link.peer) && (link.state !== "down" || !link.links);
-        const state = drawn?.state ?? (isNew ? "connecting" : "closed");
+        const state = drawn?.state ?? (isStale ? "unknown" : isNew ? "connecting" : "closed");
         const { lostAt, droppedAt } = this.#trouble.get(link.peer) ?? {};
         // A connection to a stalled server stays open for a while, with its last round trip.
         const times = state === "up" ? {} : { round_trip_us: null, uptime_ms: null };

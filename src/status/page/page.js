@@ -10,7 +10,6 @@ let polling = null, paused = false, lastGood = null, before = null;
 
 function freshness(state, text) {
   $("freshness").dataset.state = state;
-  document.body.classList.toggle("stale", state === "stale");
   write($("freshness"), text);
 }
 

@@ -84,10 +84,10 @@ class Picture {
     const short = shortNames(ids, many ? (narrow ? 9 : 12) : narrow ? 12 : 20);
     const names = servers.map(server => short[ids.indexOf(server.id)]);
     const places = circle(servers.length, width, height, side, many ? side : height / 2 - space);
-    const root = svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": describe(servers, links), class: many ? "many" : undefined });
     const labelled = many ? labelledServers(servers, side) : new Set(servers);
     const r = many ? Math.max(2.5, Math.min(6, 2.6 * side / servers.length)) : 10;
-    const { bands, labels } = drawGroups(servers, places, r);
+    const { bands, labels, keyHeight } = drawGroups(servers, places, r, height);
+    const root = svg("svg", { viewBox: `0 0 ${width} ${height + keyHeight}`, role: "img", "aria-label": describe(servers, links), class: many ? "many" : undefined });
     root.append(...bands, ...drawMesh({ servers, links }, places, !many && !labels.length && servers.length <= (narrow ? 4 : FEW)), ...labels);
     servers.forEach((server, at) => root.append(this.server(server, places[at], labelled.has(server) ? names[at] : "", many, narrow, width, r, timed)));
     box.replaceChildren(root);

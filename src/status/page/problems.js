@@ -19,8 +19,8 @@ class ProblemLog {
     for (const [key, ended] of this.#open) {
       if (ended.absences < RESOLVED_AFTER_REPORTS) continue;
       this.#open.delete(key);
-      // A crash is not resolved: it only becomes old.
-      if (ended.kind === "crashed") continue;
+      // These are not resolved: they only become old.
+      if (["crashed", "key_conflict"].includes(ended.kind)) continue;
       // A problem that has spread to other servers, has only partly cleared, or has become a worse one is not resolved.
       const persists = problems.some(
         ({ kind, servers }) =>

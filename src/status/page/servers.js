@@ -20,7 +20,7 @@ class ServerTable {
           [server.domain && `in ${server.domain}`, server.own && "this server"].filter(Boolean).join(", "),
         ],
       },
-      { name: "State", cell: (server) => [stateOf(server.label, server.grade), this.#stateNote(server)] },
+      { name: "State", cell: (server) => [stateAndConflict(server), this.#stateNote(server)] },
       { name: "Version", cell: (server) => server.version ?? none },
       { name: "Links down", cell: (server, cell) => this.#linksDown(server, cell) },
       {
@@ -68,7 +68,8 @@ class ServerTable {
   }
 
   /** @param {Server} server */
-  #stateNote({ label, why_not_ready, isBlocked, isFenced, relayed_by, metrics, crashedAt }) {
+  #stateNote({ label, lastLabel, why_not_ready, isBlocked, isFenced, relayed_by, metrics, crashedAt }) {
+    if (lastLabel) return `was ${lastLabel}`;
     const notes = [
       why_not_ready ?? (metrics && `up ${duration(metrics.uptime_ms)}`),
       isFenced && "fenced",
@@ -113,6 +114,12 @@ class ServerTable {
     const error = links.find((link) => link.error && cutFrom.includes(link.peer))?.error;
     return [text, `to ${named}${rest}${error ? `: ${error}` : ""}`];
   }
+}
+
+/** @param {Server} server */
+function stateAndConflict({ label, grade, hasKeyConflict }) {
+  const state = stateOf(label, grade);
+  return hasKeyConflict ? element("span", {}, state, " ", stateOf("key conflict", "bad")) : state;
 }
 
 /**

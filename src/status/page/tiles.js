@@ -1,15 +1,16 @@
 // The tiles: totals of the whole cluster.
 
 /** @param {Topology} topology */
-function showTiles({ servers, links, outcomes, queuedForAbsent, now }) {
+function showTiles({ servers, links, outcomes, queuedForAbsent, missing, isStale, now }) {
   const running = servers.filter(isRunning),
     reachable = servers.filter(isReachable),
     unreachable = servers.filter(isUnreachable);
   const live = reachable.filter((server) => !["no_answer", "suspect"].includes(server.state)).length;
   const otherStates = tally(
     servers
-      .filter((server) => server.grade !== "good")
+      .filter((server) => server.grade !== "good" && !missing.includes(server.id))
       .map((server) => server.label)
+      .concat(missing.map(() => "missing"))
       .sort(),
   );
   const stateNote = otherStates.map(([label, servers]) => `${servers} ${label}`).join(", ");
@@ -59,9 +60,9 @@ function showTiles({ servers, links, outcomes, queuedForAbsent, now }) {
   const tiles = [
     [
       "Live servers",
-      `${live} of ${running.length}`,
+      `${live} of ${running.length + missing.length}`,
       stateNote,
-      live < running.length || servers.some((server) => server.grade === "bad"),
+      live < running.length + missing.length || servers.some((server) => server.grade === "bad"),
     ],
     [
       "Links up",
@@ -79,18 +80,21 @@ function showTiles({ servers, links, outcomes, queuedForAbsent, now }) {
     ["Lost in gaps", ...outcome("lost")],
     ["Messages out / in", ...measured(rates, "a second")],
   ];
-  const list = $("tiles");
-  if (!list.children.length) {
-    list.append(
-      ...tiles.map(() =>
-        element("div", {}, element("dt"), element("dd"), element("dd", { className: "note" })),
-      ),
-    );
+  if (servers.some((server) => server.metrics?.keys !== undefined)) {
+    const conflicts = total(servers, "key_conflicts");
+    const [keys, note] = measured(number(total(servers, "keys")), "no conflicts");
+    const hasConflict = servers.some((server) => server.hasKeyConflict);
+    tiles.push(["Keys", keys, conflicts ? count(conflicts, "conflict") : note, hasConflict]);
   }
+  const list = $("tiles");
+  while (list.children.length > tiles.length) list.lastElementChild?.remove();
+  while (list.children.length < tiles.length)
+    list.append(element("div", {}, element("dt"), element("dd"), element("dd", { className: "note" })));
   tiles.forEach(([name, value, note, isBad], at) => {
     const tile = list.children[at];
-    tile.className = isBad ? "bad" : "";
-    [name, value, note].forEach((text, part) => write(tile.children[part], text));
+    tile.className = isBad && !isStale ? "bad" : "";
+    const texts = isStale ? [name, none, "not known"] : [name, value, note];
+    texts.forEach((text, part) => write(tile.children[part], text));
   });
 }
 

@@ -7,7 +7,14 @@
  * @returns {Topology}
  */
 function topologyOf(report, status, now) {
-  const { problems, incidents = [], incomplete_causes: causes = [], outcomes, notes = [] } = report;
+  const {
+    problems,
+    incidents = [],
+    incomplete_causes: causes = [],
+    outcomes,
+    notes = [],
+    missing = [],
+  } = report;
   const domains = domainsOf(report);
   const newest = versionsOf(report.servers)[0]?.[0];
   // Behind a load balancer, the two reports can come from different sides of a split.
@@ -21,7 +28,7 @@ function topologyOf(report, status, now) {
         ({ peer, incarnation }) => peer === server.id && incarnation === member?.incarnation,
       );
       const outdated = server.version !== null && server.version !== newest;
-      const [isBlocked, isFenced] = ["blocked", "fenced"].map(
+      const [isBlocked, isFenced, hasKeyConflict] = ["blocked", "fenced", "key_conflict"].map(
         (wanted) =>
           problems?.some(({ kind, servers }) => kind === wanted && servers.includes(server.id)) ?? false,
       );
@@ -34,6 +41,7 @@ function topologyOf(report, status, now) {
         outdated,
         isBlocked,
         isFenced,
+        hasKeyConflict,
         domain,
         member,
         link,
@@ -63,7 +71,18 @@ function topologyOf(report, status, now) {
     }
   });
   const queuedForAbsent = report.assessment?.queued_for_absent ?? 0;
-  return { servers, links, incidents, causes, outcomes, queuedForAbsent, notes, now };
+  return {
+    servers,
+    links,
+    incidents,
+    causes,
+    outcomes,
+    queuedForAbsent,
+    notes,
+    missing,
+    isStale: false,
+    now,
+  };
 }
 
 /**

@@ -7,6 +7,8 @@ interface ClusterReport {
   healthy: boolean;
   problems: Problem[];
   servers: ServerReport[];
+  /** Absent in 0.10.0, which can answer behind a load balancer. */
+  missing?: string[];
   incidents: Incident[];
   incomplete_causes: IncompleteCause[];
   outcomes: Outcomes;
@@ -62,6 +64,7 @@ interface Problem {
 interface ServerReport {
   id: string;
   address: string;
+  status_address?: string;
   failure_domain?: string;
   state: string;
   version: string | null;
@@ -133,6 +136,8 @@ interface MemberReport {
 interface Server extends ServerReport {
   /** The name of its state in every part of the page. */
   label: string;
+  /** Its last known label, while the page gets no answers. */
+  lastLabel?: string;
   grade: Grade;
   /** The time of its last listed crash, also if it has restarted. */
   crashedAt?: number;
@@ -140,6 +145,8 @@ interface Server extends ServerReport {
   isBlocked: boolean;
   /** Whether it has the problem `fenced`. */
   isFenced: boolean;
+  /** Whether it has the problem `key_conflict`. */
+  hasKeyConflict: boolean;
   /** Its failure domain. Empty if no server names one. */
   domain: string;
   /** Whether `/status` comes from this server. */
@@ -171,6 +178,10 @@ interface Topology extends Side {
   incidents: Incident[];
   causes: IncompleteCause[];
   notes: string[];
+  /** The crashed servers that no other one has replaced. */
+  missing: string[];
+  /** Whether the page's server has stopped answering. */
+  isStale: boolean;
   outcomes?: Outcomes;
   /** The part of `outcomes.lost` that was queued for servers that have ended or are unreachable. */
   queuedForAbsent: number;

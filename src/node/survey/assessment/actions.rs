@@ -10,6 +10,13 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
     let mut problems: Vec<&Problem> = findings.root_problems().collect();
     problems.dedup_by(|a, b| a.kind == b.kind);
     let mut actions: Vec<String> = problems.into_iter().filter_map(|it| remedy(findings, it)).collect();
+    let missing = findings.missing();
+    if !missing.is_empty() {
+        actions.push(format!(
+            "Restart or replace {}. Otherwise a server counts as missing until 10 minutes after its crash.",
+            list(&missing)
+        ));
+    }
     let crashed = findings.with_incident("crashed");
     if !crashed.is_empty() {
         actions.push(format!("Read the last log lines and the exit status of {}.", list(&crashed)));
@@ -72,6 +79,10 @@ fn remedy(findings: &Findings<'_>, problem: &Problem) -> Option<String> {
         "seed" => "Check ROOMCAST_SEEDS and the secret, and allow UDP to the seeds.".to_owned(),
         "not_ready" => format!("Read the log of {first}. If a new release does not become ready, roll back."),
         "keys" => format!("Give {first} the same `keyOf` as the other servers."),
+        "key_conflict" => format!(
+            "Search the log of {servers} for `has taken a key`, check the saved state of these keys, and look for the stall or partition \
+             before it."
+        ),
         "blocked" => format!("Profile {first} to find the handler that blocks."),
         "drops" => format!("Read the warnings of {servers}, which give the reason for the drops."),
         "backlog" => format!("Give {first} more CPU time or bandwidth."),

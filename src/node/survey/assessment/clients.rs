@@ -62,6 +62,11 @@ fn effects(findings: &Findings<'_>) -> Vec<String> {
         ("Flushes fail on", with_problem(&["fenced"]), ", and clients that return there have to reload"),
         ("Clients on", with_problem(&["link_down"]), " do not get all of each other's messages"),
         ("Any clients on", with_problem(&["crashed"]), " were disconnected"),
+        (
+            "Clients of the conflicting keys on",
+            with_problem(&["key_conflict"]),
+            " have lost their unsaved changes",
+        ),
         ("Clients on", with_problem(&["not_ready"]), " may not be served"),
         ("Messages can be late on", with_problem(&["blocked", "backlog"]), ""),
         ("Messages to or from", findings.responders(has_live_losses), " were lost in the last 10 minutes"),

@@ -2,7 +2,7 @@
 
 use super::{Findings, count, ids, ids_in};
 use crate::node::survey::evidence::ServerState;
-use crate::node::survey::problems::list;
+use crate::node::survey::problems::{describe_missing, list};
 use crate::node::survey::report::{DomainReport, Problem, ServerReport};
 
 /// Further problems are only counted.
@@ -18,6 +18,8 @@ pub(super) fn headline(findings: &Findings<'_>) -> String {
     let number = count(servers.len() as u64, "server");
     match problem.kind.as_str() {
         "crashed" => format!("{number} crashed"),
+        "missing" => format!("{number} missing"),
+        "key_conflict" => format!("Key state lost on {number}"),
         "fenced" => format!("{number} fenced"),
         "not_ready" => format!("{number} not ready"),
         "no_answer" => format!("No answer from {number}"),
@@ -39,9 +41,14 @@ pub(super) fn describe(findings: &Findings<'_>) -> Vec<String> {
     if let more @ 1.. = problems.count() {
         sentences.push(format!("The report lists {}.", count(more as u64, "more problem")));
     }
+    let missing = findings.missing();
+    if !missing.is_empty() && findings.problem("missing").is_none() {
+        let running = findings.report.servers.len() - findings.servers(ServerState::Ended).len();
+        sentences.push(format!("{}.", describe_missing(&missing, running)));
+    }
     let current = findings.problem("crashed").map(ids_in).unwrap_or_default();
     let mut earlier = findings.with_incident("crashed");
-    earlier.retain(|id| !current.contains(id));
+    earlier.retain(|id| !current.contains(id) && !missing.contains(id));
     for (ids, event) in [
         (earlier, "crashed in the last 10 minutes"),
         (findings.early_crashes(), "had run for less than a minute"),

@@ -11,13 +11,11 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::evidence::{Response, ServerState};
+use super::incidents::is_early_crash;
+use super::problems::count;
 use super::report::{Assessment, ClusterReport, Problem, ServerReport};
 use super::summary::Summary;
 use crate::gossip::departures::{Departure, REMEMBERED_MS};
-use crate::peers::close::ExitKind;
-
-/// A crash this soon after the start points to the release or its settings.
-const EARLY_CRASH_MS: u64 = 60_000;
 
 /// The results of one survey.
 pub(super) struct Findings<'a> {
@@ -61,6 +59,10 @@ impl Findings<'_> {
         self.report.problems.iter().filter(move |problem| problem.kind != "losses" || !is_consequence)
     }
 
+    fn missing(&self) -> Vec<&str> {
+        self.report.missing.iter().map(String::as_str).collect()
+    }
+
     /// The servers with a recent incident of this kind, sorted.
     fn with_incident(&self, kind: &str) -> Vec<&str> {
         let incidents = self.report.incidents.iter().filter(|incident| incident.kind == kind);
@@ -72,12 +74,7 @@ impl Findings<'_> {
 
     /// The servers that have exited with an error, or were killed, soon after their start.
     fn early_crashes(&self) -> Vec<&str> {
-        let is_early = |departure: &&Departure| {
-            let end_ms = self.report.time_unix_ms.saturating_sub(departure.age_ms);
-            // An incarnation is the start time in microseconds.
-            matches!(departure.end, ExitKind::Vanished | ExitKind::Failed)
-                && end_ms.abs_diff(departure.incarnation / 1000) < EARLY_CRASH_MS
-        };
+        let is_early = |departure: &&Departure| is_early_crash(departure, self.report.time_unix_ms);
         let mut ids: Vec<&str> = self.departures.iter().filter(is_early).map(|it| it.id.as_str()).collect();
         ids.dedup();
         ids
@@ -117,9 +114,4 @@ fn ids<'a>(servers: &[&'a ServerReport]) -> Vec<&'a str> {
 
 fn ids_in(problem: &Problem) -> Vec<&str> {
     problem.servers.iter().map(String::as_str).collect()
-}
-
-/// "1 server", "2 servers".
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -72,14 +72,34 @@ fn only_an_early_crash_suggests_a_rollback() {
     for (age_ms, uptime_ms, headline, is_early) in [
         (1_000, 2_000, "1 server crashed", true),
         (1_000, 3_600_000, "1 server crashed", false),
-        (200_000, 2_000, "No current failure", true),
+        (200_000, 2_000, "1 server missing", true),
     ] {
         let incarnation = (NOW_MS - age_ms - uptime_ms) * 1000;
         let crash = json!({ "id": "b", "incarnation": incarnation, "end": "failed", "age_ms": age_ms });
         let answers = assess(json!({ "departures": [crash] }));
         assert_eq!(answers.headline, headline);
-        assert!(answers.failures[0].starts_with("b crashed"), "{answers:?}");
+        assert!(
+            answers.failures[0].starts_with("b ") && answers.failures[0].contains("crash"),
+            "{answers:?}"
+        );
         assert_eq!(answers.actions.concat().contains("roll back"), is_early, "{answers:?}");
+    }
+}
+
+#[test]
+fn a_key_conflict_is_a_problem_for_ten_minutes() {
+    for (conflicts, age_ms, uptime_ms, is_problem) in [
+        (1, Some(599_000), 3_600_000, true),
+        (1, Some(600_000), 3_600_000, false),
+        (0, None, 1_000, false),
+        // A server of 0.10.0.
+        (1, None, 599_000, true),
+        (1, None, 600_000, false),
+    ] {
+        let metrics = json!({ "keys": 3, "key_conflicts": conflicts, "uptime_ms": uptime_ms });
+        let answers = assess(json!({ "metrics": metrics, "key_conflict_age_ms": age_ms }));
+        assert_eq!(answers.headline == "Key state lost on 1 server", is_problem, "{answers:?}");
+        assert_eq!(answers.clients.concat().contains("unsaved changes"), is_problem, "{answers:?}");
     }
 }
 
