@@ -3,8 +3,7 @@
 //! * `chat`: three servers in this process, on `http://127.0.0.1:3001/` to `3003`, each with its status on `9001` to `9003`.
 //!   Type a server's name to stop it, and again to restart it. `ROOMCAST_MISSED_TIME=5s` shortens the replay log, so that a short
 //!   absence already ends in an incomplete replay.
-//! * `chat --node`: one server, configured by the environment: `ROOMCAST_HTTP` and `ROOMCAST_ADMIN` for its addresses, plus the
-//!   variables that `roomcast::Node::from_env` reads.
+//! * `chat --node`: one server, configured by the environment. `chat --help` lists the variables.
 
 mod rooms;
 mod server;
@@ -26,6 +25,27 @@ use crate::server::Server;
 /// The names of the three servers.
 const IDS: [&str; 3] = ["a", "b", "c"];
 
+const HELP: &str = "\
+A chat whose rooms span all servers of a cluster.
+
+Usage:
+  chat           three servers in this process, on http://127.0.0.1:3001/ to 3003, with dashboards on 9001 to 9003
+  chat --node    one server of a cluster, configured by the variables below
+  chat --help    this text
+
+Variables of --node:
+  ROOMCAST_HTTP      the address of the chat page, such as 127.0.0.1:3001 (required)
+  ROOMCAST_ADMIN     the address of the dashboard, such as 127.0.0.1:9001 (required)
+  ROOMCAST_ID        the server's name; random by default
+  ROOMCAST_LISTEN    the UDP address for other servers, such as 127.0.0.1:7946-7953
+  ROOMCAST_SEEDS     where to find the other servers, such as 127.0.0.1:7946-7953
+  ROOMCAST_SECRET    the same on all servers; `openssl rand -hex 32` makes one
+  docs/reference.md has all other variables.
+
+Variables of both:
+  ROOMCAST_MISSED_TIME    how long messages are kept for reconnecting clients; 60s by default
+  RUST_LOG                the log level, such as roomcast=info; warn by default";
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 #[tokio::main]
@@ -37,12 +57,15 @@ async fn main() -> ExitCode {
         .with_writer(std::io::stderr);
     let filter = filter.unwrap_or_else(|| Targets::new().with_default(Level::WARN));
     tracing_subscriber::registry().with(log).with(filter).init();
-    let result = match std::env::args().nth(1).as_deref() {
-        None => three().await,
-        Some("--node") => one().await,
-        Some(other) => {
-            Err(format!("{other:?} is unknown: give nothing for three servers, or --node for one").into())
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let result = match &arguments[..] {
+        [] => three().await,
+        [only] if only == "--node" => one().await,
+        all if all.iter().any(|it| it == "--help" || it == "-h") => {
+            say(format_args!("{HELP}"));
+            Ok(())
         }
+        all => Err(format!("unexpected arguments {all:?}: expected none, --node or --help").into()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -76,12 +76,19 @@ struct Relayed<'a> {
     room: &'a str,
     text: &'a str,
     from: &'a str,
+    /// The sender's name, if it has one. A recipient's member list may no longer have the sender, or not yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<&'a str>,
     node: &'a str,
     #[serde(skip_serializing_if = "Option::is_none", with = "attachment")]
     data: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u32>,
 }
+
+/// The name that a client has given itself.
+#[derive(Clone)]
+struct Name(Arc<str>);
 
 /// An entry in a room's member list.
 #[derive(Serialize)]
@@ -201,7 +208,7 @@ fn set_handlers(socket: &SocketRef, node: &Arc<str>) {
         async move |socket: SocketRef, io: SocketIo, message: TryData<Message>, ack: AckSender| {
             let from = socket.id;
             let message = message.0.map_err(|error| unreadable(&error)).and_then(check);
-            let (result, asked) = match message.and_then(|message| relay(&io, from, &node, message)) {
+            let (result, asked) = match message.and_then(|message| relay(&io, &socket, &node, message)) {
                 Ok(asked) => (Ok(()), asked),
                 Err(error) => (Err(error), None),
             };
@@ -223,6 +230,7 @@ fn rename(socket: &SocketRef, name: TryData<String>) -> Result<(), String> {
     if name.len() > MAX_NAME_BYTES {
         return Err(format!("the name has {} bytes, the limit is {MAX_NAME_BYTES}", name.len()));
     }
+    socket.extensions.insert(Name(name.as_str().into()));
     socket.set_data(name).map_err(|error| error.to_string())
 }
 
@@ -238,9 +246,11 @@ async fn join(socket: &SocketRef, room: String) -> Result<(), String> {
 }
 
 /// Sends a message to everyone in its room, on every server. If it has an id, also requests acknowledgements for a read receipt.
-fn relay(io: &SocketIo, from: Sid, node: &str, message: Message) -> Result<Option<Asked>, String> {
+fn relay(io: &SocketIo, sender: &SocketRef, node: &str, message: Message) -> Result<Option<Asked>, String> {
     let Message { room, text, data, id } = message;
-    let relayed = Relayed { room: &room, text: &text, from: from.as_str(), node, data, id };
+    let name = sender.extensions.get::<Name>();
+    let name = name.as_ref().map(|Name(name)| &**name).filter(|name| !name.is_empty());
+    let relayed = Relayed { room: &room, text: &text, from: sender.id.as_str(), name, node, data, id };
     // An emit never waits: it completes on the first poll.
     match io.to(room.clone()).emit("message", &relayed).now_or_never() {
         // A member whose connection is full or closing is not an error for the sender.
