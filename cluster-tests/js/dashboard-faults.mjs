@@ -49,7 +49,7 @@ async function aCrashAfterARestart(page) {
   await shows(page, "#tiles .bad", "Live servers2 of 31 missing");
   await agree(page, "1 server missing", "c has not been replaced", "2 servers instead of 3");
   await shows(page, "#tiles .bad", "Live servers2 of 31 missing");
-  const causes = page.locator("#incidents li").filter({ hasText: "Replays can be incomplete" });
+  const causes = page.locator("#incidents li").filter({ hasText: "a server has ended after another one" });
   assert.deepEqual(
     (await causes.allTextContents()).map((text) => /\(.*\)/.exec(text)[0]),
     ["(b, c)"],
