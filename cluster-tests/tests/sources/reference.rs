@@ -7,7 +7,7 @@ use crate::source::{body, code, constant, identifier, read};
 
 const PAGE: &str = "docs/reference.md";
 
-/// The fixed values on the page: the beginning of the row, the file in `src`, and the constant.
+/// The fixed values on the page and in the architecture: the beginning of the row, the file in `src`, and the constant.
 #[rustfmt::skip]
 const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Handshakes that wait", "engine/router/search.rs", "MAX_HANDSHAKES"),
@@ -176,7 +176,7 @@ fn the_json_fields_are_those_of_the_reports() {
 
 #[test]
 fn every_limit_equals_its_constant_or_its_setting() {
-    let page = read(PAGE);
+    let page = read(PAGE) + "\n" + &read("docs/architecture.md");
     let mut defaults = settings("Rust");
     defaults.extend(settings("variable"));
     let mut unused: BTreeSet<&str> = CONSTANTS.iter().map(|(start, ..)| *start).collect();
