@@ -30,7 +30,8 @@ def rendered(pod: Fields, container: Fields, patches: str = "") -> tuple[Fields,
     (folder / "workload.yaml").write_text(yaml.dump({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec}))
     (folder / "kustomization.yaml").write_text(f"namePrefix: eu-\nresources: [workload.yaml]\ncomponents: [components/roomcast]\n{patches}")
     defaults, _, _, workload = yaml.safe_load_all(subprocess.check_output(["kubectl", "kustomize", folder]))
-    assert (defaults["metadata"]["name"], defaults["data"]) == ("eu-roomcast-defaults", {"ROOMCAST_MISSED_TIME": "3m"})
+    assert defaults["metadata"]["name"] == "eu-roomcast-defaults"
+    assert defaults["data"] == {"ROOMCAST_MISSED_TIME": "3m", "ROOMCAST_CLIENT_MEMORY_BYTES": "64MiB"}
     assert all(isinstance(value, str) for value in workload["metadata"]["labels"].values()), workload
     made = workload["spec"]["template"]["spec"]
     return made, made["containers"][0]

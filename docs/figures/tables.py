@@ -35,9 +35,10 @@ FEATURES_WITH_REDIS = {
     "`serverSideEmitWithAck()` in a burst, 12 servers": ("calls", "server event in a burst"),
 }
 BUSY_ROOMS = {
-    "Node.js, 900 members": "Node.js, one room of 900",
-    "Python, 300 members": "Python, uvicorn, one room of 300",
-    "Rust, 900 members": "Rust, one room of 900",
+    "Node.js, 900 members": "Node.js, one room of 900, {}",
+    "Python, 300 members": "Python, uvicorn, one room of 300, {}",
+    "Rust, 900 members": "Rust, one room of 900, {}, handlers without order",
+    "Rust, 900 members, `ordered` handlers": "Rust, one room of 900, {}",
 }
 MANY_CLIENTS = {
     "Node.js": "Node.js, 2000 clients per server",
@@ -78,14 +79,15 @@ def main() -> None:
 
 def tables() -> dict[str, Table]:
     plain = busy_rooms("plain", "")
+    busy = plain | busy_rooms("replay clients", ", with replay")
     cpu_time = {
         **many_clients("message to one user", PACED_MESSAGE),
         **many_clients("broadcast, for each client", "quiet broadcast: CPU time per delivery (µs)"),
         **many_clients("connect in a burst", "connect: CPU time per client (µs)"),
     }
     memory = {
-        **many_clients("retained", "retained memory per client (KiB)"),
-        **many_clients("resident", "resident memory per client (KiB)"),
+        **many_clients("a whole server (MiB)", "resident memory of a server (MiB)"),
+        **many_clients("each further client (KiB)", "retained memory per client (KiB)"),
     }
     costs = [("connect", PACED_CONNECT, 3), ("connect", PACED_CONNECT, 24), ("message to one user", PACED_MESSAGE, 24)]
     by_size = {
@@ -100,22 +102,22 @@ def tables() -> dict[str, Table]:
     }
     small_rooms = {label: Quantity("clients", case, result) for label, (case, result) in SMALL_ROOMS.items()}
     overview = {
-        "a busy room of 900 (messages/s)": plain["Node.js, 900 members"],
-        "CPU time for a message to one user (µs)": cpu_time["Node.js, message to one user"],
-        "CPU time for `fetchSockets()` (µs)": calls["Node.js, `fetchSockets()`, 3 servers"],
-        "CPU time for an acknowledged emit (µs)": calls["Node.js, acknowledged emit, 3 servers"],
-        "CPU time for a connect, 3 servers (µs)": by_size["Node.js, connect, 3 servers"],
-        "the same with 24 servers (µs)": by_size["Node.js, connect, 24 servers"],
-        "resident memory for each client (KiB)": memory["Node.js, resident"],
+        "Node.js, a busy room of 900 (messages/s)": plain["Node.js, 900 members"],
+        "Python, a busy room of 300 (messages/s)": plain["Python, 300 members"],
+        "Rust, a busy room of 900, plain handlers (messages/s)": busy["Rust, 900 members"],
+        "Rust, the same with `ordered` handlers": busy["Rust, 900 members, `ordered` handlers"],
+        "Node.js, CPU time for a message to one user (µs)": cpu_time["Node.js, message to one user"],
+        "Node.js, CPU time for a connect (µs)": cpu_time["Node.js, connect in a burst"],
+        "Node.js, a server's memory with 2,000 clients (MiB)": memory["Node.js, a whole server (MiB)"],
     }
     return {
-        "overview": medians("Node.js", overview),
+        "overview": medians("three servers", overview),
         "conditions": conditions_by_section(),
-        "busy rooms": against_redis("messages/s", plain | busy_rooms("replay clients", ", with replay"), NOT_STICKY),
+        "busy rooms": against_redis("messages/s", busy, NOT_STICKY),
         "latency": latencies(plain),
         "many clients": against_redis("CPU time (µs)", cpu_time, NOT_STICKY),
         "small rooms": against_redis("CPU time (µs)", small_rooms),
-        "memory": against_redis("KiB for each client", memory),
+        "memory": against_redis("memory", memory),
         "cluster size": against_redis("CPU time (µs)", by_size | calls),
         **features(),
     }
@@ -132,7 +134,7 @@ def conditions_by_section() -> Table:
 
 def busy_rooms(variant: str, suffix: str) -> Rows:
     rate = "saturation: rate (messages/s)"
-    return {label + suffix: Quantity("busy-rooms", f"{room}, {variant}", rate) for label, room in BUSY_ROOMS.items()}
+    return {label + suffix: Quantity("busy-rooms", room.format(variant), rate) for label, room in BUSY_ROOMS.items()}
 
 
 def many_clients(label: str, result: str) -> Rows:

@@ -93,7 +93,7 @@ fn measure_connects(crowd: &mut Crowd<'_>, processes: &Processes, count: usize) 
     };
     let early = count / EARLY_CLIENTS_DIVISOR;
     processes.idle()?;
-    let (files_before, resident_before) = (processes.open_files()?, processes.resident_kib()?);
+    let files_before = processes.open_files()?;
     connect(early)?;
     let retained_before = processes.retained_kib()?;
     connect(count - early)?;
@@ -101,7 +101,7 @@ fn measure_connects(crowd: &mut Crowd<'_>, processes: &Processes, count: usize) 
     let per_client = |total: f64| total / count as f64;
     print("connect: time for all clients (ms)", elapsed.as_secs_f64() * 1e3);
     print("connect: CPU time per client (µs)", per_client(cpu_us));
-    print("resident memory per client (KiB)", per_client(processes.resident_kib()? - resident_before));
+    print("resident memory of a server (MiB)", processes.server_kib()? / 1024.0);
     let retained_kib = processes.retained_kib()? - retained_before;
     print("retained memory per client (KiB)", retained_kib / (count - early) as f64);
     print("open files per client", per_client(processes.open_files()? - files_before));

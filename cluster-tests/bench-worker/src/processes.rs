@@ -54,6 +54,11 @@ impl Processes {
         self.all().map(resident_kib).sum()
     }
 
+    /// The mean resident memory of a server.
+    pub(crate) fn server_kib(&self) -> Outcome<f64> {
+        Ok(self.servers.iter().copied().map(resident_kib).sum::<Outcome<f64>>()? / self.servers.len() as f64)
+    }
+
     /// Their resident memory after a full garbage collection. The servers in Node.js and Python collect on SIGURG, which all other
     /// programs ignore.
     pub(crate) fn retained_kib(&self) -> Outcome<f64> {

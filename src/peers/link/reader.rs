@@ -19,6 +19,7 @@ use crate::base::clock::offset::{ClockOffset, at_most_now};
 use crate::base::domain::ReplicationMode;
 use crate::base::ids::{PeerSlot, Seq};
 use crate::base::tasks;
+use crate::base::tasks::requeue;
 use crate::peers::LinkError;
 use crate::peers::frame_reader::FrameReader;
 use crate::peers::inbox::Inbox;
@@ -47,7 +48,7 @@ const RUN_FRAMES: usize = SMALL_STEP_FRAMES as usize;
 const LONG_RUN_FRAMES: usize = STEP_FRAMES as usize;
 /// The yields after a short batch. A batch costs about the same whatever its length, so a busy server lets the next one grow. On an idle
 /// server, they take no time.
-const GATHER_YIELDS: usize = 4;
+const GATHER_YIELDS: usize = 3;
 /// After this time the reader yields to other tasks.
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// If the clock offset drops by more than this, in microseconds, a heartbeat reports it to the peer immediately.
@@ -149,7 +150,7 @@ impl Reader {
         loop {
             let Some(block) = self.reader.block()? else {
                 for _ in 0..if std::mem::take(&mut self.gathers) { GATHER_YIELDS } else { 0 } {
-                    yield_now().await;
+                    requeue().await;
                 }
                 tokio::select! {
                     biased;
@@ -363,28 +364,38 @@ impl Reader {
     }
 
     /// Delivers `first` together with the broadcasts to the same rooms that follow it in `block`, from `at` on. Moves `at` past them, and
-    /// returns the length of the run. Any other frame ends the run, also an invalid one, and is left to the caller.
+    /// returns the length of the run. A run spans the writes of a server while they are equally late. Any other frame ends it, also an invalid
+    /// one, and is left to the caller.
     fn deliver_run<'a>(&mut self, first: Broadcast<'a>, block: &'a Bytes, at: &mut usize) -> u32 {
-        let mut run = vec![first];
+        let (mut run, late_us) = (vec![first], self.late_us);
         while run.len() < if self.has_batches { LONG_RUN_FRAMES } else { RUN_FRAMES }
+            && self.late_us == late_us
             && let Ok(Some(length)) = frame_len(&block[*at..], &self.reader.limits)
             && let (start, end) = (*at + LENGTH_BYTES, *at + LENGTH_BYTES + length)
             && let Ok((header, used)) = decode_header(&block[start..end])
-            && let kind = header.kind()
-            && let Header::Broadcast(to) = header
-            && (to.ns, &to.rooms) == (run[0].0.ns, &run[0].0.rooms)
-            && self.host.takes_run_with(&to)
         {
-            self.tally.add(kind, LENGTH_BYTES + length, &self.peer.counters.received);
-            self.unacked += length;
-            if self.inbox.accept() {
-                run.push((to, block.slice(start + used..end)));
-            } else {
-                count(&self.peer.counters.duplicates, 1);
+            let kind = header.kind();
+            match header {
+                Header::QueuedBefore { before_us } if self.peer.slot != PeerSlot::EMITTER => {
+                    self.date_messages(before_us)
+                }
+                Header::Broadcast(to)
+                    if (to.ns, &to.rooms) == (run[0].0.ns, &run[0].0.rooms)
+                        && self.host.takes_run_with(&to) =>
+                {
+                    self.unacked += length;
+                    if self.inbox.accept() {
+                        run.push((to, block.slice(start + used..end)));
+                    } else {
+                        count(&self.peer.counters.duplicates, 1);
+                    }
+                }
+                _ => break,
             }
+            self.tally.add(kind, LENGTH_BYTES + length, &self.peer.counters.received);
             *at = end;
         }
-        let Delivered { is_limited, is_batch } = self.host.deliver_run(&self.peer, &mut run, self.late_us);
+        let Delivered { is_limited, is_batch } = self.host.deliver_run(&self.peer, &mut run, late_us);
         self.is_limited |= is_limited;
         self.has_batches = is_batch && !is_limited;
         self.gathers |= self.has_batches && run.len() < RUN_FRAMES;

@@ -39,7 +39,7 @@ export class KeyReceiver {
     for (const event of REQUEST_EVENTS) {
       this.parser.on(event, (req: IncomingMessage, res: ServerResponse) => {
         const { socket } = req;
-        onExchangeEnd(req, res, () => (req.complete ? socket.destroySoon() : socket.unref()));
+        onExchangeEnd(req, res, () => socket.unref());
         this.admit(
           req,
           (use) => host.serveRequest(use, event, req, res),
