@@ -102,7 +102,7 @@ impl Table {
         for other in [DIRECT, STICKY] {
             let extra = |name| Some((median(name, ROOMCAST)? - median(name, other)?) * 100.0 / percent);
             if let Some((kib, files)) =
-                extra("resident memory per client (KiB)").zip(extra("open files per client"))
+                extra("retained memory per client (KiB)").zip(extra("open files per client"))
             {
                 println!(
                     "\nA forwarded client adds {kib:.1} KiB and {files:.2} open files on all servers together, against \"{}\".",
