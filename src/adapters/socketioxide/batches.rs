@@ -15,7 +15,7 @@ use socketioxide_core::{Sid, Value};
 use super::RoomcastAdapter;
 use super::backlog::Plan;
 use super::members::RoomMembers;
-use super::serve::options;
+use super::selection::options;
 use super::shared::{EXCEPT_COST, MIN_CLIENTS};
 use super::workarounds::overflow::payload_bytes;
 use crate::base::hash::HashSet;

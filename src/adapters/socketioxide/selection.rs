@@ -8,6 +8,7 @@ use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, Room, SocketE
 
 use super::RoomcastAdapter;
 use super::members::RoomMembers;
+use crate::quic::wire::{BroadcastHeader, FrameError};
 
 /// Selects all sockets of the namespace.
 pub(super) fn everyone() -> BroadcastOptions {
@@ -22,6 +23,25 @@ const TEMPORARY: &str = "\0aside ";
 /// Whether a room belongs into the lists that applications get.
 pub(super) fn is_listed(room: &Room) -> bool {
     !room.starts_with(TEMPORARY)
+}
+
+/// The sender's broadcast options, without flags that this version does not know.
+pub(super) fn options(header: &BroadcastHeader<'_>) -> Result<BroadcastOptions, FrameError> {
+    let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("invalid socket id"));
+    let mut opts = BroadcastOptions::default();
+    opts.rooms = header.rooms.iter().map(|room| owned(room)).collect();
+    opts.except = header.except.iter().map(|room| owned(room)).collect();
+    opts.sid = header.socket.map(id).transpose()?;
+    for flag in [BroadcastFlags::Broadcast, BroadcastFlags::Volatile] {
+        if header.flags & flag as u8 != 0 {
+            opts.add_flag(flag);
+        }
+    }
+    Ok(opts)
+}
+
+pub(super) fn owned(room: &str) -> Room {
+    room.to_owned().into()
 }
 
 impl<E: SocketEmitter> RoomcastAdapter<E> {

@@ -15,7 +15,7 @@ use socketioxide_core::packet::Packet;
 use super::RoomcastAdapter;
 use super::acks::{StallTolerantAcks, respond_with_acks};
 use super::batches::Run;
-use super::selection::{everyone, is_listed};
+use super::selection::{everyone, is_listed, options, owned};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
 use crate::engine::room_names::RoomNames;
@@ -376,23 +376,4 @@ pub(super) fn selected(to: &BroadcastHeader<'_>) -> Result<Option<BroadcastOptio
 /// The socket that a command with the flag [`SOCKET_ID`] names. `None` if that is no id of this adapter.
 fn only_socket(to: &BroadcastHeader<'_>) -> Option<BroadcastOptions> {
     Some(BroadcastOptions::new(to.rooms.first()?.parse().ok()?))
-}
-
-/// The sender's broadcast options, without flags that this version does not know.
-pub(super) fn options(header: &BroadcastHeader<'_>) -> Result<BroadcastOptions, FrameError> {
-    let id = |sid: &str| sid.parse::<Sid>().map_err(|_| FrameError::Payload("invalid socket id"));
-    let mut opts = BroadcastOptions::default();
-    opts.rooms = header.rooms.iter().map(|room| owned(room)).collect();
-    opts.except = header.except.iter().map(|room| owned(room)).collect();
-    opts.sid = header.socket.map(id).transpose()?;
-    for flag in [BroadcastFlags::Broadcast, BroadcastFlags::Volatile] {
-        if header.flags & flag as u8 != 0 {
-            opts.add_flag(flag);
-        }
-    }
-    Ok(opts)
-}
-
-fn owned(room: &str) -> Room {
-    Cow::Owned(room.to_owned())
 }

@@ -90,7 +90,7 @@ export class ClusterMonitor {
 function warningFor(legacy: number, dual: number, linked: number): string | undefined {
   if (dual > linked) {
     const text = `\`alongside\` runs on ${dual} servers, but roomcast links this one to ${linked - 1} others`;
-    return `${text}. Keep \`alongside\` until all are linked: check that all have the same secret and cluster name, and that UDP is not blocked`;
+    return `${text}. Keep \`alongside\` until all are linked: check that all have the same secret and cluster name, and that UDP is not blocked. Separately started processes on one machine need \`findWorkers: "name"\``;
   }
   if (legacy === 0) {
     const text = "all servers of the cluster are on roomcast now: `alongside` can be removed";
