@@ -251,7 +251,7 @@ fn relay(io: &SocketIo, sender: &SocketRef, node: &str, message: Message) -> Res
     let name = sender.extensions.get::<Name>();
     let name = name.as_ref().map(|Name(name)| &**name).filter(|name| !name.is_empty());
     let relayed = Relayed { room: &room, text: &text, from: sender.id.as_str(), name, node, data, id };
-    // An emit never waits: it completes on the first poll.
+    // In an `ordered` handler, an emit completes on the first poll.
     match io.to(room.clone()).emit("message", &relayed).now_or_never() {
         // A member whose connection is full or closing is not an error for the sender.
         None | Some(Ok(()) | Err(socketioxide::BroadcastError::Socket(_))) => {}

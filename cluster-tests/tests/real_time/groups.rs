@@ -1,4 +1,4 @@
-//! Local emits to a large room share batches, with and without replay. The clients are the official ones.
+//! Batches in a large room, in which local emits share them too, with and without replay. The clients are the official ones.
 
 use std::future::{poll_fn, ready};
 use std::net::SocketAddr;
@@ -67,16 +67,18 @@ async fn start(id: &str, has_replay: bool, secret: &ClusterSecret, seed: Option<
         seen.lock().unwrap().sids.push((auth["number"].as_u64().unwrap() as usize, socket.id));
         let say =
             async move |socket: SocketRef, io: SocketIo, Data(event): Data<Vec<usize>>, ack: AckSender| {
-                socket.to("room").emit("first", &event).await.unwrap();
+                let room = if event[1] % 2 == 0 { socket.to("room") } else { socket.within("room") };
+                room.emit("first", &event).await.unwrap();
                 let watcher = seen.lock().unwrap().sid(WATCHER);
                 io.get_socket(watcher).unwrap().emit("direct", &event).unwrap();
-                ack.send(&()).unwrap();
+                ack.send(&event).unwrap();
                 if event[1] % 10 == 9 {
                     socket.within("room").emit("second", &event).await.unwrap();
                 }
                 seen.lock().unwrap().ended[event[0]] += 1;
             };
-        socket.on("say", ordered(say));
+        socket.on("say", ordered(say.clone()));
+        socket.on("say in a task", say);
         socket.on("check", move |Data(event): Data<Vec<usize>>| {
             let (author, number) = (event[0], event[1]);
             let seen = &mut *checked.lock().unwrap();
@@ -125,21 +127,23 @@ async fn received(clients: &Clients, io: &SocketIo) -> Vec<Vec<(String, Value)>>
     for line in clients.0.lines_from(0) {
         let line: Value = serde_json::from_str(&line).unwrap();
         let (member, event) = (line[0].as_str().unwrap(), line[1].as_str().unwrap());
-        if !["connect", "rejoined", "end"].contains(&event) && line[2] != "check" {
-            members[member.parse::<usize>().unwrap()].push((event.to_owned(), line[2].clone()));
+        if !["connect", "rejoined", "end"].contains(&event) {
+            members[member.parse::<usize>().unwrap()]
+                .push((event.to_owned(), line[if event == "answer" { 3 } else { 2 }].clone()));
         }
     }
     members
 }
 
-async fn ordered_handlers_keep_their_order(has_replay: bool) {
+async fn handlers_keep_their_order(has_replay: bool, is_ordered: bool) {
     let Some((mut clients, [local, remote])) = room(has_replay).await else { return };
+    let (say, batching) = if is_ordered { ("say", &remote) } else { ("say in a task", &local) };
     let mut events = 0;
-    while events == 0 || [&local, &remote].iter().any(|server| deliveries(&server.node)[0] == 0) {
+    while deliveries(&batching.node)[0] == 0 {
         assert!(events < 20 * EVENTS, "no batches");
         let mut lines = Vec::new();
         for number in events..events + EVENTS {
-            for (author, event) in (0..AUTHORS).flat_map(|author| [(author, "say"), (author, "check")]) {
+            for (author, event) in (0..AUTHORS).flat_map(|author| [(author, say), (author, "check")]) {
                 lines.push(json!([author.to_string(), event, [author, number]]).to_string());
             }
         }
@@ -148,34 +152,36 @@ async fn ordered_handlers_keep_their_order(has_replay: bool) {
         until("the handlers end", || local.seen.lock().unwrap().ended == [events; AUTHORS]).await;
     }
     let members = received(&clients, &local.io).await;
-    assert_eq!(local.seen.lock().unwrap().overtakers, []);
+    if is_ordered {
+        assert_eq!(local.seen.lock().unwrap().overtakers, []);
+        assert_eq!(deliveries(&local.node)[0], 0, "no emit has waited");
+    }
 
     for (member, got) in members.iter().enumerate() {
         for author in 0..AUTHORS {
             let names = |number: usize| {
                 let second = number % 10 == 9;
                 [
-                    ("first", member != author),
+                    ("first", member != author || number % 2 == 1),
                     ("direct", member == WATCHER),
                     ("answer", member == author),
                     ("second", second),
                 ]
             };
             let expected = (0..events).flat_map(|number| {
-                let data = move |name| if name == "answer" { json!("say") } else { json!([author, number]) };
                 names(number)
                     .into_iter()
                     .filter(|it| it.1)
-                    .map(move |(name, _)| (name.to_owned(), data(name)))
+                    .map(move |(name, _)| (name.to_owned(), json!([author, number])))
             });
-            let own = got
-                .iter()
-                .filter(|(name, data)| if name == "answer" { member == author } else { data[0] == author });
-            assert_eq!(
-                own.cloned().collect::<Vec<_>>(),
-                expected.collect::<Vec<_>>(),
-                "{member} from {author}"
-            );
+            let own = got.iter().filter(|(_, data)| data[0] == author);
+            let (mut own, mut expected) = (Vec::from_iter(own.cloned()), Vec::from_iter(expected));
+            if !is_ordered {
+                // Only the packets of one handler have an order.
+                own.sort_by_key(|(_, data)| data[1].as_u64());
+                expected.sort_by_key(|(_, data)| data[1].as_u64());
+            }
+            assert_eq!(own, expected, "{member} from {author}");
         }
     }
     // All servers' listeners have one order.
@@ -183,13 +189,18 @@ async fn ordered_handlers_keep_their_order(has_replay: bool) {
 }
 
 #[tokio::test]
-async fn ordered_handlers_keep_their_order_on_one_thread() {
-    ordered_handlers_keep_their_order(false).await;
+async fn ordered_handlers_keep_their_order_and_their_emits_do_not_wait() {
+    handlers_keep_their_order(true, true).await;
+}
+
+#[tokio::test]
+async fn what_a_plain_handler_sends_after_an_emit_follows_it() {
+    handlers_keep_their_order(false, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ordered_handlers_keep_their_order_with_replay_on_two_threads() {
-    ordered_handlers_keep_their_order(true).await;
+async fn that_also_holds_with_replay_on_two_threads() {
+    handlers_keep_their_order(true, false).await;
 }
 
 /// Emits these numbers in a task of its own. Returns how often that has yielded.

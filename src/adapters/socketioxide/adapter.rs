@@ -65,7 +65,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Makes a socket join rooms. When this returns, broadcasts from every server reach the socket.
     pub(super) fn join(&self, sid: Sid, rooms: Vec<Room>, since_us: Option<u64>) {
-        self.send_group();
         let since_us =
             since_us.or_else(|| self.members.lock().handle.as_ref()?.engine.router.rooms.backdated_us());
         let Some(session) = self.session(sid) else { return self.add_to_rooms(sid, rooms, since_us) };

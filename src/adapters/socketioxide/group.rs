@@ -2,15 +2,18 @@
 //! lets the other ready tasks run. The first one to continue sends the whole group, to other servers and to local clients. No timer or
 //! further task is involved.
 //!
-//! An emit returns only when it is sent, so whatever its caller sends next follows it, also past the adapter. Any other broadcast, join,
-//! leave or disconnect sends the group first, and so does dropping an emit.
+//! An emit returns only when it is sent, so whatever its caller sends next follows it, also past the adapter. Any other broadcast, a
+//! leave or a disconnect sends the group first, and so does dropping an emit. A join does not, so the client gets the messages that their
+//! senders have yet to put into a history.
+//!
+//! The emits of a handler that runs [`in_order`](super::in_order()) never wait. Even if its client's next event waited too, other
+//! clients' handlers would run in the middle of it, and find its locks taken.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, ReentrantMutex};
-use smallvec::SmallVec;
 use socketioxide_core::adapter::errors::{AdapterError, BroadcastError};
 use socketioxide_core::adapter::{BroadcastFlags, BroadcastOptions, SocketEmitter};
 use socketioxide_core::packet::Packet;
@@ -19,7 +22,7 @@ use tokio::task;
 
 use super::RoomcastAdapter;
 use super::batches::{MAX_BYTES, Run};
-use super::in_order::{allows_wait, note_wait};
+use super::in_order::is_starting;
 use crate::base::tasks;
 use crate::engine::fan_out::{FanOut, LARGE_ROOM};
 use crate::engine::replay::{Publication, Source};
@@ -27,9 +30,9 @@ use crate::peers::link::Broadcast;
 use crate::quic::wire::Op;
 
 /// The emit that fills the group sends it.
-pub(super) const MAX_EMITS: usize = 256;
-/// With fewer messages, a batch saves less than the wait costs.
-const MIN_EMITS: usize = 4;
+const MAX_EMITS: usize = 256;
+/// A larger message gains little from a batch.
+const MAX_PAYLOAD_BYTES: usize = MAX_BYTES / 4;
 
 thread_local! {
     /// The task whose emit has waited last. If it emits again, it has a loop, which would get one message into each batch.
@@ -38,25 +41,17 @@ thread_local! {
 
 #[derive(Default)]
 pub(super) struct Group {
-    state: Mutex<State>,
+    emits: Mutex<Vec<Emit>>,
     /// The emits that wait, or are being sent.
     unsent: AtomicUsize,
     /// Keeps the groups in order. Sending can drop a socket, whose extensions may call the adapter.
     sending: ReentrantMutex<()>,
 }
 
-#[derive(Default)]
-struct State {
-    emits: Vec<Emit>,
-    /// The tasks that have waited in vain for the last group. They do not wait again until another task has.
-    lonely: SmallVec<task::Id, MIN_EMITS>,
-}
-
 struct Emit {
     packet: Packet,
     opts: BroadcastOptions,
     payload: Bytes,
-    task: task::Id,
     done: oneshot::Sender<Result<(), BroadcastError>>,
 }
 
@@ -76,20 +71,19 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         packet: Packet,
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
-        let Some((task, payload)) = self.admit_to_group(&packet, &opts) else {
+        let Some(payload) = self.admit_to_group(&packet, &opts) else {
             self.send_group();
             return self.emit(packet, &opts);
         };
         let (done, mut result) = oneshot::channel();
         let is_full = {
-            let emits = &mut self.group.state.lock().emits;
-            emits.push(Emit { packet, opts, payload, task, done });
+            let emits = &mut *self.group.emits.lock();
+            emits.push(Emit { packet, opts, payload, done });
             self.group.unsent.fetch_add(1, Ordering::AcqRel);
             emits.len() >= MAX_EMITS
         };
         let due = Due(self);
         if !is_full {
-            note_wait();
             tasks::requeue().await;
         }
         RESUMED.set(task::try_id());
@@ -103,40 +97,36 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         result.await.unwrap_or_else(|error| Err(AdapterError(Box::new(error)).into()))
     }
 
-    /// The task and the payload of an emit that is to wait. The ordinary path reports its errors.
-    fn admit_to_group(&self, packet: &Packet, opts: &BroadcastOptions) -> Option<(task::Id, Bytes)> {
+    /// The payload of an emit that is to wait. The ordinary path reports its errors.
+    fn admit_to_group(&self, packet: &Packet, opts: &BroadcastOptions) -> Option<Bytes> {
         let engine = &self.ctr.engine;
-        let task = task::try_id().filter(|task| RESUMED.get() != Some(*task))?;
         let is_large = engine.backlogs.has_websockets()
-            && allows_wait()
+            && !is_starting()
+            && task::try_id().is_some_and(|task| RESUMED.get() != Some(task))
             && !opts.has_flag(BroadcastFlags::Volatile)
             // Other servers come first in a group.
             && self.may_batch(&self.build_request(Op::Deliver, opts, &[])?.to, LARGE_ROOM + 1);
-        if !is_large || self.group.state.lock().lonely.contains(&task) || engine.router.is_traced() {
+        if !is_large || engine.router.is_traced() {
             return None;
         }
         self.check_name(packet).ok()?;
         let (request, payload) = self.message(packet, opts).ok()??;
-        (payload.len() < MAX_BYTES / MIN_EMITS && self.is_joinable(&request.to, &payload))
-            .then_some((task, payload))
+        (payload.len() < MAX_PAYLOAD_BYTES && self.is_joinable(&request.to, &payload)).then_some(payload)
     }
 
     /// Sends the emits that wait. The caller must hold no lock.
     pub(super) fn send_group(&self) {
-        let Group { state, unsent, sending } = &self.group;
+        let Group { emits, unsent, sending } = &self.group;
         if unsent.load(Ordering::Acquire) == 0 || sending.is_owned_by_current_thread() {
             return;
         }
         let _sending = sending.lock();
-        let mut emits = std::mem::take(&mut state.lock().emits).into_iter().peekable();
-        let (count, mut lonely) = (emits.len(), SmallVec::new());
+        let mut emits = std::mem::take(&mut *emits.lock()).into_iter().peekable();
+        let count = emits.len();
         while let Some(first) = emits.next() {
             let mut same = vec![first];
             while let Some(next) = emits.next_if(|next| next.opts.rooms == same[0].opts.rooms) {
                 same.push(next);
-            }
-            if same.len() < MIN_EMITS {
-                lonely.extend(same.iter().map(|emit| emit.task));
             }
             let results = match &same[..] {
                 [only] => vec![self.emit(only.packet.clone(), &only.opts)],
@@ -144,10 +134,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             };
             same.into_iter().zip(results).for_each(|(emit, result)| _ = emit.done.send(result));
         }
-        if count > 0 {
-            state.lock().lonely = lonely;
-            unsent.fetch_sub(count, Ordering::AcqRel);
-        }
+        unsent.fetch_sub(count, Ordering::AcqRel);
     }
 
     /// Sends emits to the same rooms.

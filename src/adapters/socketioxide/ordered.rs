@@ -6,7 +6,7 @@ use ::socketioxide::adapter::Adapter;
 use ::socketioxide::handler::{FromMessage, FromMessageParts, MessageHandler, Value};
 use ::socketioxide::socket::Socket;
 
-use super::in_order::spawn_for_event;
+use super::in_order::spawn_in_order;
 use super::socket::backlog_of;
 
 /// Makes an async event handler keep the order of a client's events, as one does in Node.js: it runs until it first yields, and only then is
@@ -22,7 +22,7 @@ use super::socket::backlog_of;
 /// # }
 /// ```
 ///
-/// An emit to rooms does not count as a yield, so emits stay in order unless the handler awaits something else first.
+/// In this handler, an emit to rooms does not yield, so emits stay in order unless the handler awaits something else first.
 #[doc(alias = "sequential", alias = "ordering")]
 pub fn ordered<F>(handler: F) -> Ordered<F> {
     Ordered(handler)
@@ -38,7 +38,7 @@ where
     R: Future<Output = ()> + Send + 'static,
 {
     fn call(&self, socket: Arc<Socket<A>>, _: Value, _: Option<i64>) {
-        spawn_for_event(backlog_of(&socket), self.0.clone()());
+        spawn_in_order(backlog_of(&socket).map(|it| &**it), self.0.clone()());
     }
 }
 
@@ -57,7 +57,7 @@ macro_rules! impl_handlers {
                 $(let Ok($part) = $Part::from_message_parts(&socket, _value, &ack) else { return };)*
                 let client = backlog_of(&socket).cloned();
                 let Ok(last) = Last::from_message(socket, value, ack) else { return };
-                spawn_for_event(client.as_ref(), self.0.clone()($($part,)* last));
+                spawn_in_order(client.as_deref(), self.0.clone()($($part,)* last));
             }
         }
     };

@@ -178,7 +178,6 @@ impl<A: Adapter> SocketRef<A> {
         if self.has_gone(adapter) {
             return Ok(());
         }
-        adapter.send_group();
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let (names, (end, verdict)) = (room_names(&rooms), oneshot::channel());
         session.rejoin(&names, since.into(), |verdict| _ = end.send(verdict));

@@ -18,11 +18,6 @@
 pub(crate) mod fill;
 #[cfg_attr(not(feature = "status"), expect(dead_code, reason = "listeners fill it in, and adapters ask"))]
 pub(crate) mod flight;
-#[cfg_attr(
-    not(all(feature = "socketioxide", feature = "status")),
-    expect(dead_code, reason = "adapters pause, and listeners wait")
-)]
-pub(crate) mod intake;
 pub(crate) mod session_key;
 
 use std::collections::VecDeque;
@@ -108,7 +103,6 @@ pub(crate) struct Backlog {
     /// Whether `ready_since` is `None`, for readers without the lock.
     is_behind: AtomicBool,
     pub(crate) fill: Fill,
-    pub(crate) intake: intake::Intake,
     /// Set by the `any_server` layer.
     pub(crate) registration: OnceLock<Registration>,
     /// Set by that layer for a client with a key.
@@ -185,7 +179,6 @@ impl Backlogs {
             queue,
             is_behind: false.into(),
             fill: Fill::default(),
-            intake: Default::default(),
             registration: OnceLock::new(),
             key: Default::default(),
         });

@@ -1,5 +1,5 @@
-//! Follows the bytes of a WebSocket just far enough to find the ends of its frames, and to recognize a pong and a `noop` (pure). RFC 6455,
-//! section 5.2, has the format.
+//! Follows the bytes of a WebSocket just far enough to insert a ping, and to recognize its pong and a `noop` (pure). RFC 6455, section 5.2,
+//! has the format.
 
 use crate::engine::forwarding::flush::NOOP;
 
@@ -15,7 +15,7 @@ const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 /// The payload of a ping. Its pong repeats it.
 pub(super) type Token = [u8; TOKEN_BYTES];
 
-/// A place in a server's handshake response and frames, or in a client's frames.
+/// Where a server is in writing its handshake response and its frames.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Position {
     /// In the response, after this many bytes of its empty line.
@@ -26,8 +26,8 @@ pub(super) enum Position {
     Length { is_text: bool },
     /// Before the only byte of a text.
     Character,
-    /// In an extended length, with its value so far, and the bytes of the mask that follows.
-    LongLength { left: u8, length: u64, mask: u8 },
+    /// In an extended length, with its value so far.
+    LongLength { left: u8, length: u64 },
     /// With this many bytes left.
     Payload(u64),
 }
@@ -64,37 +64,21 @@ impl Position {
                     has_noop |= byte == NOOP;
                     Self::Boundary
                 }
-                Self::Length { is_text: true } if byte == 1 => Self::Character,
-                Self::Length { .. } => {
-                    let mask = if byte & MASKED == 0 { 0 } else { MASK_BYTES as u8 };
-                    match byte & !MASKED {
-                        126 => Self::LongLength { left: 2, length: 0, mask },
-                        127 => Self::LongLength { left: 8, length: 0, mask },
-                        length => Self::payload((length + mask).into()),
-                    }
-                }
-                Self::LongLength { left: 1, length, mask } => {
-                    Self::payload((length << 8 | u64::from(byte)).saturating_add(mask.into()))
-                }
-                Self::LongLength { left, length, mask } => {
-                    Self::LongLength { left: left - 1, length: length << 8 | u64::from(byte), mask }
+                Self::Length { is_text } => match byte {
+                    1 if is_text => Self::Character,
+                    126 => Self::LongLength { left: 2, length: 0 },
+                    127 => Self::LongLength { left: 8, length: 0 },
+                    length => Self::payload(length.into()),
+                },
+                Self::LongLength { left: 1, length } => Self::payload(length << 8 | u64::from(byte)),
+                Self::LongLength { left, length } => {
+                    Self::LongLength { left: left - 1, length: length << 8 | u64::from(byte) }
                 }
                 Self::Payload(left) => Self::payload(left - step as u64),
             };
             bytes = &bytes[step..];
         }
         has_noop
-    }
-
-    /// Passes bytes until a frame ends, and returns their number.
-    pub(super) fn pass_frame(&mut self, bytes: &[u8]) -> usize {
-        let mut passed = 0;
-        while passed < bytes.len() && (passed == 0 || *self != Self::Boundary) {
-            let step = self.step().min(bytes.len() - passed);
-            self.advance(&bytes[passed..passed + step]);
-            passed += step;
-        }
-        passed
     }
 
     /// How many bytes can be written without passing a boundary.

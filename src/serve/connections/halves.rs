@@ -3,8 +3,8 @@
 use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
@@ -18,7 +18,6 @@ use super::batches::{self, Split};
 use super::first_request::FirstHead;
 use super::frames::Position;
 use super::hang_up::{Closable, HangUp};
-use super::one_by_one::OneByOne;
 use super::read_progress::ReadProgress;
 use super::turns::WriteTurn;
 use crate::engine::backlog::Backlog;
@@ -70,12 +69,9 @@ pub(super) fn split<I: Io>(
         }
     };
     let output = connections.handlers.upgrade().map(|handlers| Arc::new(Output::new(&handlers, admission)));
-    let session = Arc::default();
     let reader = Reader {
         io: Shared(Arc::clone(&io), PhantomData),
         first_head,
-        session: Arc::clone(&session),
-        frames: OneByOne::new(),
         output: output.clone(),
         number,
         connections: connections.clone(),
@@ -88,7 +84,6 @@ pub(super) fn split<I: Io>(
         has_split: false,
         turn: WriteTurn::Quiet,
         backlog: None,
-        session,
         unsent: Bytes::new(),
         output,
         number,
@@ -103,9 +98,6 @@ pub struct Reader<I> {
     io: Shared<I>,
     /// `None` on a forwarded connection.
     pub(super) first_head: Option<FirstHead>,
-    /// The writer's `backlog`.
-    session: Arc<OnceLock<Arc<Backlog>>>,
-    frames: OneByOne,
     /// `None` after the first read.
     output: Option<Arc<Output>>,
     number: u64,
@@ -127,20 +119,9 @@ impl<I: AsyncRead> AsyncRead for Reader<I> {
         if let Some(output) = self.output.take() {
             output.attach();
         }
-        let Self { io, session, frames, connections, .. } = &mut *self;
-        let read = |cx: &mut Context<'_>, buf: &mut ReadBuf<'_>| {
-            let mut paced = io.0.lock();
-            let read = paced.poll_read_or(cx, buf, |waker| {
-                connections.handlers.upgrade().is_some_and(|handlers| handlers.defers_close(waker))
-            });
-            // A shutdown takes the handlers of the last read for begun.
-            session.get().inspect(|it| it.intake.is_framed.store(paced.io.is_open(), Ordering::Relaxed));
-            read
-        };
-        let read = match session.get() {
-            Some(backlog) => frames.poll_read(cx, buf, &backlog.intake, read),
-            None => read(cx, buf),
-        };
+        let read = self.io.0.lock().poll_read_or(cx, buf, |waker| {
+            self.connections.handlers.upgrade().is_some_and(|handlers| handlers.defers_close(waker))
+        });
         match &mut self.first_head {
             Some(head) if read.is_pending() => head.poll_overdue(cx).map(Err),
             _ => read,
@@ -165,7 +146,6 @@ pub struct Writer<I> {
     turn: WriteTurn,
     /// The session's backlog, if this connection is its WebSocket.
     backlog: Option<Arc<Backlog>>,
-    session: Arc<OnceLock<Arc<Backlog>>>,
     /// The frames of split batches that the connection has not taken yet.
     unsent: Bytes,
     output: Option<Arc<Output>>,
@@ -290,7 +270,6 @@ impl<I: AsyncWrite> Writer<I> {
     fn find_session(&mut self) {
         self.backlog = self.connections.engine.upgrade().and_then(|it| it.backlogs.take_upgrade());
         if let Some(backlog) = &self.backlog {
-            self.session.get_or_init(|| Arc::clone(backlog));
             let (open, number) = (Arc::clone(&self.connections.open), self.number);
             backlog.set_hang_up(move |limit| open.lock().flush(number, limit));
         } else if let Some(flush) = self.connections.forwarder.upgrade().and_then(|it| it.flushes.take()) {

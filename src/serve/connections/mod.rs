@@ -34,7 +34,6 @@ mod frames;
 mod halves;
 pub(crate) mod hang_up;
 mod listener;
-mod one_by_one;
 mod read_progress;
 mod shutdown;
 mod tls;
