@@ -102,6 +102,8 @@ async function aLongReplaySaysWhatIsNotShown(ann) {
 
 /** @param {Page} ann */
 async function aRefusedMessageReturnsToItsField(ann) {
+  await say(ann, "   ");
+  assert.equal(await ann.getByTestId("text-input").inputValue(), "   ", "a blank message is not sent");
   const text = "x".repeat(5000);
   await say(ann, text);
   await ann.getByRole("alert").getByText("Could not send: the text has 5000 bytes").waitFor();

@@ -49,6 +49,10 @@ async function aCrashAfterARestart(page) {
   await shows(page, "#tiles .bad", "Live servers2 of 31 missing");
   await agree(page, "1 server missing", "c has not been replaced", "2 servers instead of 3");
   await shows(page, "#tiles .bad", "Live servers2 of 31 missing");
+  assert.deepEqual(
+    [(await status(page, "--expect", "2"))[0], (await status(page, "--expect", "3"))[0]],
+    [0, 1],
+  );
   const causes = page.locator("#incidents li").filter({ hasText: "a server has ended after another one" });
   assert.deepEqual(
     (await causes.allTextContents()).map((text) => /\(.*\)/.exec(text)[0]),
@@ -147,12 +151,17 @@ const claim = async (number, key) => (await fetch(`http://127.0.1.${number}:3000
 async function agree(page, headline, ...failures) {
   await shows(page, "#banner-title", headline);
   for (const text of failures) await shows(page, "#answer-failures", text);
-  const command = [path("../../src/nodejs/dist/cli.js"), "status", "--check", page.url()];
-  const { promise, resolve } = Promise.withResolvers();
-  execFile(process.execPath, command, (error, printed) => resolve([error?.code, printed]));
-  const [code, printed] = await promise;
+  const [code, printed] = await status(page);
   console.log(printed);
   assert(code === 1 && failures.every((text) => printed.includes(text)), printed);
+}
+
+/** The exit code and the output of the command line's check. @type {(page: Page, ...options: string[]) => Promise<[number, string]>} */
+function status(page, ...options) {
+  const command = [path("../../src/nodejs/dist/cli.js"), "status", "--check", ...options, page.url()];
+  return new Promise((resolve) =>
+    execFile(process.execPath, command, (error, printed) => resolve([Number(error?.code ?? 0), printed])),
+  );
 }
 
 /** @type {(page: Page, servers: string) => Promise<void>} */

@@ -227,6 +227,7 @@ fn set_handlers(socket: &SocketRef, node: &Arc<str>) {
 /// Sets a client's name. All members of its rooms are notified.
 fn rename(socket: &SocketRef, name: TryData<String>) -> Result<(), String> {
     let name = name.0.map_err(|error| unreadable(&error))?;
+    let name = name.trim().to_owned();
     if name.len() > MAX_NAME_BYTES {
         return Err(format!("the name has {} bytes, the limit is {MAX_NAME_BYTES}", name.len()));
     }
@@ -308,6 +309,7 @@ fn check_room(room: TryData<String>) -> Result<String, String> {
     let room = room.0.map_err(|error| unreadable(&error))?;
     match room.len() {
         0 => Err("the room has no name".to_owned()),
+        _ if room.trim() != room => Err("the name of the room begins or ends with a space".to_owned()),
         1..=MAX_ROOM_BYTES => Ok(room),
         len => Err(format!("the name of the room has {len} bytes, the limit is {MAX_ROOM_BYTES}")),
     }

@@ -73,8 +73,11 @@ fn awaits_dns(cluster: &ClusterReport) -> bool {
 fn judge(cluster: &ClusterReport, expected: usize) -> Result<(), String> {
     let count = |state: &str| cluster.servers.iter().filter(|server| server.state == state).count();
     let ready = count("ready");
+    // The report only infers how many servers there should be.
+    let is_healthy =
+        cluster.healthy || (expected > 0 && cluster.problems.iter().all(|it| it.kind == "missing"));
     match count("too_old") {
-        _ if !cluster.healthy => Err("the cluster is not healthy".to_owned()),
+        _ if !is_healthy => Err("the cluster is not healthy".to_owned()),
         _ if ready >= expected => Ok(()),
         0 => Err(format!("expected {expected} ready servers, found {ready}")),
         old => Err(format!(

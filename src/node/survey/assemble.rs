@@ -115,6 +115,9 @@ impl Responses {
     fn status_address(&self, summary: &Summary) -> Option<SocketAddr> {
         let (mut address, host) = (summary.status_address?, summary.address.ip());
         if address.ip().is_unspecified() {
+            if address.is_ipv4() && host.is_ipv6() {
+                return None;
+            }
             address.set_ip(host);
         }
         let is_local = host == self.by_server[&self.requester].summary.address.ip() || host.is_loopback();

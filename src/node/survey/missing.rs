@@ -12,6 +12,8 @@ use crate::gossip::departures::{Departure, SKEW_MS};
 
 /// In a rollout, a new server starts at most this long before the old one leaves.
 const OVERLAP_MS: u64 = 300_000;
+/// An old server that crashes this soon after an addition was about to be replaced by it, as when it hangs in a rollout.
+const SURGE_MS: u64 = 120_000;
 
 /// The time from the first known start of a server id to its last end. A restart under the same id is no event.
 #[derive(Default)]
@@ -52,7 +54,11 @@ pub(super) fn find<'a>(
             // The new servers of a bad release, beside the old ones. The cluster does not miss them after a rollback.
             let is_extra = !lives[id].has_served
                 && own_addition.is_some_and(|(_, start_ms)| cluster_age_ms - start_ms >= EARLY_CRASH_MS);
-            if !is_extra {
+            let is_old = own_addition.is_none_or(|(_, start_ms)| start_ms - age_ms >= OVERLAP_MS);
+            let is_surge = |(_, start_ms): &mut (&str, u64)| {
+                is_old && *start_ms - age_ms < SURGE_MS && cluster_age_ms - *start_ms >= OVERLAP_MS
+            };
+            if !is_extra && additions.pop_if(is_surge).is_none() {
                 places.push(Some(end));
             }
         } else {
@@ -165,6 +171,10 @@ mod tests {
             ("!b +x -x", ""),
             ("!b +b -b", ""),
             ("-c !b +x", ""),
+            // A rollout starts the replacement first.
+            ("+x !b", ""),
+            ("+x !b !c", "c"),
+            ("+x . . . . . . !b", "b"),
             // The restart of another server replaces nobody.
             ("-c +c !b", "b"),
             ("-c !b +c", "b"),
@@ -180,6 +190,7 @@ mod tests {
             assert_eq!(report_after(&format!("+a +b +c | {events}")).missing.join(" "), missing, "{events}");
         }
         assert_eq!(report_after("+a +b +c !c").missing, ["c"], "in a new cluster");
+        assert_eq!(report_after("+a . . . +b +c !a").missing, ["a"], "in one that has grown slowly");
     }
 
     #[test]
