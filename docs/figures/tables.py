@@ -6,7 +6,7 @@ from statistics import median
 
 from records import FOLDER, Quantity, conditions, rounded, summary
 
-PAGES = [FOLDER.parent / "performance.md", FOLDER.parent.parent / "README.md"]
+PAGES = [FOLDER.parent / "performance.md", FOLDER.parent / "design/costs.md", FOLDER.parent.parent / "README.md"]
 TABLE = re.compile(r"^(<!-- just figures: (.+) -->\n\n)(?:\|.*\n)*", re.MULTILINE)
 
 # By the text of the first cell.
@@ -95,11 +95,7 @@ def tables() -> dict[str, Table]:
         for language in ["Node.js", "Rust"]
         for cost, result, servers in costs
     }
-    calls = {
-        f"Node.js, {call}, {servers} servers": cluster_size("Node.js", servers, result)
-        for call, result in CALLS.items()
-        for servers in [3, 24]
-    }
+    calls = {f"Node.js, {call}, 24 servers": cluster_size("Node.js", 24, result) for call, result in CALLS.items()}
     small_rooms = {label: Quantity("clients", case, result) for label, (case, result) in SMALL_ROOMS.items()}
     overview = {
         "Node.js, a busy room of 900 (messages/s)": plain["Node.js, 900 members"],

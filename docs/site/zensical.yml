@@ -125,6 +125,7 @@ nav:
           - docs/design/replay.md
           - docs/design/rebalancing.md
           - docs/design/keys.md
+          - docs/design/costs.md
       - Protocol: docs/protocol.md
       - Client protocol: docs/client-protocol.md
       - Contributing: docs/CONTRIBUTING.md

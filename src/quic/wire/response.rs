@@ -1,7 +1,7 @@
 //! Response payloads.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{FrameError, encoded_len};
 
@@ -18,7 +18,18 @@ pub(crate) struct SocketRecord {
     /// The client's rooms. Empty if the requester is a Socket.IO server.
     pub(crate) rooms: Vec<String>,
     /// The application data attached to the client. Empty if the requester is a Socket.IO server.
+    #[serde(serialize_with = "write_bytes", deserialize_with = "read_bytes")]
     pub(crate) data: Vec<u8>,
+}
+
+/// The same encoding as that of a list, which serde would pass on byte by byte.
+fn write_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+/// Borrows first, so that only bytes that have arrived are allocated.
+fn read_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
 }
 
 /// A room. Responses to [`Op::RoomSizes`](super::Op::RoomSizes) are lists of these.
