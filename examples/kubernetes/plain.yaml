@@ -121,12 +121,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            # The memory formula allows for this much. Unless it is set, the backlog of slow clients can reach 512 MiB.
+            - name: ROOMCAST_CLIENT_MEMORY_BYTES
+              value: 64MiB
             # The clients of a failed node need about 55 s to return, and with long-polling up to twice as long. The default is 60 s.
             - name: ROOMCAST_MISSED_TIME
               value: 3m
-            # The memory limit allows for this much. Unless it is set, the backlog of slow clients can reach 512 MiB.
-            - name: ROOMCAST_CLIENT_MEMORY_BYTES
-              value: 64MiB
           lifecycle:
             preStop:
               # New clients are still sent here until the load balancer knows that the pod ends. On nodes with a short notice, set 5.
