@@ -190,7 +190,7 @@ mod tests {
             assert_eq!(report_after(&format!("+a +b +c | {events}")).missing.join(" "), missing, "{events}");
         }
         assert_eq!(report_after("+a +b +c !c").missing, ["c"], "in a new cluster");
-        assert_eq!(report_after("+a . . . +b +c !a").missing, ["a"], "in one that has grown slowly");
+        assert_eq!(report_after("+b . . . +a +c !b").missing, ["b"], "in one that has grown slowly");
     }
 
     #[test]
