@@ -5,8 +5,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 cd "$ROOT"
 
-# `nodejs` is only another name for `bridge`.
-mapfile -t features < <(sed -n '/^\[features\]/,/^\[\[/s/^\([a-z]*\) = .*/\1/p' Cargo.toml | grep -vx nodejs)
+mapfile -t features < <(sed -n '/^\[features\]/,/^\[\[/s/^\([a-z]*\) = .*/\1/p' Cargo.toml)
 [[ " ${features[*]} " == *" bridge "* ]]
 [ $# -gt 0 ] || set -- "" "${features[@]}" bridge,cli
 for set; do

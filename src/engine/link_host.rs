@@ -128,7 +128,6 @@ impl LinkHost for Engine {
         let (adapters, counters) = (self.adapters.of(first.ns), &self.router.counters);
         let batched =
             adapters.iter().filter(|adapter| adapter.deliver_run(run, late_us, gates.as_mut())).count();
-        drop(gates);
         count(
             if adapters.is_empty() { &counters.no_namespace } else { &counters.delivered },
             run.len() as u64,

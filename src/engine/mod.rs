@@ -46,7 +46,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use self::adapter::AdapterTable;
-pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate, Gates};
+pub(crate) use self::adapter::{Adapter, AdapterHandle, Gate};
 use self::backlog::Backlogs;
 use self::directory::Directory;
 pub use self::flush::FlushError;

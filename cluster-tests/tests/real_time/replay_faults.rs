@@ -27,8 +27,8 @@ const PAUSE_US: usize = 1600;
 #[cfg(unix)]
 const PYTHON_PAUSE_US: usize = 3 * PAUSE_US;
 
-/// With several of these tests at the same time, the clients fall behind the senders.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+/// With several tests under constant traffic at the same time, the clients fall behind the senders.
+pub(crate) static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// After this many further messages from a server, its next one is certainly emitted after all clients have joined.
 const SETTLED: usize = 10;

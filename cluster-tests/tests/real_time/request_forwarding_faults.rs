@@ -12,10 +12,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use support::prepare;
 use support::release;
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::balancer::Balancer;
 use crate::processes::{self, DEADLINE, RpcProcess, Server, get};
+use crate::replay_faults::ONE_AT_A_TIME;
 
 /// A server in Node.js that these clients can use.
 const NODE_JS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/nodejs/tests/roaming-server.mjs");
@@ -125,6 +127,7 @@ struct Roaming {
     /// The number of clients behind the balancer.
     all: usize,
     started: Instant,
+    _turn: MutexGuard<'static, ()>,
 }
 
 /// See `count` in `js/roaming.mjs`.
@@ -147,12 +150,13 @@ struct Ledger {
 impl Roaming {
     /// Returns when all clients have joined their rooms.
     async fn start(programs: [&Path; 3]) -> Option<Self> {
+        let turn = ONE_AT_A_TIME.lock().await;
         let (started, clients) = (Instant::now(), RpcProcess::start("roaming.mjs")?);
         let servers = Server::cluster_of(programs, &[]).await;
         let balancer = Balancer::start(servers.iter().map(|server| server.http).collect()).await;
         let url = format!("http://{}", balancer.addr);
         let all = support::variable("ROOMCAST_CLIENTS").map_or(CLIENTS, |number| number.parse().unwrap());
-        let mut cluster = Self { servers, balancer, clients, all, started };
+        let mut cluster = Self { servers, balancer, clients, all, started, _turn: turn };
         for connected in (0..all).step_by(WAVE) {
             let count = WAVE.min(all - connected);
             cluster.clients.call("connect", json!({ "url": url, "count": count })).await;

@@ -18,9 +18,10 @@ use super::batches::Run;
 use super::selection::{everyone, is_listed, options, owned};
 use crate::engine::presence::PresenceSource;
 use crate::engine::presence::{PushedRoom, SnapshotSink};
+use crate::engine::replay::Gates;
 use crate::engine::room_names::RoomNames;
 use crate::engine::{
-    Adapter, CLOSE, Gate, Gates, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
+    Adapter, CLOSE, Gate, OutgoingRequest, Reply, Request, Targets, everyone as everyone_in,
 };
 use crate::peers::link::Broadcast;
 use crate::peers::peer::count;
