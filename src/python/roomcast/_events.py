@@ -168,7 +168,7 @@ class Dispatcher:
         await_callbacks = self._node.runtime.earlier_tasks()
 
         async def handle() -> None:
-            await_callbacks()
+            await await_callbacks()
             ack = None
             join_window.set(self._node.native.begin_event(header["event"]))
             try:

@@ -79,6 +79,7 @@ class Runtime(ABC):
         self.on_tick = on_tick
         self.is_closed = False
         self._pid = os.getpid()
+        self._has_new_tasks = False
 
     @abstractmethod
     def enter(self, is_serving: bool = False) -> bool:
@@ -92,11 +93,19 @@ class Runtime(ABC):
 
     def spawn_in_order(self, task: Task[object]) -> None:
         """Starts after the earlier such tasks have ended, or have begun to wait."""
+        self._has_new_tasks = True
         self.spawn(task)
 
-    def earlier_tasks(self) -> Callable[[], None]:
+    def earlier_tasks(self) -> Callable[[], Task[None]]:
         """A function that waits for the tasks of `spawn_in_order` so far, as the next one would."""
-        return lambda: None
+        has_new_tasks, self._has_new_tasks = self._has_new_tasks, False
+
+        async def wait() -> None:
+            # The caller may be a task that has started before them.
+            if has_new_tasks:
+                await self.sleep(0)
+
+        return wait
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None: ...
@@ -190,7 +199,7 @@ class Threads(Runtime):
         wait, turn = self.earlier_tasks(), _Turn()
 
         async def in_turn() -> None:
-            wait()
+            await wait()
             turn.begun.set()
             try:
                 await task
@@ -200,8 +209,14 @@ class Threads(Runtime):
         self.spawn(in_turn())
         self._last_turn = turn
 
-    def earlier_tasks(self) -> Callable[[], None]:
-        return self._last_turn.wait if self._last_turn else lambda: None
+    def earlier_tasks(self) -> Callable[[], Task[None]]:
+        turn = self._last_turn
+
+        async def wait() -> None:
+            if turn:
+                turn.wait()
+
+        return wait
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
