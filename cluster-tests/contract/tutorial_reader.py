@@ -126,8 +126,10 @@ class Reader:
         for line in (Path(os.environ["CHAT"]).parents[1] / "artifacts.json").read_text().splitlines():
             artifact = json.loads(line)
             file = Path(artifact.get("filenames", [""])[0])
+            # Each crate has its own folder, and the libraries need their procedural macros too.
+            options.append(f"-L{file.parent}")
             if file.suffix == ".rlib":
-                options += [f"-L{file.parent}", f"--extern={artifact['target']['name'].replace('-', '_')}={file}"]
+                options.append(f"--extern={artifact['target']['name'].replace('-', '_')}={file}")
         program = example.with_suffix("")
         # The previous version may still run.
         program.unlink(missing_ok=True)

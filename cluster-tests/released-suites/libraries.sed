@@ -24,6 +24,7 @@ s#moduleResolution: ModuleResolutionKind\.Node10#&, allowSyntheticDefaultImports
 
 # Cargo gives each crate its own folder.
 s#"deps/libmodule\.so", "deps/libmacros-\*\.so", "build-script-build"#"libmodule.so", "libmacros*.so", "build?script?build"#
+s#^( +)if file\.suffix == "\.rlib":#\1options.append(f"-L{file.parent}")\n&#
 
 # Version 6 of the Redis client has a default timeout for commands.
 s#(createClient\(\{ url: `redis://127\.0\.0\.1:\$\{redis\}`) \}#\1, commandOptions: { timeout: 0 } }#

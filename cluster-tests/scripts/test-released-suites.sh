@@ -29,8 +29,8 @@ make_tree() {
     sed -i -E "\|/releases/download/| s/([v-])[0-9]+\.[0-9]+\.[0-9]+/\1$VERSION/g" "$1"/{,src/nodejs/,src/python/}README.md "$1"/docs/*.md
     find "$1"/{src/python/tests,cluster-tests} -name released -prune -o \( -path '*/python/tests/*.py' -o -path '*/contract/*.py' \
         -o -name sizes.json \) -exec sed -i -E -f "$SUPPORT/moved.sed" {} +
-    find "$1"/{src/{nodejs,python}/tests,cluster-tests/contract} \( -name '*.mjs' -o -name types.ts -o -name api.txt -o -name 'test_*.py' \) \
-        -exec sed -i -E -f "$SUPPORT/libraries.sed" -f "$SUPPORT/details.sed" {} +
+    find "$1"/{src/{nodejs,python}/tests,cluster-tests/contract} \( -name '*.mjs' -o -name types.ts -o -name api.txt -o -name 'test_*.py' \
+        -o -name tutorial_reader.py \) -exec sed -i -E -f "$SUPPORT/libraries.sed" -f "$SUPPORT/details.sed" {} +
     # The tests of 0.10.0 import the API of TypeScript 5. The package itself is still built with today's compiler.
     mkdir "$1/src/nodejs/tests/node_modules"
     ln -s "$ROOT/cluster-tests/frameworks/node_modules/typescript5" "$1/src/nodejs/tests/node_modules/typescript"
