@@ -110,6 +110,10 @@ async fn room(has_replay: bool) -> Option<(Clients, [Server; 2])> {
         clients.begin_to_connect(&number.to_string(), server.address, &options).await;
     }
     until_count(&clients, "connect", MEMBERS + REMOTE_MEMBERS).await;
+    if has_replay {
+        // Until its verdicts for the namespace and the room, a client gets messages from the log, which other packets can overtake.
+        until_count(&clients, "rejoined", 2 * (MEMBERS + REMOTE_MEMBERS - 1)).await;
+    }
     Some((clients, [local, remote]))
 }
 
@@ -150,6 +154,10 @@ async fn handlers_keep_their_order(has_replay: bool, is_ordered: bool) {
         clients.0.write(&lines.join("\n")).await;
         events += EVENTS;
         until("the handlers end", || local.seen.lock().unwrap().ended == [events; AUTHORS]).await;
+        // Otherwise all rounds could end before the other server has delivered any.
+        let due = (REMOTE_MEMBERS * AUTHORS * events) as u64;
+        until("the other server has delivered them", || deliveries(&remote.node).iter().sum::<u64>() >= due)
+            .await;
     }
     let members = received(&clients, &local.io).await;
     if is_ordered {
