@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
 use crate::processes;
+use crate::socketio_clients::Clients;
 
 /// Long enough for a client that was connected too early to notice it.
 const SLOW_START: Duration = Duration::from_millis(50);
@@ -98,6 +99,28 @@ async fn emits_of_prepare_arrive_first_and_on_connect_gets_broadcasts() {
     for text in ["first", "second", "third", "fourth", "at once"] {
         assert_eq!(client.next("said").await, text);
     }
+}
+
+#[tokio::test]
+async fn a_room_that_prepare_has_rejoined_is_live_when_the_client_connects() {
+    let Some(mut clients) = Clients::start() else { return };
+    let server = Server::builder().node(Node::builder().start().await.unwrap()).keep_missed();
+    let (io, addr) = serve(server.start().await.unwrap()).await;
+    let on_connect = async |socket: SocketRef| {
+        socket.rejoin("lobby").await;
+        socket.emit("said", "welcome").unwrap();
+        socket.within("lobby").emit("said", "from the log").await.unwrap();
+        socket.on_connect(async |socket| {
+            socket.within("lobby").emit("said", "to the room").await.unwrap();
+            socket.emit("said", "to the socket").unwrap();
+        });
+    };
+    io.ns("/", prepare(on_connect)).await.unwrap();
+    let options = json!({ "transport": ["polling", "websocket"], "replay": true });
+    clients.begin_to_connect("ann", addr, &options).await;
+    let expected = ["welcome", "from the log", "to the room", "to the socket"].map(|text| json!([text]));
+    processes::until("ann has all", || clients.got("ann", "said").len() == expected.len()).await;
+    assert_eq!(clients.got("ann", "said"), expected);
 }
 
 #[tokio::test]

@@ -360,8 +360,9 @@ impl<A: Adapter> SocketRef<A> {
         else {
             return;
         };
+        let session = self.extensions.get::<Arc<Session>>().filter(|_| !disconnects);
         // The missed broadcasts to the namespace are older than these packets.
-        if let Some(session) = self.extensions.get::<Arc<Session>>().filter(|_| !disconnects) {
+        if let Some(session) = &session {
             session.admitted();
         }
         let recipient = adapter.backlogs.get(self.id);
@@ -369,6 +370,9 @@ impl<A: Adapter> SocketRef<A> {
             packets.into_iter().map(|packet| adapter.try_enqueue(packet, self.id, recipient.as_ref()));
         let drops = results.filter(|result| matches!(result, Err(SocketError::InternalChannelFull))).count();
         drop(waiting);
+        if let Some(session) = &session {
+            session.step_now();
+        }
         self.extensions.remove::<Preparing<Self>>();
         adapter.ctr.count_drops(&adapter.ns, drops);
         if disconnects {

@@ -115,6 +115,14 @@ impl Session {
         self.advance(|session| !session.is_admitted, SessionState::admit_to_namespace)
     }
 
+    /// Takes the next step of the replay now, which the driver would do a few turns later. A room whose short replay was ready before the
+    /// client connected is then live before any handler runs.
+    #[cfg(feature = "socketioxide")]
+    pub(crate) fn step_now(&self) {
+        self.replay.lock().step_session(self.id);
+        self.replay.wake.notify_one();
+    }
+
     /// Takes one of the two steps after which the namespace is replayed, if it is due.
     fn advance(
         &self,
