@@ -17,6 +17,7 @@ async function checkChat() {
     namesThatLookTheSameAreOneRoom,
     aStallDelaysMessagesAndKeepsTheirNames,
     aMessageThatIsSentAgainAppearsOnce,
+    equalMessagesOfTwoSendersBothAppear,
     aLongReplaySaysWhatIsNotShown,
     aRefusedMessageReturnsToItsField,
     longNamesAndWarningsLeaveRoomForMessages,
@@ -44,6 +45,10 @@ async function aStallDelaysMessagesAndKeepsTheirNames(ann, bob) {
   await received(bob, "three");
   assert.equal(await ann.getByTestId("unsent").count(), 2);
   await screenshot(ann, "stall");
+  // Closing the page would lose them.
+  const [question] = await Promise.all([ann.waitForEvent("dialog"), ann.close({ runBeforeUnload: true })]);
+  assert.equal(question.type(), "beforeunload");
+  await question.dismiss();
   signal("a", "SIGCONT");
   for (const page of [ann, bob]) for (const text of ["two", "three"]) await received(page, text);
   assert.deepEqual(await lines(ann), ["Bob: three", "you: one", "you: two"]);
@@ -75,6 +80,18 @@ async function aMessageThatIsSentAgainAppearsOnce(ann, bob) {
     assert.deepEqual((await texts(page)).slice(3), ["four", "five"]);
   }
   await isSettled(ann);
+}
+
+/** @param {Page} ann */
+async function equalMessagesOfTwoSendersBothAppear(ann) {
+  for (const name of ["Dan", "Eve"]) {
+    const sender = io(chatOf("c"), { transports: ["websocket"] });
+    await sender.emitWithAck("name", name);
+    await sender.emitWithAck("message", { room: "lobby", text: "agreed", id: 1 });
+    await ann.getByTestId("message-from").getByText(name).waitFor();
+    sender.close();
+  }
+  assert.deepEqual((await texts(ann)).slice(-2), ["agreed", "agreed"]);
 }
 
 /** @param {Page} ann */
