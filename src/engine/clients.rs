@@ -166,7 +166,8 @@ impl<S: Identity + ?Sized> ClientTable<S> {
     pub(crate) fn entry<T>(&self, sink: T) -> Entry<T> {
         let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let rooms = Mutex::new(Some(HashMap::default()));
-        Entry { id, since_us: self.router().clock.now_us(), rooms, data: Mutex::default(), sink }
+        // The time 0 stands for all messages from before this server's start.
+        Entry { id, since_us: self.router().clock.now_us().max(1), rooms, data: Mutex::default(), sink }
     }
 
     pub(crate) fn connect(&self, client: &Arc<Entry<S>>) {

@@ -57,7 +57,7 @@ simulated! {
     long_frozen,
     #[ignore = "slow"] killed,
     gone,
-    #[ignore = "slow"] restart_in_split,
+    restart_in_split,
     rolling_restart,
     #[ignore = "slow"] rollout,
     #[ignore = "slow"] fleet,

@@ -30,11 +30,19 @@ pub(crate) struct Search {
 
 #[derive(Default)]
 pub(crate) struct EarlyMessages {
-    /// The newest messages, each with its position in the emit order.
-    frames: VecDeque<(Frame, u64)>,
+    /// The newest messages.
+    frames: VecDeque<Early>,
     bytes: usize,
     /// The number of older ones, which were dropped at the memory limit.
     dropped: u64,
+}
+
+struct Early {
+    frame: Frame,
+    /// Its position in the emit order.
+    number: u64,
+    /// The time of its emit, by which another server withholds it from the clients that have joined since.
+    at_ms: u64,
 }
 
 impl Default for Search {
@@ -93,11 +101,12 @@ impl Router {
     pub(crate) fn add_early(&self, messages: &mut EarlyMessages, frame: Frame) {
         frame.queued(2);
         messages.bytes += frame.len();
-        messages.frames.push_back((frame, self.rooms.routes.next_number()));
+        let (number, at_ms) = (self.rooms.routes.next_number(), self.clock.now_ms());
+        messages.frames.push_back(Early { frame, number, at_ms });
         while messages.bytes > self.config.memory_bytes / MEMORY_DIVISOR
-            && let Some((oldest, _)) = messages.frames.pop_front()
+            && let Some(oldest) = messages.frames.pop_front()
         {
-            messages.bytes -= oldest.len();
+            messages.bytes -= oldest.frame.len();
             messages.dropped += 1;
         }
     }
@@ -111,9 +120,10 @@ impl Router {
             if messages.dropped > 0 {
                 self.lost(peer, &peer.miss(messages.dropped, now_ms), None);
             }
-            for (frame, number) in &messages.frames {
+            peer.begin_window(now_ms);
+            for Early { frame, number, at_ms } in &messages.frames {
                 // A new peer's queue is open.
-                let _ = peer.push(frame.clone(), *number, None, || now_ms);
+                let _ = peer.push(frame.clone(), *number, Some(*at_ms), || now_ms);
             }
         }
         Some(messages)
