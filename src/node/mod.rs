@@ -90,6 +90,8 @@ pub(crate) struct Inner {
     pub(crate) application: Arc<application::Application>,
     #[cfg(feature = "status")]
     pub(crate) surveys: survey::Surveys,
+    #[cfg(feature = "status")]
+    platform: Arc<dyn crate::platform::Platform>,
     /// Whether this server has [drained](Node::drain). Locked during the drain.
     has_drained: Mutex<bool>,
     local: SocketAddr,

@@ -18,7 +18,7 @@ pub trait Platform: Send + Sync {
     fn cpu_times(&self) -> Option<CpuTimes>;
     /// The smallest MTU among the network interfaces. `None` if the system does not report it.
     fn mtu(&self) -> Option<u16>;
-    /// The wall clock, which aligns write batches across servers.
+    /// The wall clock, which aligns write batches across servers, and dates the cluster report.
     fn wall_clock(&self) -> SystemTime;
     /// A text that the processes of this container share, and that never changes. `None` if the system does not report one.
     fn container_id(&self) -> Option<String> {

@@ -125,7 +125,7 @@ impl NodeBuilder {
             readiness: progress_tx,
             random_seed,
             setup_time,
-            platform: self.platform,
+            platform: Arc::clone(&self.platform),
         };
         let actors = Actors::start(deps, is_simulated).await?;
         #[cfg(feature = "events")]
@@ -197,6 +197,8 @@ impl NodeBuilder {
             application: Default::default(),
             #[cfg(feature = "status")]
             surveys: Default::default(),
+            #[cfg(feature = "status")]
+            platform: self.platform,
             has_drained: Default::default(),
             local,
             stage,
@@ -254,8 +256,8 @@ fn forward_member_lists(mut member_lists: MemberLists, actors: &Actors) -> JoinH
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "incarnations, certificates and reports need the wall clock")]
-pub(super) fn wall_clock() -> SystemTime {
+#[expect(clippy::disallowed_methods, reason = "incarnations and certificates need the wall clock")]
+fn wall_clock() -> SystemTime {
     SystemTime::now()
 }
 

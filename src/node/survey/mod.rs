@@ -37,7 +37,6 @@ pub use self::report::{
 };
 use self::summary::{Phase, Summary};
 use super::Node;
-use super::start::wall_clock;
 use crate::base::tasks;
 use crate::gossip::actor::Stage;
 use crate::gossip::readiness::Readiness;
@@ -130,7 +129,8 @@ impl Node {
         let is_new = || matches!(self.readiness(), Readiness::Looking | Readiness::Bootstrap);
         let _ = tokio::time::timeout(BOOTSTRAP_TIME, self.until(|| !is_new())).await;
         let responses = self.survey().await;
-        let now_ms = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let now = self.inner.platform.wall_clock();
+        let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let mut report = assemble(self.cluster(), &responses, now_ms);
         let mut last = self.inner.surveys.last.lock();
         // Without its links, a server cannot see the cluster. Its last report is still valid for a moment.
