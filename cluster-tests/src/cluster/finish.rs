@@ -32,9 +32,10 @@ impl Cluster {
         self.listed(healed).await;
         self.quiet().await;
         self.delivered().await;
+        // A message follows each acknowledgement, and has to be delivered too.
+        self.eventually(SETTLE_TIMEOUT, |cluster| checker::requests_completed(&cluster.history)).await;
         self.routed().await;
         self.delivered().await;
-        self.eventually(SETTLE_TIMEOUT, |cluster| checker::requests_completed(&cluster.history)).await;
         self.violations = checker::violations(&self.history, self.setup.lossless);
         let mut wrong: Vec<_> = self.violations.iter().map(|violation| violation.text.clone()).collect();
         wrong.extend(self.backend.simulation().and_then(|simulation| simulation.first_wrong_report()));
