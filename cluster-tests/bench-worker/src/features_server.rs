@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 use axum::Router;
 use axum::http::request::Parts;
@@ -12,6 +11,7 @@ use roomcast::socketioxide::{AckSender, SocketRef, prepare};
 use roomcast::{Keys, KeysBuilder, Node, Server, SocketInfo};
 use socketioxide::extract::Data;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 use crate::Outcome;
 use crate::serve::{BUFFER, exit_with_bench, start_node};
