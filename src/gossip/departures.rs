@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Absence, Instance, Unlinked};
-use crate::base::ids::NodeId;
+use crate::base::ids::{Incarnation, NodeId};
 use crate::peers::close::ExitKind;
 
 /// How long a departure or a refusal is reported.
@@ -29,7 +29,7 @@ pub(crate) struct Departure {
     pub(crate) end: ExitKind,
     /// The time since it was last heard.
     pub(crate) age_ms: u64,
-    /// The time since the next incarnation has linked.
+    /// The time since the next incarnation has linked, or else since it has become known.
     pub(crate) restart_age_ms: Option<u64>,
     /// Whether its link has ended during its shutdown, without a clean goodbye.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -118,13 +118,22 @@ impl Departures {
         self.records.iter().rfind(|record| record.instance.id.as_str() == id)?.domain.clone()
     }
 
-    /// `unlinked` has the member table's evidence of whether a silent server may still be running.
-    pub(super) fn list(&self, unlinked: &[Unlinked], now_ms: u64) -> Vec<Departure> {
+    /// `unlinked` has the member table's evidence of whether a silent server may still be running. `newest` gives the table's incarnation of
+    /// a server: a later one proves the end of the earlier one, even before it has a link.
+    pub(super) fn list(
+        &self,
+        unlinked: &[Unlinked],
+        newest: impl Fn(&NodeId) -> Option<Incarnation>,
+        now_ms: u64,
+    ) -> Vec<Departure> {
         let departure = |record: &Record| {
             let Instance { id, incarnation, addr } = &record.instance;
-            let may_run = unlinked
+            let absent = unlinked
                 .iter()
-                .any(|it| it.id.as_deref() == Some(id.as_str()) && it.absence != Absence::Ended);
+                .find(|it| it.id.as_deref() == Some(id.as_str()) && it.absence != Absence::Ended);
+            let successor = absent.filter(|_| newest(id) > Some(*incarnation));
+            let may_run = absent.is_some() && successor.is_none();
+            let age_ms = now_ms.saturating_sub(record.heard_ms);
             Departure {
                 id: id.to_string(),
                 incarnation: incarnation.0,
@@ -133,8 +142,9 @@ impl Departures {
                     .is_none_or(|at_ms| now_ms < at_ms + SKEW_MS)
                     .then_some(*addr),
                 end: if may_run { record.end } else { record.end.max(ExitKind::Vanished) },
-                age_ms: now_ms.saturating_sub(record.heard_ms),
-                restart_age_ms: record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+                age_ms,
+                restart_age_ms: (record.restarted_ms.map(|at_ms| now_ms.saturating_sub(at_ms)))
+                    .or(successor.map(|it| it.age_ms.min(age_ms))),
                 was_leaving: record.was_leaving && record.end < ExitKind::Stopped,
             }
         };
@@ -149,7 +159,6 @@ fn is_same(one: &Instance, other: &Instance) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::Incarnation;
 
     fn instance(id: &str, incarnation: u64) -> Instance {
         Instance {
@@ -169,13 +178,13 @@ mod tests {
             departures.link_up(&instance("b", incarnation), 600);
             departures.link_down(&instance("b", incarnation), ExitKind::Drained, 600);
         }
-        let list = departures.list(&[], 1_000);
+        let list = departures.list(&[], |_| None, 1_000);
         assert_eq!(list.len(), MAX_DEPARTURES);
         assert_eq!(
             (list[0].end, list[0].age_ms, list[0].restart_age_ms),
             (ExitKind::Vanished, 900, Some(500))
         );
-        assert_eq!(departures.list(&[], 600 + REMEMBERED_MS), []);
+        assert_eq!(departures.list(&[], |_| None, 600 + REMEMBERED_MS), []);
     }
 
     #[test]
@@ -185,9 +194,28 @@ mod tests {
         departures.link_down(&instance("a", 1), ExitKind::Drained, 900);
         departures.link_down(&instance("a", 1), ExitKind::Unknown, 100);
         departures.link_up(&instance("a", 2), 1_000);
-        let at = |now_ms| departures.list(&[], now_ms).remove(0);
+        let at = |now_ms| departures.list(&[], |_| None, now_ms).remove(0);
         assert_eq!((at(1_000).age_ms, at(1_000).address.is_some()), (100, true));
         assert_eq!(at(1_000 + SKEW_MS).address, None);
+    }
+
+    #[test]
+    fn a_successor_without_a_link_proves_a_crash_and_is_a_restart_while_it_may_run() {
+        let mut departures = Departures::default();
+        departures.link_up(&instance("a", 1), 0);
+        departures.link_down(&instance("a", 1), ExitKind::Unknown, 100);
+        for (newest, absence, expected) in [
+            (1, Absence::Down, (ExitKind::Unknown, None)),
+            (2, Absence::Connecting, (ExitKind::Vanished, Some(300))),
+            (2, Absence::Down, (ExitKind::Vanished, Some(300))),
+            (2, Absence::Ended, (ExitKind::Vanished, None)),
+        ] {
+            let (id, address) = (Some("a".into()), instance("a", newest).addr);
+            let unlinked =
+                [Unlinked { id, address, absence, age_ms: 300, error: None, failure_domain: None }];
+            let departure = departures.list(&unlinked, |_| Some(Incarnation(newest)), 1_000).remove(0);
+            assert_eq!((departure.end, departure.restart_age_ms), expected, "{newest} {absence:?}");
+        }
     }
 
     #[test]
@@ -196,6 +224,6 @@ mod tests {
         departures.link_up(&instance("a", 1), 0);
         departures.link_down(&instance("a", 1), ExitKind::Vanished, 100);
         departures.link_up(&instance("a", 1), 200);
-        assert_eq!(departures.list(&[], 300), []);
+        assert_eq!(departures.list(&[], |_| None, 300), []);
     }
 }

@@ -95,6 +95,14 @@ fn a_lost_relayed_query_is_repeated() {
     passes_and_repeats(scenario, scenario.servers, 134);
 }
 
+/// With this seed, a server crashes silently, and a survey begins before its successor has a link to the requester.
+#[test]
+#[ignore = "slow"]
+fn a_crash_is_reported_before_the_restarted_server_links() {
+    let scenario = Scenario::find("chaos").unwrap();
+    passes_and_repeats(scenario, scenario.servers, 56);
+}
+
 /// Large clusters run on several threads.
 #[test]
 fn a_simulation_on_several_threads_repeats() {

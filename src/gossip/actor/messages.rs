@@ -268,7 +268,8 @@ impl Handler<ListUnlinked> for Membership {
         for server in &mut unlinked {
             server.failure_domain = server.id.as_deref().and_then(|id| self.departures.domain(id));
         }
-        let departures = self.departures.list(&unlinked, self.router().clock.uptime_ms());
+        let newest = |id: &NodeId| self.servers.get(id).map(|it| it.incarnation);
+        let departures = self.departures.list(&unlinked, newest, self.router().clock.uptime_ms());
         MessageResult(Absences { unlinked, departures, seed_error: self.seed_error() })
     }
 }
