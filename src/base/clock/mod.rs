@@ -8,7 +8,7 @@ pub(crate) mod offset;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
@@ -73,6 +73,17 @@ impl Clock {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
+    /// The Unix time at which monotonic time was 0, in microseconds, according to the wall clock as it is set now.
+    #[cfg(feature = "events")]
+    pub(crate) fn start_unix_us(&self, wall_clock: impl Fn() -> SystemTime) -> u64 {
+        // The thread can be descheduled between two clocks, so the quickest of several readings counts.
+        let read = |_| {
+            let (before_us, unix_us, after_us) = (self.now_us(), unix_us(wall_clock()), self.now_us());
+            (after_us - before_us, unix_us.saturating_sub(after_us))
+        };
+        (0..3).map(read).min().map_or(0, |(_, start_us)| start_us)
+    }
+
     /// Monotonic time, in milliseconds. Ages that operators read use this time.
     pub(crate) fn uptime_ms(&self) -> u64 {
         self.now_us() / 1000
@@ -95,11 +106,34 @@ impl Clock {
     }
 }
 
+/// A time in microseconds since 1970, or 0 if it is earlier.
+pub(crate) fn unix_us(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    #[cfg(feature = "events")]
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_between_two_clocks_does_not_move_the_start() {
+        use futures_util::FutureExt;
+
+        for stalled in 0..3 {
+            let (clock, readings) = (Clock::new(0), std::cell::Cell::new(0));
+            let wall_clock = || {
+                let now = UNIX_EPOCH + Duration::from_micros(7 + clock.now_us());
+                if readings.replace(readings.get() + 1) == stalled {
+                    advance(Duration::from_millis(5)).now_or_never();
+                }
+                now + Duration::from_secs(1)
+            };
+            assert_eq!((clock.start_unix_us(wall_clock), clock.now_us()), (1_000_007, 5_000));
+        }
+    }
 
     /// Peers deliver a message only to clients that connected before it was emitted.
     #[tokio::test(start_paused = true)]

@@ -235,6 +235,8 @@ impl NodeBuilder {
         }
         let engine =
             Engine::new(Arc::clone(&router), config.requests.clone(), link.clone(), config.max_namespaces);
+        #[cfg(feature = "events")]
+        engine.replay.set_clock(|| self.platform.wall_clock());
         let (member_lists_tx, member_lists) = mpsc::channel(LISTS_QUEUE);
         let _ = engine.directory.received.set(member_lists_tx);
         let gossip = (!identity.is_emitter).then(|| gossip_over_links(&engine));

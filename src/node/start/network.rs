@@ -4,11 +4,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use quinn::AsyncUdpSocket;
 
 use super::{unusable, wall_clock};
+use crate::base::clock::unix_us;
 use crate::base::domain::Domain;
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, NodeId};
@@ -197,8 +198,7 @@ impl NodeBuilder {
         })?;
         let send_buffer = Some(SendBuffer::of(&bound)?);
         let socket = endpoint::async_socket(bound)?;
-        let since = started.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let incarnation = Incarnation(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
+        let incarnation = Incarnation(unix_us(started));
         Ok(Bound { socket, send_buffer, random_seed: RandomState::new().hash_one(incarnation), incarnation })
     }
 

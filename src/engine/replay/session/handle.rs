@@ -4,12 +4,13 @@
 //! client can get a message from the room, and [`joined`](Session::joined) once the join has been announced to the cluster.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use smallvec::SmallVec;
 
 use super::protocol::{ResumeRequest, RoomName};
 use super::{ReplayTarget, SessionState, Waiter};
+use crate::base::clock::unix_us;
 use crate::base::hash::HashSet;
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
@@ -163,13 +164,16 @@ impl Session {
         since: Option<SystemTime>,
         end: impl FnOnce(Result<(), Incomplete>) + Send + 'static,
     ) -> Vec<RoomName> {
-        let age = since.map(|since| wall_clock().duration_since(since).unwrap_or(Duration::ZERO));
+        // A point on the monotonic clock. An age would be outdated by the wait for the lock.
+        let since_us = since.map(|since| {
+            let start_us = self.replay.router.clock.start_unix_us(wall_clock);
+            unix_us(since).checked_signed_diff(start_us).unwrap_or(i64::MAX)
+        });
         let mut end = Some(Box::new(end));
         let mut is_loop = false;
         let gated = self.change(rooms, |session, cx| {
-            let earliest = age.map_or(Stamp::ZERO, |age| {
-                cx.now.minus_us(u64::try_from(age.as_micros()).unwrap_or(u64::MAX))
-            });
+            let earliest =
+                since_us.map_or(Stamp::ZERO, |us| Stamp::of_clock(us, cx.epoch.as_epoch()).min(cx.now));
             let (mut gated, mut reason) = (Vec::new(), None);
             let has_replay = rooms.iter().any(|room| session.claims.contains_key(&session.key(room)));
             for room in rooms {

@@ -1,6 +1,7 @@
 //! One session against a log, without a server: [`session`](super), [`delivery`](super::delivery) and [`catch_up`](super::catch_up).
 
 mod rights;
+mod since;
 
 use std::sync::atomic::AtomicU64;
 
