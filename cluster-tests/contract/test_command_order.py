@@ -87,7 +87,15 @@ def test_a_command_follows_the_messages_behind_a_closed_gate(cluster, room, op, 
 
 
 @each_command
-@pytest.mark.parametrize(("source", "way"), [*SOURCES, ("other", "fetched")])
+@pytest.mark.parametrize(
+    ("source", "way"),
+    [
+        ("own", "socket"),
+        pytest.param("own", "command", marks=pytest.mark.slow),
+        ("other", "command"),
+        pytest.param("other", "fetched", marks=pytest.mark.slow),
+    ],
+)
 @pytest.mark.parametrize("has_replay", [*slow(False), True])
 def test_a_command_follows_a_burst(cluster, room, op, source, way, has_replay):
     """The messages wait in batches and backlogs. They exceed the buffer of a Rust socket, which closes its gate."""
