@@ -8,13 +8,23 @@ cd "$ROOT"
 # No compiler may run beside the tests.
 "$SCRIPTS/prepare.sh" integration
 
-# Most of their tests wait, so the packages run side by side. Unlike a background job, a pipeline leaves SIGINT to the tests and their servers.
+python_tests() {
+    "$SCRIPTS/test-python.sh" --numprocesses=2 --dist=loadfile -m "not slow" "$1"
+}
+
+node_and_contract() {
+    "$SCRIPTS/test-node.sh"
+    local status=$?
+    python_tests cluster-tests/contract && return "$status"
+}
+
+# Most of their tests wait, so two suites run side by side. Unlike a background job, a pipeline leaves SIGINT to the tests and their servers.
 failed=()
 set +e
-{ "$SCRIPTS/test-node.sh" >&3 | "$SCRIPTS/test-python.sh"; } 3>&1
+{ node_and_contract >&3 | python_tests src/python/tests; } 3>&1
 statuses=("${PIPESTATUS[@]}")
 set -e
-[ "${statuses[0]}" -eq 0 ] || failed+=(Node.js)
+[ "${statuses[0]}" -eq 0 ] || failed+=("Node.js or the contract suite")
 [ "${statuses[1]}" -eq 0 ] || failed+=(Python)
 # This test starts a process, which would hold the sockets of the other tests for a moment.
 spawns=a_socket_that_another_process_has

@@ -21,8 +21,8 @@ for argument; do
         file=${folders[0]}/${BASH_REMATCH[3]}
         [ -e "$file" ] || file=${folders[1]}/${BASH_REMATCH[3]}
         if [ -n "${BASH_REMATCH[1]}" ]; then options+=("--ignore=$file"); else files+=("$file${BASH_REMATCH[4]}"); fi
-    elif [[ $argument == *cluster-tests/contract || $argument == *cluster-tests/contract/ ]]; then
-        files+=("$TEST_TREE/cluster-tests/contract")
+    elif [[ $argument =~ (src/python/tests|cluster-tests/contract)/?$ ]]; then
+        files+=("$TEST_TREE/${BASH_REMATCH[1]}")
     else
         options+=("$argument")
     fi
