@@ -154,8 +154,7 @@ part_release() {
     cd src/nodejs
     if [ ! -e roomcast.node ]; then
         ln -sfn "$ROOT/src/nodejs/node_modules" node_modules
-        # 0.10.0 names a module resolution that TypeScript 7 has removed.
-        compile_typescript --declaration false --module nodenext --moduleResolution nodenext
+        compile_typescript --declaration false
     fi
     wait $!
     replace "$BUILT/examples/libnodejs_$RELEASE.$LIBRARY" roomcast.node

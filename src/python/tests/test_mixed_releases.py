@@ -134,8 +134,7 @@ def test_a_job_reaches_the_servers_of_both_versions(servers, released, version, 
 
 
 @pytest.mark.parametrize("kind", ["threads", "uvicorn-worker"])
-def test_a_reload_of_workers_without_settings_to_today_loses_nothing_and_a_rollback_tells_the_clients(released, kind, tmp_path):
-    """Servers of 0.10.0 cannot read today's tickets, and a reload leaves no time to renew them."""
+def test_a_reload_of_workers_without_settings_to_today_and_back_loses_nothing(released, kind, tmp_path):
     numbers = map(str, itertools.count())
     confirmed = []
 
@@ -149,9 +148,6 @@ def test_a_reload_of_workers_without_settings_to_today_loses_nothing_and_a_rollb
 
     def has_all(client):
         return set(confirmed) <= set(client.received("said"))
-
-    def is_told(client):
-        return "invalid" in verdicts(client, "lobby")
 
     # As in a deploy, new workers find another package behind the same path.
     current = tmp_path / "current"
@@ -174,14 +170,12 @@ def test_a_reload_of_workers_without_settings_to_today_loses_nothing_and_a_rollb
         away.reconnect(server.url)
         until(lambda turn=turn: len(verdicts(away, "lobby")) == turn, lambda: away.events)
         for client in (stays, away):
-            until(lambda client=client: has_all(client) or is_told(client), lambda client=client: (verdicts(client, "lobby"), client))
-            assert package == released or set(verdicts(client, "lobby")) == {None}
+            until(lambda client=client: has_all(client), lambda client=client: (verdicts(client, "lobby"), client))
+            assert set(verdicts(client, "lobby")) == {None}
             assert client.call("about")["package"] == str(package / "roomcast")
 
     for client in (stays, away):
         assert len(client.received("said")) == len(set(client.received("said")))
-        assert set(verdicts(client, "lobby")) <= {None, "invalid"}
-    assert is_told(away)
     assert server.tracebacks == []
 
 

@@ -21,10 +21,7 @@ def chat():
 
 
 def test_the_api_is_compatible():
-    # The changelog has the upgrade step: without a timeout, a list also waits through an outage.
-    lists = ["AsyncManager.clients", "AsyncManager.count", "Manager.clients", "Manager.count"]
-    intended = [f"roomcast.{name}: timeout no longer defaults to 5" for name in lists]
-    assert list(signatures.incompatibilities((RELEASED / "api.txt").read_text(), signatures.describe())) == intended
+    assert list(signatures.incompatibilities((RELEASED / "api.txt").read_text(), signatures.describe())) == []
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,9 @@ pub async fn hold(node: &Node, state: Arc<String>) -> Result<bool, KeyError> {
     let builder: KeysBuilder = Keys::builder(save).key_of_parameter("game");
     let builder =
         builder.key_of(|request: &Parts| -> Option<String> { KeysBuilder::parameter(request, "doc") });
-    let keys: Keys = builder.idle_time(Duration::from_secs(60)).start(node)?;
+    let builder = builder.key_of_async(async |request: Parts| Ok(KeysBuilder::parameter(&request, "token")));
+    let keys: Keys = builder.idle_time(Duration::from_secs(60)).rebalance(true).start(node)?;
+    let _: bool = keys.holds("new game");
     let () = keys.adopt("new game")?;
     keys.claim("timer").await
 }

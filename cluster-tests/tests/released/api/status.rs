@@ -62,7 +62,7 @@ pub async fn cluster(node: &Node) -> (Vec<Problem>, Vec<ServerReport>) {
     let report = Arc::unwrap_or_clone(report);
     let _: [String; 2] = [report.cluster, report.node];
     let _: u64 = report.time_unix_ms;
-    let _: bool = report.healthy;
+    let _: (bool, Vec<String>) = (report.healthy, report.missing);
     let _: (Vec<Incident>, Outcomes) = (report.incidents, report.outcomes);
     let _: (Vec<DomainReport>, Vec<String>) = (report.domains, report.notes);
     let _: (Vec<IncompleteCause>, Option<Assessment>) = (report.incomplete_causes, report.assessment);
@@ -75,7 +75,8 @@ pub fn problem(problem: Problem) -> (String, Vec<String>, String, u64) {
 
 pub fn server(server: ServerReport) -> (Option<ServerMetrics>, Vec<BrokenLink>) {
     let _: [String; 3] = [server.id, server.address, server.state];
-    let _: [Option<String>; 3] = [server.version, server.why_not_ready, server.relayed_by];
+    let _: [Option<String>; 4] =
+        [server.version, server.why_not_ready, server.relayed_by, server.status_address];
     let _: [u64; 2] = [server.clients, server.rooms];
     let _: (Option<Outcomes>, Option<String>) = (server.outcomes, server.failure_domain);
     (server.metrics, server.links)

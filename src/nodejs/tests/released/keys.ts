@@ -6,7 +6,7 @@ import type { KeyClaimOptions, KeyOptions, KeyRoutingOptions, Keys, ReleaseReaso
 import type { Server } from "socket.io";
 
 /** Every option accepts `undefined`, also with `exactOptionalPropertyTypes`. */
-export const unset: KeyClaimOptions = { keyOf: undefined, onRelease: undefined, idleMs: undefined };
+export const unset: KeyClaimOptions = { keyOf: undefined, onRelease: undefined, idleMs: undefined, rebalance: undefined };
 
 export const reasons: ReleaseReason[] = ["idle", "shutdown", "conflict"];
 
@@ -17,17 +17,19 @@ export function route(io: Server, save: (key: string) => Promise<number>): Keys[
       if (reason !== "conflict") await save(key);
     },
     idleMs: 60_000,
+    rebalance: true,
   };
   const all: KeyOptions[] = [
     routing,
     { keyOf: ({ headers }) => headers.host, onRelease: save },
+    { keyOf: async ({ headers }) => headers.authorization ?? null, onRelease: save },
     { onRelease: (key, reason) => reasons.push(reason) + key },
   ];
   return all.map((options) => serveByKey(io, options));
 }
 
-export function claim(io: Server): Promise<boolean> {
+export async function claim(io: Server): Promise<boolean> {
   const keys: Keys = serveByKey(io);
   keys.adopt("new game");
-  return keys.claim("timer");
+  return (await keys.claim("timer")) && keys.holds("timer");
 }

@@ -75,6 +75,14 @@ def exempt(manager: roomcast.Manager | roomcast.AsyncManager, sid: str, is_exemp
     manager.exempt_from_rebalancing(sid=sid, is_exempt=is_exempt, namespace=namespace)
 
 
+def on_many_workers(app: Any, sio: socketio.AsyncServer) -> Any:
+    return roomcast.sticky(app, sio)
+
+
+async def runs_timer(manager: roomcast.Manager, async_manager: roomcast.AsyncManager) -> bool:
+    return manager.claim("timer") or await async_manager.claim("timer")
+
+
 def replace_host(hosts: Sequence[str] | None) -> int:
     cluster = Cluster.start(2, "chat_flask:app", hosts=hosts)
     cluster.power_off(host="a")
