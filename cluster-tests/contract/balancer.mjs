@@ -6,6 +6,9 @@ import { once } from "node:events";
 import { connect, createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 
+/** The first byte of such a WebSocket frame. */
+const COMPRESSED_TEXT = 0xc1;
+
 /** The ways in which an upgrade fails. Each gets the client's connection, and a function that relays it to the server. */
 export const FAULTS = {
   refused: (near) => near.end("HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"),
@@ -116,6 +119,7 @@ function isSwitch(chunk) {
   return chunk.includes("\r\n\r\n");
 }
 
+/** The first frame of a server answers the probe. Python's web servers compress it. */
 function isProbe(chunk) {
-  return chunk.includes("3probe");
+  return chunk.includes("3probe") || chunk[0] === COMPRESSED_TEXT;
 }

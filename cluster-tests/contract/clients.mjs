@@ -46,6 +46,9 @@ const commands = {
       );
     socket.io.on("open", () => {
       socket.io.engine.once("upgrade", () => report(client, "upgrade"));
+      socket.io.engine.once("upgradeError", () =>
+        report(client, "event", { event: "upgrade error", args: [true] }),
+      );
       socket.io.engine.on("data", (packet) => {
         if (!replay || typeof packet !== "string" || !packet.startsWith('2["~rc",{')) return;
         report(client, "live", { rooms: JSON.parse(packet.slice(1))[1].live ?? [] });

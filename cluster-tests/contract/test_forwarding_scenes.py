@@ -8,6 +8,7 @@ import sys
 import urllib.parse
 
 import pytest
+import websocket
 from harness import DEADLINE_SECONDS, free_port, scope, until
 from languages import PYTHON_MODES, metric, metrics, needs_rust
 from stage import LANGUAGES, ONLY_RUST_QUICK, SETUPS, Cluster
@@ -57,6 +58,18 @@ def open_session(server):
     return json.loads(request(server, "polling")[1][1:])["sid"]
 
 
+def takes_over(server, session):
+    """Whether a WebSocket with this id gets a response to its probe."""
+    url = f"ws://{server.address}/socket.io/?EIO=4&transport=websocket&sid={session}"
+    with (
+        contextlib.suppress(websocket.WebSocketException, OSError),
+        contextlib.closing(websocket.create_connection(url, DEADLINE_SECONDS)) as ws,
+    ):
+        ws.send("2probe")
+        return ws.recv() == "3probe"
+    return False
+
+
 def assert_unknown(server, session, python_text="Invalid session"):
     status, text = request(server, "polling", session)
     if server.language in PYTHON_MODES:
@@ -102,6 +115,35 @@ def test_text_and_binary_arrive_with_every_transport_and_without_sticky_sessions
         for server in cluster.servers:
             until(lambda server=server: server.control.call("http")["connections"] == 1, "the end of the connections")
             assert server.control.call("http")["peers"] == [SOURCE]
+
+
+def test_no_id_that_another_client_can_learn_opens_a_session(cluster):
+    owner, forwarder, _ = cluster.servers
+    listener = cluster.client(forwarder, auth={"join": ["public"]})
+    clients = [cluster.client(owner, transports=transports) for transports in TRANSPORTS]
+    # The end of a session id names its server, and is the same for any client of that server.
+    own = open_session(owner)
+    for client in clients:
+        for session in [client.sid, client.sid + own[-16:]]:
+            for server in [owner, forwarder]:
+                assert request(server, "polling", session, b'42["say","public","forged"]')[0] == 400
+                assert request(server, "polling", session)[0] == 400
+                assert not takes_over(server, session)
+        client.emit("say", "public", "own")
+    until(lambda: len(listener.received("said")) >= len(clients), lambda: listener.events)
+    assert listener.received("said") == ["own"] * len(clients) and not any(client.disconnects for client in clients)
+    assert takes_over(forwarder, own), "the same steps work with a session id"
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True], ids=["direct", "forwarded"])
+def test_a_client_stays_on_long_polling_if_a_proxy_cuts_its_websocket(cluster, is_forwarded):
+    owner, forwarder, _ = cluster.servers
+    route = {"owner": owner.address, "forwarder": is_forwarded and forwarder.address, "fallback": owner.address}
+    route["fault"] = "cut before the answer to the probe"
+    client = cluster.client(owner, transports=["polling", "websocket"], route=route)
+    until(lambda: client.received("upgrade error"), "the end of the upgrade")
+    assert [client.call("echo", b"here") for _ in range(3)] == [b"here"] * 3
+    assert (client.transport, client.disconnects) == ("polling", [])
 
 
 @pytest.mark.parametrize("language", LANGUAGES)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import test_keys_scenes as keys
-from harness import free_port, scope
+from harness import free_port, scope, until
 from stage import Cluster, Page
 from test_forwarding_scenes import connect, detours
 from test_presence_scenes import all_show, member
@@ -39,6 +39,21 @@ class TestOneCluster:
         assert [client for client in clients if client.disconnects] == []
         for server, (forwarded, failed) in zip(pair, before, strict=True):
             assert detours(server)[0] > forwarded and detours(server)[1] == failed
+
+    def test_a_socket_id_selects_its_client_on_the_other_version(self, cluster: Cluster, pair: list) -> None:
+        for source, target in itertools.permutations(pair):
+            room = f"{source.id} to {target.id}"
+            named, other = (cluster.client(target, auth={"join": [room]}) for _ in range(2))
+            source.say(named.sid, "to its id")
+            source.say(room, "except its id", skip=[named.sid])
+            source.step("join", f"{room} again", sid=named.sid)
+            source.say(f"{room} again", "after a join by its id")
+            source.say(room, "end")
+            until(lambda clients=(named, other): all("end" in it.received("said") for it in clients), "the last message")
+            assert named.received("said") == ["to its id", "after a join by its id", "end"]
+            assert other.received("said") == ["except its id", "end"]
+            source.step("disconnect", sid=named.sid, way="fetched")
+            until(lambda named=named: named.disconnects, "the disconnect by its id")
 
     def test_a_client_misses_nothing_while_it_moves_between_the_versions(self, cluster: Cluster, pair: list) -> None:
         today, released = pair

@@ -12,15 +12,13 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use roomcast::connections::Connections;
 use roomcast::socketioxide::{Ordered, RoomcastAdapter, RoomcastAdapterCtr, ordered};
-use socketioxide::SocketIo;
 use socketioxide::adapter::Emitter;
-use socketioxide::extract::{AckSender, Data, SocketRef};
-use socketioxide_redis::RedisAdapter;
+use socketioxide_for_redis::SocketIo;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::Outcome;
-use crate::serve::{BUFFER, exit_with_bench, redis_adapter, start_node};
+use crate::serve::{BUFFER, RedisAdapter, RedisSocketRef, exit_with_bench, redis_adapter, start_node};
 
 /// A client's waiting emits. Further ones are dropped, which the clients report as a loss.
 const MAX_QUEUED: usize = 1 << 16;
@@ -28,7 +26,8 @@ const MAX_QUEUED: usize = 1 << 16;
 const MAX_PIPELINED: usize = 256;
 
 macro_rules! app {
-    ($builder:expr, $Adapter:ty, $SocketRef:ty, $Order:ty, |$socket:ident, $room:ident| $join:expr) => {{
+    ($io:ident, $builder:expr, $Adapter:ty, $SocketRef:ty, $Order:ty, |$socket:ident, $room:ident| $join:expr) => {{
+        use $io::extract::{AckSender, Data};
         let (layer, io) = $builder.build_layer();
         let opened = io.ns("/", move |socket: $SocketRef| async move {
             socket.on(
@@ -81,6 +80,7 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             let adapter = RoomcastAdapterCtr::new(&node);
             let builder = if has_replay { adapter.keep_missed() } else { adapter }.into_builder();
             let app = app!(
+                socketioxide,
                 builder,
                 RoomcastAdapter<Emitter>,
                 roomcast::socketioxide::SocketRef,
@@ -96,10 +96,16 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             Ok(roomcast::serve(&node, listen().await?, app).await?)
         }
         "redis" => {
-            type Adapter = RedisAdapter<Emitter>;
             let adapter = redis_adapter(address).await?;
-            let builder = SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<Adapter>(adapter);
-            let app = app!(builder, Adapter, SocketRef<Adapter>, Pipeline, |socket, room| socket.join(room));
+            let builder = SocketIo::builder().max_buffer_size(BUFFER).with_adapter::<RedisAdapter>(adapter);
+            let app = app!(
+                socketioxide_for_redis,
+                builder,
+                RedisAdapter,
+                RedisSocketRef,
+                Pipeline,
+                |socket, room| socket.join(room)
+            );
             Ok(axum::serve(Connections::new().listener(listen().await?), app).await?)
         }
         _ => Err("no adapter has this name".into()),

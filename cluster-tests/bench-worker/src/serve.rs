@@ -1,5 +1,6 @@
 //! The Socket.IO server of the benchmarks `clients` and `many_clients`. A client joins the room that it names; `say` goes to the
 //! room's other members, and `announce` to all clients. The server is identical for every adapter, except for the types.
+//! The Redis adapter needs the previous version of socketioxide.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,15 +9,17 @@ use axum::Router;
 use roomcast::connections::Connections;
 use roomcast::socketioxide::{RoomcastAdapter, RoomcastAdapterCtr};
 use roomcast::{ClusterSecret, Node, any_server};
-use socketioxide::SocketIo;
 use socketioxide::adapter::{Emitter, LocalAdapter};
-use socketioxide::extract::{AckSender, Data, SocketRef};
+use socketioxide::extract::SocketRef;
 use socketioxide_redis::drivers::redis::RedisDriver;
-use socketioxide_redis::{RedisAdapter, RedisAdapterConfig, RedisAdapterCtr};
+use socketioxide_redis::{RedisAdapterConfig, RedisAdapterCtr};
 use tokio::net::TcpListener;
 
 use crate::Outcome;
 use crate::wires::roomcast::SECRET;
+
+pub(crate) type RedisAdapter = socketioxide_redis::RedisAdapter<socketioxide_for_redis::adapter::Emitter>;
+pub(crate) type RedisSocketRef = socketioxide_for_redis::extract::SocketRef<RedisAdapter>;
 
 /// Send queue capacity per client, in messages.
 pub(crate) const BUFFER: usize = 4096;
@@ -27,7 +30,9 @@ const STREAM: usize = 1 << 16;
 const PING_INTERVAL: Duration = Duration::from_secs(600);
 
 macro_rules! layer {
-    ($adapter:expr, $Adapter:ty, $SocketRef:ty) => {{
+    ($socketioxide:ident, $adapter:expr, $Adapter:ty, $SocketRef:ty) => {{
+        use $socketioxide::SocketIo;
+        use $socketioxide::extract::{AckSender, Data};
         let builder = SocketIo::builder().max_buffer_size(BUFFER).ping_interval(PING_INTERVAL);
         let (layer, io) = builder.with_adapter::<$Adapter>($adapter).build_layer();
         let opened = io.ns("/", async |socket: $SocketRef| {
@@ -60,7 +65,8 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
             let node = start_node(name, address).await?;
             let adapter = RoomcastAdapterCtr::new(&node);
             let adapter = if system == "roomcast" { adapter } else { adapter.keep_missed() };
-            let (app, opened) = layer!(adapter, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef);
+            let (app, opened) =
+                layer!(socketioxide, adapter, RoomcastAdapter<Emitter>, roomcast::socketioxide::SocketRef);
             opened.await?;
             let served = (app.layer(any_server(&node)), Some(Connections::of(&node)));
             // It runs as long as this process.
@@ -69,11 +75,11 @@ pub(crate) async fn run(system: &str, name: &str, address: SocketAddr) -> Outcom
         }
         "redis" => {
             let adapter = redis_adapter(address).await?;
-            let (app, opened) = layer!(adapter, RedisAdapter<Emitter>, SocketRef<RedisAdapter<Emitter>>);
+            let (app, opened) = layer!(socketioxide_for_redis, adapter, RedisAdapter, RedisSocketRef);
             opened.await?;
             (app, Some(Connections::new()))
         }
-        "no-adapter" => (layer!((), LocalAdapter, SocketRef).0, None),
+        "no-adapter" => (layer!(socketioxide, (), LocalAdapter, SocketRef).0, None),
         _ => return Err("no adapter has this name".into()),
     };
     let http = TcpListener::bind("127.0.0.1:0").await?;

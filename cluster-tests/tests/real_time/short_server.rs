@@ -159,19 +159,22 @@ async fn a_disconnect_in_prepare_follows_its_emits() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_during_prepare_gets_its_disconnect_handler() {
+async fn a_client_that_leaves_during_prepare_gets_its_disconnect_handler_with_its_rooms() {
     let (io, addr) = start().await;
     let (step, mut steps) = mpsc::unbounded_channel();
     let on_connect = async move |socket: SocketRef| {
-        step.send("began").unwrap();
-        socket.on_disconnect(async move || step.send("left").unwrap());
-        sleep(10 * SLOW_START).await;
+        socket.join("lobby");
+        step.send(socket.rooms()).unwrap();
+        socket.on_disconnect(async move |socket: SocketRef| step.send(socket.rooms()).unwrap());
+        socket.closed().await;
+        socket.join("hall");
     };
     io.ns("/", prepare(on_connect)).await.unwrap();
     let session = open_session(addr, "").await;
-    assert_eq!(steps.recv().await, Some("began"));
+    assert_eq!(steps.recv().await.unwrap(), ["lobby"]);
     drop(session);
-    assert_eq!(timeout(PATIENCE, steps.recv()).await, Ok(Some("left")));
+    assert_eq!(timeout(PATIENCE, steps.recv()).await.unwrap().unwrap(), ["lobby", "hall"]);
+    assert_eq!(io.rooms().await.unwrap(), [""; 0]);
 }
 
 #[tokio::test]

@@ -9,13 +9,11 @@ use std::time::Duration;
 use futures_util::{SinkExt, StreamExt};
 use socketioxide::adapter::Emitter;
 use socketioxide::extract::SocketRef;
-use socketioxide::handler::ConnectHandler;
 use socketioxide::{BroadcastError, SocketError, SocketIo};
 use socketioxide_core::adapter::{
     BroadcastOptions, CoreAdapter, CoreLocalAdapter, DefinedAdapter, SocketEmitter,
 };
 use socketioxide_core::packet::Packet;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
 
@@ -93,21 +91,6 @@ async fn a_dynamic_namespace_is_created_for_each_client_that_enters_it_at_once()
         Polling::open(addr).await.request("POST", "40/same,").await;
     }
     assert_eq!(created.load(Ordering::Relaxed), 2);
-}
-
-#[tokio::test]
-async fn a_socket_in_a_middleware_looks_like_one_that_has_gone() {
-    let (io, gone, client) = connect().await;
-    let (keep, mut kept) = mpsc::unbounded_channel();
-    let wait = async move |socket: SocketRef| {
-        keep.send(socket).unwrap();
-        std::future::pending::<Result<(), Infallible>>().await
-    };
-    io.ns("/waits", (async || ()).with(wait));
-    client.request("POST", "40/waits,\x1e41").await;
-    for socket in [gone, kept.recv().await.unwrap()] {
-        assert!(!socket.connected() && io.of(socket.ns()).unwrap().sockets().is_empty());
-    }
 }
 
 #[tokio::test]

@@ -132,9 +132,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     pub(super) fn is_disconnecting(&self, sid: Sid) -> bool {
         let known = self.members.lock().known.get(&sid).cloned();
         // Dropping the last reference to a socket runs user code, so the lock is released first.
-        let socket =
-            known.filter(|(_, was_connected)| *was_connected).and_then(|(socket, _)| socket.upgrade());
-        socket.is_some_and(|socket| !socket.is_connected()) || self.backlogs.is_kicked(sid)
+        known.and_then(|socket| socket.upgrade()).is_some_and(|socket| socket.has_gone())
+            || self.backlogs.is_kicked(sid)
     }
 
     /// Makes the selected local sockets leave rooms, except for rooms that they joined after `late_us`.
@@ -158,7 +157,6 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Called before a socket joins or leaves rooms with socketioxide's own `SocketRef`.
     fn bypassed(&self) {
-        self.remove_marks(true);
         let (router, ns) = (&self.ctr.engine.router, &self.ns);
         if self.members.lock().handle.is_some() && router.rooms.want_namespace(ns.everyone()) {
             // Once for all namespaces, because clients can create any number of dynamic ones.
@@ -210,10 +208,13 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
             tokio::task::yield_now().await;
         }
         self.backlogs.clean_up();
-        self.remove_marks(false);
-        let mut members = self.members.lock();
+        let mut past_middleware = Vec::from_iter(self.members.lock().connecting.iter().copied());
+        past_middleware.retain(|sid| self.is_local(*sid) || self.is_disconnecting(*sid));
+        let members = &mut *self.members.lock();
         members.data.retain(|_, data| data.strong_count() > 0);
-        self.forget_dropped(&mut members);
+        members.known.retain(|_, socket| socket.strong_count() > 0);
+        members.connecting.retain(|sid| members.known.contains_key(sid));
+        past_middleware.iter().for_each(|sid| _ = members.connecting.remove(sid));
         members.sessions.clean_up(|sid| self.is_local(sid));
     }
 }
@@ -378,9 +379,8 @@ impl<E: SocketEmitter> CoreAdapter<E> for RoomcastAdapter<E> {
     #[track_caller]
     fn get_local(&self) -> &CoreLocalAdapter<E> {
         match purpose_of(Location::caller(), || self.me()) {
-            Purpose::Capture | Purpose::ListSockets => {}
+            Purpose::Capture | Purpose::Read => {}
             Purpose::Disconnect => self.reconcile_soon(),
-            Purpose::ReadRooms => self.remove_marks(true),
             Purpose::ChangeRooms => self.bypassed(),
             Purpose::Unknown => {
                 self.bypassed();

@@ -56,7 +56,7 @@ impl SocketBacklogs {
         buffer: usize,
     ) {
         let mut table = self.0.write();
-        // It may have the id of a socket that has left meanwhile.
+        // A Socket.IO 2 client that enters a namespace again has its old id.
         table.kicked.remove(&sid);
         table.has_backlogs |= backlog.is_some();
         table.buffer = buffer;

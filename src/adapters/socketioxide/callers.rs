@@ -35,12 +35,13 @@ pub(super) fn adapter_behind(call: impl FnOnce()) -> Option<Arc<super::Adapter>>
 /// Sets [`ROOMS_CALL`], so that reading a socket's rooms does not count as a join. Both are in one file of socketioxide, and their lines
 /// differ between its versions.
 pub(super) fn locate_rooms_call<A: Adapter>(socket: &Socket<A>) {
-    ROOMS_CALL.get_or_init(|| {
-        let caller = |call: &dyn Fn()| adapter_behind(call).and_then(|_| CALLER.take());
-        let rooms = caller(&|| drop(socket.rooms()))?;
-        let join = caller(&|| socket.join([""; 0]))?;
-        (rooms != join).then_some(rooms)
-    });
+    let caller = |call: &dyn Fn()| adapter_behind(call).and_then(|_| CALLER.take());
+    // The join of a socket that has gone does not reach the adapter.
+    if ROOMS_CALL.get().is_none()
+        && let Some(join) = caller(&|| socket.join([""; 0]))
+    {
+        ROOMS_CALL.get_or_init(|| caller(&|| drop(socket.rooms())).filter(|rooms| *rooms != join));
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,8 +50,8 @@ pub(super) enum Purpose {
     Capture,
     /// A socket is about to leave all its rooms.
     Disconnect,
-    ListSockets,
-    ReadRooms,
+    /// Sockets are listed, or the rooms of one.
+    Read,
     /// A handler joins or leaves rooms with socketioxide's own `SocketRef`.
     ChangeRooms,
     Unknown,
@@ -66,7 +67,7 @@ pub(super) fn purpose_of<A: Any + Send + Sync>(
         CALLER.set(Some(caller));
         Purpose::Capture
     } else if ROOMS_CALL.get() == Some(&Some(caller)) {
-        Purpose::ReadRooms
+        Purpose::Read
     } else {
         purpose_of_file(caller.file())
     }
@@ -75,7 +76,7 @@ pub(super) fn purpose_of<A: Any + Send + Sync>(
 fn purpose_of_file(path: &str) -> Purpose {
     match path.rsplit(['/', '\\']).next() {
         Some("ns.rs") => Purpose::Disconnect,
-        Some("operators.rs") => Purpose::ListSockets,
+        Some("operators.rs") => Purpose::Read,
         Some("socket.rs") => Purpose::ChangeRooms,
         _ => Purpose::Unknown,
     }

@@ -35,11 +35,10 @@ pub(super) struct RoomMembers {
     pub(super) joined_us: u64,
     /// The values of `SocketRef::set_data`, which the sockets own.
     pub(super) data: HashMap<Sid, Weak<Bytes>>,
-    /// The newest socket with each id, and whether it has ever been connected. The flag distinguishes a disconnecting socket from one
-    /// that is still in a middleware. A client that reconnects to a namespace gets its old id.
-    pub(super) known: HashMap<Sid, (Weak<dyn Connection>, bool)>,
-    /// The sockets that have got a [mark](super::workarounds::departures).
-    pub(super) marked: HashSet<Sid>,
+    /// The sockets that a handler has taken as roomcast's `SocketRef`, until they are dropped.
+    pub(super) known: HashMap<Sid, Weak<dyn Connection>>,
+    /// Those that may still be in a middleware.
+    pub(super) connecting: HashSet<Sid>,
     /// The sockets whose disconnect handlers are running, by address.
     pub(super) removals: HashMap<usize, Removal>,
     /// The sockets whose buffers are full, with the number of messages dropped for each.

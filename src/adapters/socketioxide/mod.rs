@@ -23,8 +23,8 @@
 //! burst that follows a short outage between two servers, so `into_builder` sets it to 4,096, and a server that keeps the default warns
 //! once. Dropped messages are counted (`roomcast_client_drops_total`), and the first one is logged as an error.
 //!
-//! socketioxide connects a client before your connect handler runs, so the client's first events can arrive too early. Join rooms and
-//! register handlers in [`prepare`], as in the example. Async handlers run as separate tasks, which can overtake each other: wrap them
+//! socketioxide connects a client before your connect handler runs, so the client's first events can arrive too early, above all if that
+//! handler waits. Join rooms and register handlers in [`prepare`], as in the example. Async handlers run as separate tasks, which can overtake each other: wrap them
 //! in [`ordered`]. While a client's disconnect handler runs, socketioxide ignores its request to reconnect to the namespace, and the
 //! client waits forever. So move slow work out of that handler with `tokio::spawn`.
 //!

@@ -8,24 +8,26 @@ use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ::socketioxide::SocketError;
 use ::socketioxide::handler::{ConnectHandler, ConnectMiddleware, FromConnectParts, Value};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::connection::Connection;
+use super::preparing::{Deferred, LastRooms, Preparing};
 use super::socket::hold_key;
 use super::{Adapter, Socket, SocketRef};
 use crate::base::tasks;
+use crate::engine::replay::Session;
 
-/// socketioxide connects a client right after its last middleware, without yielding. One that is not connected after this time has left.
-const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// A function that takes this long causes a warning.
 const SLOW_TIME: Duration = Duration::from_secs(10);
 
 type Refusal = Box<dyn Display + Send>;
 
-/// Makes a connect handler that runs before the client learns that it is connected, so the client's first event finds its handler.
-/// socketioxide would otherwise run it afterwards. It takes the extractors of any connect handler, and refuses a client that one of them
-/// rejects.
+/// Makes a connect handler that runs before the client learns that it is connected, so the client's first event finds its handler, also
+/// if the function waits first. It takes the extractors of any connect handler, and refuses a client that one of them rejects.
 ///
 /// ```no_run
 /// # use roomcast::socketioxide::{SocketIo, SocketRef, ordered, prepare};
@@ -59,41 +61,102 @@ pub struct Prepare<F>(F);
 struct Connected;
 
 impl ConnectHandler<Adapter, ()> for Connected {
+    /// Sends the events that have waited for the connection, ahead of all later ones.
     fn call(&self, socket: Arc<Socket>, auth: Option<Value>) {
-        let Ok(socket) = SocketRef::from_connect_parts(&socket, &auth);
-        socket.end_preparing();
+        let Ok(own) = SocketRef::from_connect_parts(&socket, &auth);
+        let (Some(preparing), Some(adapter)) = (socket.extensions.get::<Preparing<Adapter>>(), own.adapter())
+        else {
+            return;
+        };
+        if socket.has_gone() {
+            return abandon(socket);
+        }
+        let mut waiting = preparing.lock();
+        let Some(Deferred { packets, on_connect, on_disconnect, disconnects, .. }) = waiting.take() else {
+            return;
+        };
+        let session = socket.extensions.get::<Arc<Session>>().filter(|_| !disconnects);
+        // The missed broadcasts to the namespace are older than these packets.
+        if let Some(session) = &session {
+            session.admitted();
+        }
+        let recipient = adapter.backlogs.get(socket.id);
+        let results =
+            packets.into_iter().map(|packet| adapter.try_enqueue(packet, socket.id, recipient.as_ref()));
+        let drops = results.filter(|result| matches!(result, Err(SocketError::InternalChannelFull))).count();
+        drop(waiting);
+        socket.extensions.remove::<Preparing<Adapter>>();
+        if let Some(on_disconnect) = on_disconnect {
+            on_disconnect(Arc::clone(&socket));
+        }
+        if let Some(session) = &session {
+            session.step_now();
+        }
+        adapter.ctr.count_drops(&adapter.ns, drops);
+        if disconnects {
+            return adapter.kick(socket.id);
+        }
+        for handler in on_connect {
+            handler(Arc::clone(&socket));
+        }
     }
 }
 
-/// Runs the function of [`prepare`]. After a panic, socketioxide would leave the client waiting.
-async fn run(
-    socket: SocketRef,
-    connected: oneshot::Receiver<()>,
-    function: impl Future<Output = ()>,
-) -> Result<(), Refusal> {
-    let (key, mut function) = (hold_key(&socket), pin!(function));
+/// Runs the function of [`prepare`].
+async fn run(socket: Arc<Socket>, own: SocketRef, function: impl Future<Output = ()>) -> Result<(), Refusal> {
+    let (key, (_waiting, connected)) = (hold_key(&socket), oneshot::channel());
+    let deferred = Deferred {
+        packets: Vec::new(),
+        limit: own.adapter().map_or(0, |adapter| adapter.backlogs.buffer() / 2),
+        on_connect: Vec::new(),
+        on_disconnect: None,
+        rooms: own.rooms(),
+        disconnects: false,
+        _waiting,
+    };
+    socket.extensions.insert::<Preparing<Adapter>>(Arc::new(Mutex::new(Some(deferred))));
+    supervise(socket.ns(), function).await.inspect_err(|_| drop(take_deferred(&socket)))?;
+    tasks::spawn(async move {
+        tokio::select! {
+            _ = connected => {}
+            () = socket.closed() => abandon(Arc::clone(&socket)),
+        }
+        drop(key);
+    });
+    Ok(())
+}
+
+/// Warns of a slow function, and turns a panic into a refusal. socketioxide would leave the client waiting.
+async fn supervise(ns: &str, function: impl Future<Output = ()>) -> Result<(), Refusal> {
+    let mut function = pin!(function);
     let poll = |cx: &mut Context<'_>| match catch_unwind(AssertUnwindSafe(|| function.as_mut().poll(cx))) {
         Ok(poll) => poll.map(Ok),
         Err(_) => Poll::Ready(Err(Box::new("the connect handler has panicked") as Refusal)),
     };
     let mut function = poll_fn(poll);
-    match timeout(SLOW_TIME, &mut function).await {
-        Ok(result) => result?,
-        Err(_) => {
-            static WARNED: Once = Once::new();
-            WARNED.call_once(|| {
-                tracing::warn!(ns = socket.ns(), "a client is not connected, because `prepare` has not ended: move loops into `socket.on_connect`");
-            });
-            function.await?;
-        }
+    if let Ok(result) = timeout(SLOW_TIME, &mut function).await {
+        return result;
     }
-    tasks::spawn(async move {
-        if timeout(CONNECT_TIME, connected).await.is_err() {
-            socket.abandon_preparing();
-        }
-        drop(key);
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            ns,
+            "a client is not connected, because `prepare` has not ended: move loops into `socket.on_connect`"
+        );
     });
-    Ok(())
+    function.await
+}
+
+/// Runs the disconnect handler of a client that has left during `prepare`.
+fn abandon(socket: Arc<Socket>) {
+    if let Some(Deferred { on_disconnect: Some(on_disconnect), rooms, .. }) = take_deferred(&socket) {
+        socket.extensions.insert(LastRooms(rooms));
+        on_disconnect(socket);
+    }
+}
+
+fn take_deferred(socket: &Socket) -> Option<Deferred<Adapter>> {
+    socket.extensions.remove::<Preparing<Adapter>>()?.lock().take()
 }
 
 /// Implements the middleware for these extractors, and for each shorter list.
@@ -107,10 +170,9 @@ macro_rules! impl_middlewares {
         {
             async fn call<'a>(&'a self, socket: Arc<Socket>, auth: &'a Option<Value>) -> Result<(), Refusal> {
                 let Ok(own) = SocketRef::from_connect_parts(&socket, auth);
-                let connected = own.begin_preparing();
                 $(let $part = $Part::from_connect_parts(&socket, auth).map_err(|error| Box::new(error) as Refusal)?;)*
                 let function = self.0.clone();
-                run(own, connected, async move { function($($part),*).await }).await
+                run(socket, own, async move { function($($part),*).await }).await
             }
         }
     };

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -129,8 +129,7 @@ impl<E: SocketEmitter> PresenceSource for RoomcastAdapter<E> {
     }
 
     fn enable_resync(&self, event: &Arc<str>) {
-        let sockets: Vec<_> =
-            self.members.lock().known.values().filter_map(|(socket, _)| socket.upgrade()).collect();
+        let sockets: Vec<_> = self.members.lock().known.values().filter_map(Weak::upgrade).collect();
         sockets.iter().for_each(|socket| socket.enable_resync(event));
     }
 

@@ -53,9 +53,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         let excepted: Vec<_> = others.iter().map(|(sid, _)| *sid).collect();
         let (plan, queued) = self.with_except(opts.clone(), &excepted, |opts| {
             let members = self.members.lock();
-            // A socket enters its namespace without this lock, but not without a mark from its middleware.
-            if opts.rooms.is_empty() && !(members.sessions.has_middleware && members.marked.is_empty()) {
-                if !members.marked.is_empty() {
+            // A socket enters its namespace without this lock, but not without passing its middleware.
+            if opts.rooms.is_empty() && !(members.sessions.has_middleware && members.connecting.is_empty()) {
+                if !members.connecting.is_empty() {
                     self.reconcile_soon();
                 }
                 return None;

@@ -471,15 +471,19 @@ impl Backlog {
         }
     }
 
-    /// The session's WebSocket has closed. That ends the session, unless its upgrade was incomplete.
+    /// The session's WebSocket has closed, which ends the session. After an incomplete upgrade, long-polling continues instead, unless this
+    /// server has hung up.
     pub(crate) fn websocket_closed(self: &Arc<Self>) {
         self.fill.takes_batches.store(false, Ordering::Relaxed);
         let mut queue = self.queue.lock();
-        let (_hang_up, was_upgraded) = (queue.hang_up.take(), queue.probe_bytes.is_none());
+        let (hang_up, was_upgraded) = (queue.hang_up.take(), queue.probe_bytes.is_none());
+        let close = queue.close.take_if(|_| !was_upgraded && hang_up.is_none());
         drop(queue);
         if was_upgraded {
             self.registration.get().inspect(|registration| registration.end());
             self.key.end();
+        } else if let Some(close) = close {
+            close();
         }
     }
 
@@ -735,6 +739,22 @@ mod tests {
         tokio::time::advance(2 * IDLE_TIME).await;
         send(5, &[&silent]);
         assert!(silent.is_evicted() && !other.is_evicted());
+    }
+
+    #[tokio::test]
+    async fn a_session_outlasts_its_incomplete_upgrade_unless_this_server_has_hung_up() {
+        for has_hung_up in [false, true] {
+            let (backlog, is_closed) = (client(&server().backlogs, true), Arc::new(AtomicBool::new(false)));
+            let closed = Arc::clone(&is_closed);
+            backlog.set_closer(move || closed.store(true, Ordering::Relaxed));
+            probe(&backlog);
+            backlog.set_hang_up(|_| {});
+            if has_hung_up {
+                backlog.send_away(Duration::MAX).await;
+            }
+            backlog.websocket_closed();
+            assert_eq!(is_closed.load(Ordering::Relaxed), has_hung_up);
+        }
     }
 
     #[tokio::test]

@@ -16,7 +16,6 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::Extensions;
 use axum::http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, UPGRADE};
 use axum::http::request::Parts;
-use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, Version};
 use axum::middleware::{FromFn, Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -66,9 +65,11 @@ const MAX_HANDSHAKE_BYTES: u64 = 4096;
 ///
 /// The service must be an axum `Router`. Wrap any other service with `Router::new().fallback_service(service)`.
 ///
-/// If the session's owner is gone, the client gets the unknown-session error and reconnects. Socket.IO 2 clients (`EIO=3`) still need
-/// sticky sessions: their session id is also their socket id, so it cannot identify the server. All clients need sticky sessions as long as
+/// If the session's owner is gone, the client gets the unknown-session error and reconnects. All clients need sticky sessions as long as
 /// any server in the cluster lacks this layer.
+///
+/// The socket id of a Socket.IO 2 client (`EIO=3`) is the start of its session id, and this layer accepts only the whole. If such a client
+/// begins with long-polling, its own `socket.id` is that longer id, and has to stay secret. These clients need sticky sessions.
 ///
 /// The layer also measures each client's backlog for [`Config::client_memory_bytes`](crate::Config::client_memory_bytes), and responds to
 /// Socket.IO requests with 503 while a newer process has taken this server's id. With `ROOMCAST_CONTAINER`, handshakes get that status
@@ -206,9 +207,7 @@ impl AnyServer {
                 if self.evades_key(&head, &session).await {
                     return unknown_session();
                 }
-                if let Some(uri) = with_session(&head.uri, id, &session) {
-                    head.uri = uri;
-                }
+                set_session(&mut head.uri, &session);
                 if !check.repeats_previous().await {
                     return self
                         .sessions
@@ -238,7 +237,13 @@ impl AnyServer {
                 }
             }
             None if self.evades_key(&head, id).await => unknown_session(),
-            None => self.sessions.serve(id.to_owned(), is_poll, Request::from_parts(head, body), next).await,
+            None => {
+                // A plain id opens no session that has a longer one, because it is the socket id of a Socket.IO 2 client.
+                if self.sessions.has_id(id) {
+                    set_session(&mut head.uri, "");
+                }
+                next.run(Request::from_parts(head, body)).await
+            }
         }
     }
 
@@ -296,8 +301,8 @@ impl AnyServer {
         self.name_session(response, begin).await
     }
 
-    /// Appends this server's identity to the session id in a handshake response, `0{"sid":"...",...}`. `begin` gets the plain id, and the
-    /// text after it.
+    /// Appends this server's identity to the session id in a handshake response, `0{"sid":"...",...}`. In Engine.IO 3, its length and a
+    /// colon come first. `begin` gets the plain id, and the text after it.
     async fn name_session(&self, response: Response, begin: impl FnOnce(&str, &str)) -> Response {
         let length: Option<u64> =
             response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -309,9 +314,12 @@ impl AnyServer {
             return Response::from_parts(parts, Body::empty());
         };
         let named = std::str::from_utf8(&body).ok().and_then(|body| {
-            let (id, rest) = body.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
+            let counted = body.split_once(':').filter(|(length, _)| length.parse::<usize>().is_ok());
+            let packet = counted.map_or(body, |(_, packet)| packet);
+            let (id, rest) = packet.strip_prefix(r#"0{"sid":""#)?.split_once('"')?;
             begin(id, rest);
-            Some(format!(r#"0{{"sid":"{}"{rest}"#, self.forwarder.name(id)))
+            let named = format!(r#"0{{"sid":"{}"{rest}"#, self.forwarder.name(id));
+            Some(if counted.is_some() { format!("{}:{named}", named.len()) } else { named })
         });
         if let Some(named) = named {
             parts.headers.insert(CONTENT_LENGTH, HeaderValue::from(named.len()));
@@ -388,12 +396,14 @@ fn setting(settings: &str, name: &str) -> Option<usize> {
     settings.split_once(format!(r#""{name}":"#).as_str())?.1.split([',', '}']).next()?.parse().ok()
 }
 
-/// The same URI with the plain session id that engineioxide knows.
-fn with_session(uri: &Uri, id: &str, session: &str) -> Option<Uri> {
+/// Replaces the session id in the query of a URI.
+fn set_session(uri: &mut Uri, session: &str) {
+    let pair = format!("sid={session}");
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let pairs: Vec<&str> = pairs.map(|old| if old.starts_with("sid=") { &pair } else { old }).collect();
     let mut parts = uri.clone().into_parts();
-    let path = parts.path_and_query?.as_str().replacen(&format!("sid={id}"), &format!("sid={session}"), 1);
-    parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
-    Uri::from_parts(parts).ok()
+    parts.path_and_query = format!("{}?{}", uri.path(), pairs.join("&")).parse().ok();
+    *uri = Uri::from_parts(parts).unwrap_or_default();
 }
 
 #[cfg(test)]
@@ -730,6 +740,34 @@ mod tests {
             poll(&on_a, "/").await;
             assert_eq!(*closes.lock(), 1);
             drop(held);
+        });
+    }
+
+    #[test]
+    fn the_socket_id_of_a_socket_io_2_client_opens_no_session() {
+        const ID: &str = "AAAAAAAAAAAAAAAA";
+        simulate(async |_, [node]| {
+            let sessions = Arc::new(parking_lot::Mutex::new(Vec::new()));
+            let engine_io = async move |request: Request| {
+                let id = parameter(request.uri().query().unwrap(), "sid").map(|id| format!("<{id}>"));
+                sessions.lock().push(request.extensions().clone());
+                let body = id.unwrap_or_else(|| format!(r#"27:0{{"sid":"{ID}"}}"#));
+                ([(CONTENT_LENGTH, body.len())], body)
+            };
+            let (port, _) = serve(&node, Router::new().fallback(engine_io));
+            let send = async |method: &str, query: &str| {
+                let request = format!("{method} /?transport=polling&{query} HTTP/1.0\r\n\r\n");
+                let (mut tcp, mut response) = (port.connect(), String::new());
+                tcp.write_all(request.as_bytes()).await.unwrap();
+                tcp.read_to_string(&mut response).await.unwrap();
+                response.lines().last().unwrap().to_owned()
+            };
+            let named = node.forwarder().name(ID);
+            assert_eq!(send("GET", "EIO=3").await, format!(r#"43:0{{"sid":"{named}"}}"#));
+            assert_eq!(send("POST", &format!("EIO=3&xsid={named}&sid={named}")).await, format!("<{ID}>"));
+            for start in ["EIO=3", "EIO=4", &format!("EIO=3&xsid={ID}"), &format!("EIO=3&sid={ID}")] {
+                assert_eq!(send("POST", &format!("{start}&sid={ID}")).await, "<>", "{start}");
+            }
         });
     }
 

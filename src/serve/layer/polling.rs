@@ -3,7 +3,7 @@
 //! When the response to a poll reaches `max_payload`, engineioxide parks the next packet, and its WebSocket never sends that one. A poll
 //! that has to wait proves that nothing is parked, and parks nothing itself. So the request for the WebSocket is held until a poll waits,
 //! and meanwhile a poll takes everything that is queued. A session's first polls also look whether a next one would wait, so that most
-//! upgrades need no such proof. engineioxide 0.17.9 needs this.
+//! upgrades need no such proof. engineioxide 0.18.2 needs this.
 //!
 //! That version also skips a ping that is due during an upgrade, and the next one can be too late for the client. On a slow link, the last
 //! response prolongs the upgrade, so it carries an extra ping.

@@ -83,6 +83,11 @@ impl Sessions {
         session.is_some_and(|session| *session.path == *path)
     }
 
+    /// Whether a local session that began with long-polling has this plain id.
+    pub(super) fn has_id(&self, id: &str) -> bool {
+        self.by_id.lock().get(&id.to_owned()).is_some()
+    }
+
     /// Serves a request for a local session.
     pub(super) async fn serve(&self, id: String, is_poll: bool, request: Request, next: Next) -> Response {
         let Some(session) = self.by_id.lock().get(&id) else { return next.run(request).await };

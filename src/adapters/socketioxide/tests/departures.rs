@@ -107,22 +107,6 @@ async fn a_probe_counts_the_free_slots() {
     assert!(socket.has_slots(90) && !socket.has_slots(101));
 }
 
-#[tokio::test]
-async fn socketioxide_shows_no_hidden_room() {
-    let server = Server::start().await;
-    let (keep, mut kept) = mpsc::unbounded_channel();
-    let prepare = async move |socket: SocketRef| keep.send(((*socket).rooms(), socket));
-    server.io.ns("/", (async || ()).with(prepare)).await.unwrap();
-    let client = Client::connect(&server).await;
-    let (rooms, socket) = kept.recv().await.unwrap();
-    assert!(rooms.is_empty());
-    client.receive().await;
-    client.send("41").await;
-    socket.join("late");
-    drop(socket);
-    until("the dropped socket has left", || size(&server, "/", "late") == 0).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "real time"]
 async fn random_connects_joins_and_disconnects_leave_all_tables_empty() {
@@ -177,7 +161,7 @@ async fn random_connects_joins_and_disconnects_leave_all_tables_empty() {
         let is_empty = {
             let members = adapter.members.lock();
             members.known.is_empty()
-                && members.marked.is_empty()
+                && members.connecting.is_empty()
                 && members.removals.is_empty()
                 && members.data.is_empty()
                 && members.sessions.is_empty()

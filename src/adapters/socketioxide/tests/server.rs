@@ -249,23 +249,23 @@ async fn a_late_message_leaves_a_connecting_client_in_its_rooms() {
     assert_eq!(receiver.recv().await, Some(1));
 }
 
-/// A socket also appears disconnected for a moment at the start, when its client already knows that it is connected and may have
-/// requested a join.
 #[tokio::test]
-async fn a_listed_socket_can_join_while_it_appears_disconnected() {
+async fn a_disconnect_handler_can_leave_rooms_but_not_join_any() {
     let server = Server::start().await;
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let connect = async move |socket: SocketRef| {
+        socket.join(["lobby", "hall"]);
         socket.on_disconnect(async move |socket: SocketRef| {
             socket.join("late");
-            sender.send((socket.connected(), socket.rooms().len())).await.ok();
+            socket.leave("hall");
+            sender.send(socket.rooms()).await.ok();
         });
     };
     server.io.ns("/", connect).await.unwrap();
     let client = Client::connect(&server).await;
     client.receive().await;
     client.send("41").await;
-    assert_eq!(receiver.recv().await, Some((false, 1)));
+    assert_eq!(receiver.recv().await.unwrap(), ["lobby"]);
     server.until_wanted("/", &[]).await;
 }
 
@@ -350,49 +350,6 @@ async fn clients_can_be_disconnected_outside_of_a_runtime() {
     assert!(client.receive().await.starts_with("41"), "a ping may follow");
     assert_eq!(timeout(Duration::from_secs(30), receiver.recv()).await, Ok(Some(())));
     server.until_wanted("/", &[]).await;
-}
-
-/// socketioxide does not immediately report which socket has left its rooms.
-#[tokio::test]
-async fn a_client_that_reconnects_immediately_joins_its_rooms_again() {
-    let server = Server::start().await;
-    server.io.ns("/", async |socket: SocketRef| socket.join("lobby")).await.unwrap();
-    let mut events = server.engine.router.room_events.listen();
-    let client = Client::connect(&server).await;
-    client.receive().await;
-    client.send("41").await;
-    client.send("40").await;
-    for event in ["create-room", "join-room", "leave-room", "delete-room", "create-room", "join-room"] {
-        assert_eq!(events.recv().await.unwrap().name(), event);
-    }
-}
-
-/// The new socket has the same id as the earlier one, which the application still references.
-#[tokio::test]
-async fn a_reconnected_client_is_listed_without_its_old_data() {
-    let server = Server::start().await;
-    let (keep, mut kept) = tokio::sync::mpsc::unbounded_channel();
-    let prepare = async move |socket: SocketRef| {
-        socket.on_disconnect(async || ());
-        keep.send(socket).ok();
-        Ok::<_, Infallible>(())
-    };
-    server.io.ns("/", (async || ()).with(prepare)).await.unwrap();
-    let client = Client::connect(&server).await;
-    client.receive().await;
-    let earlier = kept.recv().await.unwrap();
-    earlier.set_data("old").unwrap();
-    client.send("41").await;
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !server.io.local().sockets().is_empty() {
-        assert!(Instant::now() < deadline);
-        sleep(Duration::from_millis(1)).await;
-    }
-    client.send("40").await;
-    client.receive().await;
-    assert_eq!(kept.recv().await.unwrap().id, earlier.id);
-    let sockets = Namespace::open(&server.engine, "/").unwrap().all().sockets().await.unwrap().value;
-    assert_eq!(sockets.iter().map(|socket| &socket.data[..]).collect::<Vec<_>>(), [b""]);
 }
 
 #[tokio::test]
@@ -491,7 +448,7 @@ async fn other_servers_see_the_data_of_the_socket() {
     assert_eq!(sockets[0].data, socket.data());
 }
 
-/// The handler of an earlier socket is still running when its client reconnects. The new socket has the same id.
+/// The handler of an earlier socket is still running when its client reconnects.
 #[tokio::test]
 async fn a_socket_that_has_gone_changes_nothing_for_the_next_one() {
     let server = Server::start().await;
@@ -502,7 +459,7 @@ async fn a_socket_that_has_gone_changes_nothing_for_the_next_one() {
     client.send("41").await;
     client.send("40").await;
     let (earlier, socket) = (kept.recv().await.unwrap(), kept.recv().await.unwrap());
-    assert_eq!(socket.id, earlier.id);
+    assert_ne!(socket.id, earlier.id);
     socket.set_data("new").unwrap();
     socket.join(["lobby", "hall"]);
     earlier.set_data("old").unwrap();
@@ -513,38 +470,6 @@ async fn a_socket_that_has_gone_changes_nothing_for_the_next_one() {
     earlier.leave_all();
     earlier.disconnect().unwrap();
     assert_eq!(socket.rooms().len(), 2);
-}
-
-/// The new socket is still in its middleware, which waits.
-#[tokio::test]
-async fn a_socket_that_has_gone_changes_nothing_for_one_that_is_connecting() {
-    let server = Server::start().await;
-    let (keep, mut kept) = tokio::sync::mpsc::unbounded_channel();
-    let gate = Arc::new(tokio::sync::Semaphore::new(1));
-    let opened = Arc::clone(&gate);
-    let prepare = async move |socket: SocketRef| {
-        socket.join("lobby");
-        socket.set_data("new").unwrap();
-        drop(keep.send(socket));
-        gate.acquire().await.unwrap().forget();
-        Ok::<_, Infallible>(())
-    };
-    server.io.ns("/", (async || {}).with(prepare)).await.unwrap();
-    let client = Client::connect(&server).await;
-    let earlier = kept.recv().await.unwrap();
-    client.receive().await;
-    client.send("41").await;
-    client.send("40").await;
-    let socket = kept.recv().await.unwrap();
-    assert_eq!(socket.id, earlier.id);
-    earlier.join("secret");
-    earlier.set_data("old").unwrap();
-    opened.add_permits(1);
-    while !socket.connected() {
-        sleep(Duration::from_millis(5)).await;
-    }
-    let sockets = Namespace::open(&server.engine, "/").unwrap().all().sockets().await.unwrap().value;
-    assert_eq!((&sockets[0].data[..], socket.rooms()), (&b"new"[..], vec!["lobby".into()]));
 }
 
 /// From three members without replay on, they share a broadcast.

@@ -48,7 +48,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         self.backlogs.get(sid).is_some_and(|recipient| recipient.has_overflow())
     }
 
-    /// Returns false if the buffer is full, which socketioxide 0.18.9 takes for a reason to keep the socket. It runs user code, whose panic
+    /// Returns false if the buffer is full, which socketioxide takes for a reason to keep the socket. It runs user code, whose panic
     /// must not keep other sockets connected.
     fn try_disconnect(&self, sid: Sid) -> bool {
         let result =
@@ -98,7 +98,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
 
     /// Closes a namespace that another one has replaced, and makes its clients reconnect, also those that are still in a middleware.
     ///
-    /// socketioxide 0.18.9 creates a dynamic namespace once for each client that enters it at the same moment, and passes events only to the
+    /// socketioxide creates a dynamic namespace once for each client that enters it at the same moment, and passes events only to the
     /// last one. It has no way to move a client or to close its session. But clients take an invalid packet for a broken connection.
     pub(in crate::adapters::socketioxide) fn retire(&self) {
         self.close_now();

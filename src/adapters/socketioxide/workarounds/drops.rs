@@ -89,7 +89,7 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// socket runs user code.
     fn connections(&self, sids: Vec<Sid>) -> Vec<(Sid, Weak<dyn Connection>)> {
         let members = self.members.lock();
-        let known = |sid: Sid| Some((sid, Weak::clone(&members.known.get(&sid)?.0)));
+        let known = |sid: Sid| Some((sid, Weak::clone(members.known.get(&sid)?)));
         sids.into_iter().filter_map(known).collect()
     }
 }

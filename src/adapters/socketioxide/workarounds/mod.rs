@@ -1,4 +1,4 @@
-//! Workarounds for faults of socketioxide 0.18.9 and engineioxide 0.17.9.
+//! Workarounds for faults of socketioxide 0.19.2 and engineioxide 0.18.2.
 //!
 //! Each test is in `cluster-tests/tests/real_time/upstream.rs`, and shows the fault without roomcast. `.ci/full platforms` runs the tests with
 //! the newest versions. When one fails there, require that version, and remove the workaround once none of its tests is left.
@@ -12,7 +12,6 @@
 //! | `a_broadcast_does_not_say_whose_buffer_was_full` | [`drops`], and the retry in `shared.rs` |
 //! | `a_socket_with_a_full_buffer_cannot_be_disconnected` | `kick` in [`disconnect`] |
 //! | `a_dynamic_namespace_is_created_for_each_client_that_enters_it_at_once` | `retire` in [`disconnect`] |
-//! | `a_socket_in_a_middleware_looks_like_one_that_has_gone` | the mark in [`departures`] |
 //! | `a_socket_stays_if_its_disconnect_handler_panics` | `expect_removal` in [`departures`] |
 //! | `a_volatile_packet_follows_newer_ones` | `enqueue_volatile` in `backlog.rs` |
 

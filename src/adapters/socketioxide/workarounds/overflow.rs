@@ -1,6 +1,6 @@
 //! Keeps a few slots of each socket's buffer free, and holds the broadcasts that do not fit.
 //!
-//! engineioxide 0.17.9 ends a session whose buffer is full when a ping is due, and stalls its upgrade. socketioxide 0.18.9 cannot
+//! engineioxide ends a session whose buffer is full when a ping is due, and stalls its upgrade. socketioxide cannot
 //! disconnect such a socket. The overflow is part of the session's [`Backlog`], whose limit disconnects a client that falls too far behind.
 
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! Protects replay during the upgrade of a session without the `any_server` layer.
 //!
-//! engineioxide 0.17.9 loses a packet if an upgrade follows a poll that has reached `max_payload`, and only that layer can time the upgrade.
+//! engineioxide loses a packet if an upgrade follows a poll that has reached `max_payload`, and only that layer can time the upgrade.
 //! Without it, replay stays below that size while the upgrade is likely. If the upgrade comes later, the client is told.
 
 use std::sync::Weak;
