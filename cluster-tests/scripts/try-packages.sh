@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 [ -e "${1:?usage: try-packages.sh FOLDER}/roomcast-$VERSION.tgz" ] || fail "$1 has no release of $VERSION: run assemble-release.sh first"
 files=$(cd "$1" && pwd)
 platform=$(host_platform)
-PNPM=pnpm@12.31.0
+PNPM=pnpm@12.32.0
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 main() {

@@ -13,7 +13,7 @@ from .._errors import warn_once
 TESTED = {
     "daphne": ("4.3",),
     "eventlet": ("0.41",),
-    "fastapi": ("0.162", "0.171"),
+    "fastapi": ("0.162", "0.172"),
     "Flask-SocketIO": ("5.7",),
     "gevent": ("26.9",),
     "granian": ("2.8", "3.0"),
