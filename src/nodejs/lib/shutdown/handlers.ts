@@ -183,7 +183,7 @@ class Handlers {
       }
     };
     const call = (listener: Listener, self: unknown, args: unknown[]): unknown =>
-      this.call(listener, self, args, socket, connecting.get(socket)?.ends);
+      this.call(listener, self, args, socket);
     const observer = (listener: Listener): Listener =>
       function (this: unknown, ...args) {
         restore();
@@ -213,14 +213,17 @@ class Handlers {
     }
   }
 
-  /** Calls and follows a handler, and adds its end to `ends`. Returns what stands for its result, which `captureRejections` may look at. */
-  call(handler: Listener, self: unknown, args: unknown[], socket: Socket, ends?: Promise<void>[]): unknown {
+  /**
+   * Calls and follows a handler. While its socket connects, it counts as a connection handler. Returns what stands for its result, which
+   * `captureRejections` may look at.
+   */
+  call(handler: Listener, self: unknown, args: unknown[], socket: Socket): unknown {
     const key = keyScopes.get(socket?.conn);
     if (key?.stage !== "saved") {
       const caller = key && { scope: key, asked: [], mayAwaitClient: false };
       const apply = (): unknown => handler.apply(self, args);
       const result = caller ? currentCaller.run(caller, apply) : apply();
-      return this.follow(result, types.isAsyncFunction(handler), socket, ends, caller);
+      return this.follow(result, types.isAsyncFunction(handler), socket, caller);
     }
     // The key's state is gone, which the handler may not expect.
     try {
@@ -234,13 +237,7 @@ class Handlers {
   }
 
   /** Only a promise that `isOwn`, as that of an async function, is sure to have no other reaction, so that a derived one can take its place. */
-  private follow(
-    result: unknown,
-    isOwn: boolean,
-    socket: Socket,
-    ends?: Promise<void>[],
-    caller?: Caller,
-  ): unknown {
+  private follow(result: unknown, isOwn: boolean, socket: Socket, caller?: Caller): unknown {
     if (!types.isPromise(result)) {
       if (this.hiddenMs > 0) this.hide(this.scopesOf(socket));
       return result;
@@ -249,7 +246,7 @@ class Handlers {
     work.promise = new WeakRef(result);
     work.isPolled = !isOwn;
     caller?.scope.callers.set(work, caller);
-    ends?.push(work.ended());
+    connecting.get(socket)?.ends.push(work.ended());
     return isOwn ? result.finally(() => work.end()) : result;
   }
 
