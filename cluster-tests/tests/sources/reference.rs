@@ -22,6 +22,8 @@ const CONSTANTS: &[(&str, &str, &str)] = &[
     ("Namespace path", "base/ids.rs", "NamespaceId::MAX_LEN"),
     ("Time in which a client reads nothing", "serve/connections/mod.rs", "WRITE_TIMEOUT"),
     ("Forwarded connections", "quic/endpoint.rs", "MAX_FORWARDED"),
+    ("Streams of one HTTP/2 connection", "nodejs/lib/forwarding/turns.ts", "MAX_STREAMS"),
+    ("Pipelined requests that wait", "nodejs/lib/forwarding/turns.ts", "MAX_PIPELINED"),
     ("Session of `connectionStateRecovery`", "nodejs/lib/recovery/handover.ts", "BATCH_SESSION_BYTES"),
     ("Wait of `rejoin`", "engine/replay/backfill/rounds.rs", "VERDICT_MS"),
     ("Rooms that one server watches", "engine/presence/publisher.rs", "MAX_WATCHES"),

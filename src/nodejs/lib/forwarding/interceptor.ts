@@ -12,6 +12,7 @@ import { type Forward, type Forwarder, UPGRADE_MS } from "./forwarder";
 import type { Passing } from "./passing";
 import { headersWithState } from "./request-state";
 import { warnSticky } from "./sticky-warning";
+import { waitsForTurn } from "./turns";
 import { canRelay, relayWebSocket } from "./websocket-relay";
 import { clearTimeout, performance, setTimeout, sleep } from "../timers";
 
@@ -149,6 +150,9 @@ export class EngineIoInterceptor {
     };
     if (!this.shouldForward(req, id)) {
       return handleLocally();
+    }
+    if (waitsForTurn(req, res, () => this.handleRequest(req, res))) {
+      return;
     }
     // A socket that closes while the body is read has no address, unless this has cached it.
     void req.socket.remoteAddress;

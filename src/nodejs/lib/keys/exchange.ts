@@ -1,11 +1,7 @@
 // An HTTP exchange: its wait for a key or a holder, and its end.
 
 import type { IncomingMessage, ServerResponse } from "node:http";
-import type { Socket } from "node:net";
-import { PipeSocket } from "../forwarding/pipes";
-
-/** The number of waiting requests that have stopped each connection. */
-const holds = new WeakMap<Socket, number>();
+import { hold } from "../forwarding/turns";
 
 /**
  * Begins the wait of a request. The returned function ends it, and says whether the request is still to be served.
@@ -25,24 +21,6 @@ export function beginWait(req: IncomingMessage & { upgrade?: boolean }): () => b
     if (upgrade && socket.readableEnded) socket.destroy();
     return !socket.destroyed;
   };
-}
-
-function hold(socket: Socket, change: 1 | -1): void {
-  const count = (holds.get(socket) ?? 0) + change;
-  holds.set(socket, count);
-  if (socket instanceof PipeSocket) {
-    socket.hold(count > 0);
-  } else if (count === 0) {
-    socket.off("resume", pause).resume();
-  } else if (count === 1 && change === 1) {
-    // The parser resumes it at the end of a request.
-    socket.on("resume", pause).pause();
-  }
-}
-
-/** The HTTP server reads again at `resume`, even if the socket has been paused since that event was scheduled. It stops at `pause`. */
-function pause(this: Socket): void {
-  this.pause().emit("pause");
 }
 
 /** Calls `listener` once: when the response has ended, and also an upload that is still being read by then. */

@@ -10,6 +10,7 @@ import { interceptors } from "../forwarding/interceptor";
 import type { PipeSocket } from "../forwarding/pipes";
 import { type RequestEvent, answerExpectation, isRequestEvent } from "../forwarding/request-events";
 import { headersWithConnection } from "../forwarding/request-state";
+import { endTurn, waitsForTurn } from "../forwarding/turns";
 import type { Connection as Session, HttpServer, Server } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import { onAttached } from "../listening";
@@ -111,7 +112,7 @@ export class KeyRouter implements KeyedRequests {
     return original;
   }
 
-  /** For a request whose key may have moved since another server sent it, as during a stall of the event loop. */
+  /** For a request that has waited for its turn, or whose key may have moved since another server sent it, as during a stall of the event loop. */
   private routeAgain(
     expired: NativeKeyUse | undefined,
     event: string,
@@ -138,12 +139,18 @@ export class KeyRouter implements KeyedRequests {
     if (isEngine && sessionId(req) !== "" && !/[?&]EIO=3(&|$)/.test(req.url!)) {
       return false;
     }
+    const retry = (): void => this.routeAgain(undefined, event, args, emit);
+    if (event !== "upgrade" && waitsForTurn(req, args[1] as ServerResponse, retry)) {
+      return true;
+    }
     const reading = this.lookup.read(req);
     if (reading === undefined) {
+      endTurn(req);
       return false;
     }
     const proceed = (key: Reading): void => {
       if (key === undefined) {
+        endTurn(req);
         emit(event, ...args);
       } else if (event === "upgrade") {
         this.routeUpgrade(key, req, args[1] as Connection, args[2] as Buffer, emit);
@@ -186,6 +193,7 @@ export class KeyRouter implements KeyedRequests {
       if ("status" in place) {
         refuse(place);
       } else if ("share" in place) {
+        endTurn(req);
         this.served.set(req, req.url);
         this.holder.addRequest(key, place, req, res);
         emit(event, req, res);

@@ -149,7 +149,7 @@ test("aborted pipelined requests do not keep their key", async (t) => {
     const connection = connect(new URL(via.url).port, "127.0.0.1");
     connection.write(`GET ${path}?room=${key} HTTP/1.1\r\nHost: x\r\n\r\n`.repeat(2));
     const [socket] = await accepted;
-    await until("both have arrived", () => responses.length === 2);
+    await until("the first has arrived", () => responses.length === 1);
     client.close();
     connection.destroy();
     await until("the server sees the end", () => socket.closed);

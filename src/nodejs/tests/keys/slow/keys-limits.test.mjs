@@ -1,7 +1,8 @@
 // The limits of the requests and claims that wait for a holder, or for `keyOf`.
 
 import assert from "node:assert/strict";
-import { connect } from "node:net";
+import { once } from "node:events";
+import { connect, createServer } from "node:http2";
 import { test } from "node:test";
 import { until } from "../../cluster.mjs";
 import { ask, closeAll, gate, heldBy, holderVia, roomOf, startKeyedCluster } from "../keyed-servers.mjs";
@@ -54,11 +55,14 @@ test("beyond 10,000 waiting lookups, further ones are refused until those have e
   let lookups = 0;
   const keyOf = (req) => (req.url.startsWith("/alias") ? (lookups++, found) : roomOf(req));
   const [a] = await startKeyedCluster(1, { keys: { keyOf } });
-  // Pipelined, so that they need few descriptors.
-  const sockets = Array.from({ length: 100 }, () => connect(new URL(a.url).port, "127.0.0.1"));
-  t.after(() => (sockets.forEach((socket) => socket.destroy()), a.io.close()));
-  const requests = "GET /alias HTTP/1.1\r\nHost: x\r\n\r\n".repeat(MAX_WAITING / sockets.length);
-  sockets.forEach((socket) => socket.resume().write(requests));
+  // Over HTTP/2, so that they need few descriptors.
+  const http2 = createServer().on("request", (req, res) => a.http.emit("request", req, res));
+  await once(http2.listen(0, "127.0.0.1"), "listening");
+  const sessions = Array.from({ length: 100 }, () => connect(`http://127.0.0.1:${http2.address().port}`));
+  t.after(() => (sessions.forEach((session) => session.destroy()), http2.close(), a.io.close()));
+  for (let index = 0; index < MAX_WAITING; index++) {
+    sessions[index % sessions.length].request({ ":path": "/alias" }).resume();
+  }
   await until("all wait", () => lookups === MAX_WAITING);
 
   const { status, text } = await ask(`${a.url}/alias`);
