@@ -18,6 +18,8 @@ pub(crate) struct Settings {
     pub(crate) retention: Duration,
     /// The keys for tickets. `None` until the server starts.
     pub(crate) keys: Option<Vec<hmac::Key>>,
+    /// See [`mark_keys`](super::session::ticket::mark_keys).
+    pub(crate) mark_keys: Vec<hmac::Key>,
     pub(crate) resume_window: Duration,
     /// See [`VERDICT_MS`](super::backfill::rounds::VERDICT_MS).
     pub(crate) verdict_ms: u64,

@@ -66,7 +66,8 @@ impl NodeBuilder {
         let doubtful_host = self.doubtful_host().filter(|_| !is_emitter);
         let session_keys = self.session_keys().map_err(unusable)?;
         #[cfg(feature = "events")]
-        let ticket_keys = self.ticket_keys()?;
+        let (ticket_keys, cluster) =
+            (self.ticket_keys()?, crate::quic::tls::ClusterName::new(&self.cluster).map_err(unusable)?);
         let has_secret = self.secret.is_some() || self.pem.is_some();
         let all_clusters = self.listed_clusters(is_emitter).map_err(unusable)?;
         let pool = self.pool.as_deref().filter(|_| !is_emitter).map_or(Ok(None), PoolName::parse);
@@ -129,7 +130,7 @@ impl NodeBuilder {
         };
         let actors = Actors::start(deps, is_simulated).await?;
         #[cfg(feature = "events")]
-        engine.replay.configure(config.missed.clone(), ticket_keys);
+        engine.replay.configure(config.missed.clone(), ticket_keys, cluster.as_str());
         let (first, own) = (identity.clone(), members.clone());
         let now = move || {
             // The first member is this server.

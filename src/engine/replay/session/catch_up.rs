@@ -71,7 +71,8 @@ impl SessionState {
         self.connected_ms?;
         self.check_removals(cx);
         let key = self.everyone;
-        let room = self.rooms.get(&key).filter(|room| room.proof.is_closed())?;
+        let room =
+            self.rooms.get(&key).filter(|room| room.proof.is_closed() && !room.has_unknown_issuer(cx))?;
         let review = room.catch_up.as_ref()?.review;
         if review.finding != Finding::NoLoss
             || find_loss(&room.range, &cx.ledger.horizon(), cx.log.losses(key.key)).is_some()

@@ -105,15 +105,16 @@ impl Presented {
             if self.claims.contains_key(&room) {
                 continue;
             }
-            let keys = if self.failures < MAX_FAILURES { cx.keys } else { &[] };
+            let claimed_issuer = Ticket::claimed_issuer(&text);
+            let checked = claimed_issuer.filter(|_| self.failures < MAX_FAILURES);
+            let keys = checked.map(|issuer| cx.keys_of(issuer)).unwrap_or_default();
             let body = Body::read(keys, &text, room.digest);
             let ticket = body.as_ref().map(Body::ticket);
             let Some(ticket) = ticket.or_else(|| Ticket::read(keys, &text, ns.path(), name.as_deref()))
             else {
                 self.failures += 1;
                 // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
-                let is_unknown = |issuer| issuer != cx.own && !cx.ledger.contains(issuer);
-                let is_foreign = Ticket::claimed_issuer(&text).is_some_and(is_unknown);
+                let is_foreign = claimed_issuer.is_some_and(|issuer| !cx.is_member(issuer));
                 self.refused.insert(room, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
                 continue;
             };

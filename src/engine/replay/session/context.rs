@@ -38,6 +38,7 @@ pub(crate) struct Context<'a> {
     pub(crate) ends_tickets_of_0_10: bool,
     pub(crate) removals: &'a Removals,
     pub(crate) keys: &'a [hmac::Key],
+    pub(crate) mark_keys: &'a [hmac::Key],
     pub(crate) verdicts: &'a [AtomicU64],
     pub(crate) budget: &'a Budget,
 }
@@ -51,18 +52,34 @@ pub(crate) struct TicketFormat {
 }
 
 impl Context<'_> {
+    /// Whether a server is known to be, or to have been, a member of this cluster. A new server learns the history with its first backfill.
+    pub(super) fn is_member(&self, server: InstanceId) -> bool {
+        server == self.own || self.ledger.contains(server)
+    }
+
+    /// Whether a validly signed ticket with this issuer is known to be from this cluster.
+    pub(super) fn has_issued(&self, issuer: InstanceId) -> bool {
+        issuer == ticket::MARKED || self.is_member(issuer)
+    }
+
+    pub(super) fn keys_of(&self, issuer: InstanceId) -> &[hmac::Key] {
+        if issuer == ticket::MARKED { self.mark_keys } else { self.keys }
+    }
+
     pub(crate) fn ticket(&self, ns: &NamespaceId, room: &Room, past: &Past) -> String {
-        let (name, since) = (room.name.as_deref(), room.range.since);
+        let name = room.name.as_deref();
+        // A mark replaces the issuer, so it must not vouch for a membership in another cluster.
+        let since = if room.is_marked && room.has_unknown_issuer(self) { self.now } else { room.range.since };
         let issuer = match room.redeemed {
             _ if room.is_marked => ticket::MARKED,
             Some(_) => room.range.joined_on,
             None => self.own,
         };
         if self.ticket_format.is_of_0_10 {
-            return Ticket { issuer, since }.sign(self.keys, ns.path(), name);
+            return Ticket { issuer, since }.sign(self.keys_of(issuer), ns.path(), name);
         }
         let past = name.is_none().then(|| past.clone());
-        Body::new(issuer, since, room.standing, past).sign(self.keys, Digest::of(ns, name))
+        Body::new(issuer, since, room.standing, past).sign(self.keys_of(issuer), Digest::of(ns, name))
     }
 
     /// Queues a room's verdict for a client, and counts it. An "incomplete" that has not been sent yet stands for the later ones.

@@ -55,6 +55,7 @@ impl SessionState {
             return false;
         }
         self.check_removals(cx);
+        self.end_unknown_tickets(&keys, cx);
         let unread = Unread { replayed: Vec::new(), ..self.target.unread() };
         let Some(held) = self.held(keys, &unread, cx) else { return false };
         if held.has_hole {
@@ -78,7 +79,9 @@ impl SessionState {
             self.end_ticket(self.everyone);
             self.is_rejected = true;
         }
-        let held = self.held(self.rooms.keys().copied().collect(), &self.target.unread(), cx)?;
+        let keys: Vec<_> = self.rooms.keys().copied().collect();
+        self.end_unknown_tickets(&keys, cx);
+        let held = self.held(keys, &self.target.unread(), cx)?;
         self.has_sent_last = true;
         // Also without a hole, because the adapter may discard the unread broadcasts to live rooms.
         self.freeze(cx);

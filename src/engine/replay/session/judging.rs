@@ -30,6 +30,12 @@ impl SessionState {
             let Some(progress) = room.proof.progress.clone().filter(|_| !can_wait && !must_wait) else {
                 continue;
             };
+            if room.awaits_issuer(cx) {
+                continue;
+            }
+            if room.has_unknown_issuer(cx) {
+                room.end_unknown_ticket(self.gap_end, cx);
+            }
             room.follow_log(key.key, cx.log, local);
             room.note_clock_jump(&progress, cx);
 
@@ -77,7 +83,8 @@ impl SessionState {
             for room in waiter.rooms.iter().filter_map(|key| rooms.get(key)) {
                 let Some(catch_up) = &room.catch_up else { continue };
                 let progress = room.proof.progress.as_ref()?;
-                if is_connected && (progress.is_complete || room.proof.is_closed()) {
+                let is_opening = room.proof.is_closed() && !room.awaits_issuer(cx);
+                if is_connected && (progress.is_complete || is_opening) {
                     return None;
                 }
                 match catch_up.outcome() {

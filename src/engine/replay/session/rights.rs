@@ -2,14 +2,18 @@
 //!
 //! Invariant: a redeemed ticket is compared with the [removals](crate::engine::replay::removals) before each batch of its replay, and keeps
 //! its [`Standing`] until every server has responded. So no renewal hides a removal that this server has not heard of yet.
+//!
+//! Invariant: nothing from before the redemption of a ticket is sent until its signed issuer is known as a member of this cluster. Until then,
+//! a renewal keeps that issuer.
 
 use smallvec::SmallVec;
 
 use super::ticket::Standing;
-use super::{REDEEM_MS, SessionState};
+use super::{REDEEM_MS, Room, SessionState};
 use crate::base::hash::HashSet;
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
+use crate::engine::replay::range::ReplayRange;
 use crate::engine::replay::removals::Removal;
 use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
 use crate::engine::replay::verdict::{Finding, Incomplete};
@@ -98,7 +102,7 @@ impl SessionState {
         let mut ended = HashSet::default();
         let mut unlasting = SmallVec::new();
         for removal in found {
-            if self.is_spared(removal, &ended) {
+            if self.is_spared(removal, &ended, cx) {
                 continue;
             }
             let named = removal.rooms.iter().filter_map(|room| tickets.get_key_value(room));
@@ -148,6 +152,15 @@ impl SessionState {
         }
     }
 
+    /// Ends the tickets for some rooms if their issuers are still unknown, because a command does not wait for the backfill.
+    pub(super) fn end_unknown_tickets(&mut self, rooms: &[RoomId], cx: &Context<'_>) {
+        for id in rooms {
+            if let Some(room) = self.rooms.get_mut(id).filter(|room| room.has_unknown_issuer(cx)) {
+                room.end_unknown_ticket(self.gap_end, cx);
+            }
+        }
+    }
+
     /// The subjects of the removals that can concern the client. These include the rooms that it has joined only since: it can have been a
     /// member before, and can leave out the ticket by which a command has selected it.
     fn subjects(&self) -> impl Iterator<Item = Digest> {
@@ -156,12 +169,37 @@ impl SessionState {
     }
 
     /// Whether a command has excepted the client, according to its tickets. Earlier removals have ended those for the rooms in `ended`.
-    fn is_spared(&self, removal: &Removal, ended: &HashSet<RoomId>) -> bool {
+    fn is_spared(&self, removal: &Removal, ended: &HashSet<RoomId>, cx: &Context<'_>) -> bool {
+        let covers = |range: &ReplayRange| range.since <= removal.stamp && cx.has_issued(range.joined_on);
         removal.except.iter().filter(|room| !ended.contains(*room)).any(|room| {
             let claim = self.claims.get(room).filter(|claim| !claim.is_superseded);
             let ranges = [self.rooms.get(room).map(|it| &it.range), claim.map(|it| &it.range)];
-            self.past.ids.contains(room) || ranges.into_iter().flatten().any(|it| it.since <= removal.stamp)
+            self.past.ids.contains(room) || ranges.into_iter().flatten().any(covers)
         })
+    }
+}
+
+impl Room {
+    /// Whether its redeemed ticket may be from another cluster.
+    pub(super) fn has_unknown_issuer(&self, cx: &Context<'_>) -> bool {
+        self.redeemed.is_some() && !cx.has_issued(self.range.joined_on)
+    }
+
+    /// Whether a response to the backfill may still name the unknown issuer.
+    pub(super) fn awaits_issuer(&self, cx: &Context<'_>) -> bool {
+        self.has_unknown_issuer(cx)
+            && !self.proof.progress.as_ref().is_some_and(|progress| progress.is_complete)
+    }
+
+    /// Begins a new membership, with the verdict [`Lost`](Incomplete::Lost): the issuer may also be from before a restart of all servers.
+    pub(super) fn end_unknown_ticket(&mut self, gap_end: Option<Stamp>, cx: &Context<'_>) {
+        // A client in a middleware gets no broadcast to the namespace.
+        let since = if self.name.is_none() { gap_end } else { self.redeemed };
+        self.range.raise_start(since.unwrap_or(cx.now));
+        self.range.joined_on = cx.own;
+        if let Some(catch_up) = self.catch_up.as_mut().filter(|it| it.review.finding == Finding::NoLoss) {
+            catch_up.review.finding = Finding::Unreported(Incomplete::Lost);
+        }
     }
 }
 

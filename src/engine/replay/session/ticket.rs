@@ -5,6 +5,8 @@
 //!
 //! A ticket is base64url of a body and a tag (10 bytes). The tag is HMAC-SHA256 with a key of the cluster, and also covers the namespace and
 //! the room. The body begins with the issuing server (6 bytes). In the format of 0.10.0, only the time (8 bytes) follows.
+//!
+//! Clusters with one secret have the same key, so only the issuer ties a ticket to its cluster: see [`rights`](super::rights).
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
@@ -71,6 +73,12 @@ pub(crate) struct Body {
     pub(super) past: Option<Past>,
 }
 
+/// The keys for [`MARKED`] tickets. These name no server, so their keys have to tie them to the cluster.
+pub(crate) fn mark_keys(keys: &[hmac::Key], cluster: &str) -> Vec<hmac::Key> {
+    let label = [b"\0marked\0", cluster.as_bytes()].concat();
+    keys.iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(key, &label).as_ref())).collect()
+}
+
 impl Standing {
     /// The subject of the removals of this client.
     pub(crate) fn subject(self) -> Digest {
@@ -106,7 +114,7 @@ impl Body {
         BASE64URL.encode([&body[..], &Self::tag(key, room, &body).as_ref()[..TAG_BYTES]].concat())
     }
 
-    /// `None` if no server of the cluster has made the ticket for this room. Only signed bytes reach the decoder.
+    /// `None` if no server with these keys has made the ticket for this room. Only signed bytes reach the decoder.
     pub(crate) fn read(keys: &[hmac::Key], text: &str, room: Digest) -> Option<Self> {
         let bytes = BASE64URL.decode(text).ok()?;
         let (body, tag) = bytes.split_last_chunk::<TAG_BYTES>()?;
@@ -126,7 +134,7 @@ impl Ticket {
         BASE64URL.encode([&self.signed()[..], &self.tag(key, ns, room).as_ref()[..TAG_BYTES]].concat())
     }
 
-    /// `None` if no server of the cluster has made the ticket for this room.
+    /// `None` if no server with these keys has made the ticket for this room.
     pub(crate) fn read(keys: &[hmac::Key], text: &str, ns: &str, room: Option<&str>) -> Option<Self> {
         let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
         let (issuer, rest) = bytes.split_first_chunk()?;

@@ -177,6 +177,7 @@ impl ReplayState {
             ends_tickets_of_0_10: !format.is_of_0_10 && update_age_us > self.ticket_age_us(),
             removals: &self.removals,
             keys: self.settings.keys.as_deref().unwrap_or_default(),
+            mark_keys: &self.settings.mark_keys,
             verdicts: &*self.verdicts,
             budget: &self.held_budget,
         };

@@ -58,6 +58,7 @@ impl ReplayTarget for Arc<Mutex<Buffer>> {
 }
 
 struct Server {
+    own: InstanceId,
     ns: NamespaceId,
     log: ReplayLog,
     ledger: Ledger,
@@ -66,6 +67,7 @@ struct Server {
     /// In seconds after the join.
     second: u64,
     keys: [hmac::Key; 1],
+    mark_keys: Vec<hmac::Key>,
     verdicts: [AtomicU64; REPLAY_VERDICTS.len()],
     budget: budget::Budget,
     buffer: Arc<Mutex<Buffer>>,
@@ -73,14 +75,21 @@ struct Server {
 
 impl Server {
     fn new() -> Self {
+        Self::of_cluster(OWN, "main")
+    }
+
+    fn of_cluster(own: InstanceId, cluster: &str) -> Self {
+        let keys = [hmac::Key::new(hmac::HMAC_SHA256, b"key")];
         Self {
+            own,
             ns: NamespaceId::new("/").unwrap(),
             log: ReplayLog::new(usize::MAX),
             ledger: Ledger::default(),
             emitters: Emitters::default(),
             removals: Removals::new(usize::MAX),
             second: 10,
-            keys: [hmac::Key::new(hmac::HMAC_SHA256, b"key")],
+            mark_keys: ticket::mark_keys(&keys, cluster),
+            keys,
             verdicts: Default::default(),
             budget: budget::Budget::default(),
             buffer: Arc::new(Mutex::new(Buffer { free: usize::MAX, ..Buffer::default() })),
@@ -91,7 +100,7 @@ impl Server {
         let now = JOINED.plus_us(self.second * SECOND);
         let Self { log, ledger, keys, verdicts, .. } = self;
         Context {
-            own: OWN,
+            own: self.own,
             now,
             now_ms: (self.second - 10) * 1000,
             epoch: JOINED,
@@ -104,6 +113,7 @@ impl Server {
             ends_tickets_of_0_10: self.second > 100,
             removals: &self.removals,
             keys,
+            mark_keys: &self.mark_keys,
             verdicts,
             budget: &self.budget,
         }

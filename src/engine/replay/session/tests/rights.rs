@@ -1,6 +1,7 @@
 //! What a client may read, over several connections, also if it has changed its handshake.
 
 use super::*;
+use crate::engine::replay::ledger::Record;
 use crate::engine::replay::publish;
 use crate::engine::replay::room_id::tests::LIKE_STAFF;
 use crate::quic::wire::BroadcastHeader;
@@ -121,6 +122,72 @@ fn rooms_with_one_key_stay_apart() {
     let (mut server, mut client, _) = member(&[LIKE_STAFF]);
     server.say("before the promotion", &["staff"], &[], None);
     assert_eq!(server.visit(&mut client, "id2", &["staff"]).1, json!([]));
+}
+
+/// A server with the same secret that does not know the issuer of the client's tickets. It has logged two messages since the client's join.
+fn stranger(client: &mut Client, is_marked: bool) -> Server {
+    let mut issuer = Server::of_cluster(OTHER, "other");
+    let (mut session, _) = issuer.visit(client, "id1", &["room"]);
+    if is_marked {
+        session.mark_tickets(&issuer.cx());
+        issuer.settle(&mut session, client);
+    }
+    let mut server = Server { second: issuer.second, ..Server::new() };
+    server.say("to the room", &["room"], &[], None);
+    server.say("to all", &[], &[], None);
+    server
+}
+
+#[test]
+fn a_ticket_of_another_cluster_gives_no_replay_and_neither_does_its_renewal() {
+    for is_marked in [false, true] {
+        let mut client = Client::default();
+        let mut server = stranger(&mut client, is_marked);
+        let mut session = server.connect(&client, "id2");
+        server.rejoin(&mut session, &["room"], Stamp::ZERO);
+        session.admit_to_namespace(&server.cx());
+        assert!(session.resume_namespace(HashSet::default(), &server.cx()).is_none());
+        assert_eq!(server.settle(&mut session, &mut client), json!(["/ lost", "room lost"]));
+        assert_eq!(server.visit(&mut client, "id3", &["room"]).1, json!([]));
+    }
+}
+
+#[test]
+fn a_mark_does_not_make_a_ticket_of_another_cluster_valid() {
+    let mut client = Client::default();
+    let mut server = stranger(&mut client, false);
+    let mut session = server.connect(&client, "id2");
+    server.rejoin(&mut session, &["room"], Stamp::ZERO);
+    session.mark_tickets(&server.cx());
+    // The connection ends before its backfill begins.
+    session.rooms.values_mut().for_each(|room| room.stage = Stage::Joining);
+    assert_eq!(server.settle(&mut session, &mut client), json!([]));
+    assert!(client.tickets.values().all(|ticket| Ticket::claimed_issuer(ticket) == Some(MARKED)));
+    assert_eq!(server.visit(&mut client, "id3", &["room"]).1, json!(["/ lost", "room lost"]));
+}
+
+#[test]
+fn a_replay_waits_for_the_response_that_names_its_issuer() {
+    let mut client = Client::default();
+    let mut server = stranger(&mut client, false);
+    let mut session = server.connect(&client, "id2");
+    session.admit_to_namespace(&server.cx());
+    server.step(&mut session, &[EMITTER]);
+    assert_eq!(server.sent(), json!([]));
+    server.ledger.merge(Record::with_log(OTHER), server.cx().now);
+    server.step(&mut session, &[]);
+    assert_eq!(server.sent(), json!(["to all", "complete"]));
+}
+
+#[test]
+fn a_leave_sends_nothing_older_for_a_ticket_of_another_cluster() {
+    let mut client = Client::default();
+    let mut server = stranger(&mut client, false);
+    let mut session = server.connect(&client, "id2");
+    server.rejoin(&mut session, &["room"], Stamp::ZERO);
+    server.say("live", &["room"], &[], None);
+    session.before_leave(&[Some("room".into())], &server.cx());
+    assert_eq!(server.sent(), json!(["live"]));
 }
 
 #[test]
