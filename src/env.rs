@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::ids::NodeId;
 use crate::base::parse::{bytes, closest, distance, duration, list, plain};
 use crate::base::redact::redact;
-use crate::base::variables::Variables;
+use crate::base::variables::{Variables, references};
 use crate::node::application::probe::AppProbe;
 use crate::node::builder::IdSource;
 #[cfg(feature = "status")]
@@ -45,7 +45,7 @@ const READ_ELSEWHERE: [&str; 7] = [
     "ROOMCAST_SLOW",
 ];
 
-/// Variables of which no warning quotes a part.
+/// Variables in which a remaining reference is an error instead of a warning.
 const SECRETS: [&str; 3] = ["ROOMCAST_SECRET", "ROOMCAST_ALSO_ACCEPT", "ROOMCAST_EMIT_TOKEN"];
 
 impl Variables {
@@ -90,7 +90,7 @@ impl NodeBuilder {
         Self::from_vars(|name| variables.get(name).filter(|_| !ignored.contains(&name)))
     }
 
-    /// Returns a warning for each unknown `ROOMCAST_*` variable in the environment, and for each that still has a `$(NAME)`.
+    /// Returns a warning for each unknown `ROOMCAST_*` variable in the environment, and for each that still has a reference.
     #[doc(hidden)]
     pub fn unknown_variables() -> Vec<String> {
         Variables::default().warnings()
@@ -253,28 +253,26 @@ fn pod_id(name: String, uid: Option<String>) -> String {
     }
 }
 
-/// Expands each `$(NAME)` whose variable is set, but not the references in that variable. Kubernetes only does so if the referenced
-/// variable comes earlier in the container's list, which depends on the order in the manifest.
+/// Expands each `$(NAME)` and `${NAME}` whose variable is set, but not the references in that variable. Kubernetes only expands the first
+/// form, and only if the referenced variable comes earlier in the manifest. `--env-file` and systemd expand neither.
 fn expanded(value: &str, get: impl Fn(&str) -> Option<String>) -> String {
-    let mut parts = value.split("$(");
-    let mut expanded = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        match part.split_once(')').and_then(|(name, after)| Some((get(name)?, after))) {
-            Some((replacement, after)) => expanded.extend([replacement.as_str(), after]),
-            None => expanded.extend(["$(", part]),
+    let (mut expanded, mut copied) = (String::new(), 0);
+    for reference in references(value) {
+        if let Some(replacement) = get(&value[reference.start + 2..reference.end - 1]) {
+            expanded.extend([&value[copied..reference.start], &replacement]);
+            copied = reference.end;
         }
     }
-    expanded
+    expanded + &value[copied..]
 }
 
 /// The warning for a variable, if its expanded value still has references.
 fn unexpanded(name: &str, value: &str) -> Option<String> {
-    let names = value.split("$(").skip(1).filter_map(|part| Some(part.split_once(')')?.0));
-    let references: Vec<String> = names.map(|name| format!("$({name})")).collect();
-    if references.is_empty() {
+    let remaining: Vec<&str> = references(value).map(|reference| &value[reference]).collect();
+    if remaining.is_empty() || SECRETS.contains(&name) {
         return None;
     }
-    let shown = if SECRETS.contains(&name) { "$(...)".to_owned() } else { redact(references.join(", ")) };
+    let shown = redact(remaining.join(", "));
     Some(format!(
         "the environment variable {name} is used with the literal text {shown}: a reference must name a variable that is set, and has \
          no references itself"
@@ -559,6 +557,12 @@ mod tests {
                 Some("$(UNSET), $(hostname -s):"),
             ),
             ("$(LOOP)", "$(LOOP)!", Some("$(LOOP):")),
+            ("${REGION}-$(MACHINE)$-${REGION)", "ams-148e$-${REGION)", None),
+            (
+                "${UNSET}-${REGION:-a}-$(${REGION}",
+                "${UNSET}-${REGION:-a}-$(ams",
+                Some("${UNSET}, ${REGION:-a}:"),
+            ),
         ] {
             let name = "ROOMCAST_FAILURE_DOMAIN";
             let vars =
@@ -570,7 +574,22 @@ mod tests {
         }
         let token = serde_json::json!({ "ROOMCAST_EMIT_TOKEN": "open$(sesame)" });
         let warnings = serde_json::from_value::<Variables>(token).unwrap().warnings().join("\n");
-        assert!(warnings.contains("ROOMCAST_EMIT_TOKEN") && !warnings.contains("sesame"), "{warnings}");
+        assert!(!warnings.contains("sesame"), "{warnings}");
+    }
+
+    #[tokio::test]
+    async fn a_remaining_reference_in_a_token_or_a_secret_is_an_error() {
+        for value in ["${sesame}", "open$(sesame)", "${{ secrets.sesame }}"] {
+            let variables = SECRETS.map(|name| (name, from(&[(name, value)])));
+            let in_code = ("emit_token", Ok(Node::builder().emit_token(value)));
+            for (name, builder) in variables.into_iter().chain([in_code]) {
+                let started = async { builder?.listen("127.0.0.1:0").start().await };
+                let error = started.await.err().unwrap().to_string();
+                assert!(error.contains(name) && error.contains("unexpanded"), "{error}");
+                assert!(!error.contains("sesame"), "{error}");
+            }
+        }
+        ClusterSecret::parse(&format!("# from $(openssl rand -hex 32)\n{}", "5e".repeat(32))).unwrap();
     }
 
     #[test]

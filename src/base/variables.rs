@@ -1,6 +1,7 @@
 //! The environment variables of a program.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::Deserialize;
 
@@ -33,6 +34,25 @@ impl Variables {
         let is_same = |own: &str| own == name || cfg!(windows) && own.eq_ignore_ascii_case(name);
         self.0.iter().find(|(own, _)| is_same(own)).map(|(_, value)| value.as_str())
     }
+}
+
+/// Describes a reference in the error for a token or a secret, which must not quote it.
+pub(crate) const UNEXPANDED: &str = "an unexpanded reference to a variable, $(...) or ${...}";
+
+/// The positions of the references `$(NAME)` and `${NAME}` in a text, with their brackets. Of nested ones, only the innermost counts.
+pub(crate) fn references(text: &str) -> impl Iterator<Item = Range<usize>> {
+    let opens = |(start, _): (usize, &str)| match text.as_bytes().get(start + 1)? {
+        b'(' => Some((start, ')')),
+        b'{' => Some((start, '}')),
+        _ => None,
+    };
+    let mut openings = text.match_indices('$').filter_map(opens).peekable();
+    let candidates = std::iter::from_fn(move || {
+        let (start, closing) = openings.next()?;
+        let next = openings.peek().map_or(text.len(), |(next, _)| *next);
+        Some(text[start..next].find(closing).map(|last| start..start + last + 1))
+    });
+    candidates.flatten()
 }
 
 /// The value of `TEST_ROOMCAST_<name>`, by which roomcast's own tests change what no setting does.

@@ -255,7 +255,7 @@ impl NodeBuilder {
     }
 
     /// Lets external publishers with this token emit to the cluster's clients through `POST /emit` on the status endpoint. A missing or
-    /// empty token disables that route. Default is none.
+    /// empty token disables that route, and one with `$(NAME)` or `${NAME}` fails the start. Default is none.
     pub fn emit_token(mut self, token: impl Into<String>) -> Self {
         self.emit_token = Some(plain(&token.into()).to_owned()).filter(|token| !token.is_empty());
         self

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{unusable, wall_clock};
 use crate::base::ids::NodeId;
+use crate::base::variables::{UNEXPANDED, references};
 use crate::node::builder::NodeBuilder;
 use crate::node::error::StartError;
 use crate::quic::endpoint::Endpoint;
@@ -35,6 +36,16 @@ impl NodeBuilder {
             (None, None) => return Err(StartError::Config(NO_SECRET.into())),
         };
         identity.map_err(unusable)
+    }
+
+    /// Refuses a token that is only the template of one, because anybody who has seen the template knows it.
+    pub(super) fn check_emit_token(&self) -> Result<(), StartError> {
+        if self.emit_token.as_deref().is_none_or(|token| references(token).next().is_none()) {
+            return Ok(());
+        }
+        Err(StartError::Config(format!(
+            "ROOMCAST_EMIT_TOKEN or `emit_token` has {UNEXPANDED}: set that variable, or generate a token with `openssl rand -hex 32`"
+        )))
     }
 
     /// The keys for session id checksums. They derive from the secrets or, with certificates, from the cluster name. In that case anybody

@@ -62,6 +62,7 @@ impl NodeBuilder {
                 "`{setting}` is 0, which prevents all links to other servers"
             )));
         }
+        self.check_emit_token()?;
         let is_simulated = self.simulated.is_some();
         let doubtful_host = self.doubtful_host().filter(|_| !is_emitter);
         let session_keys = self.session_keys().map_err(unusable)?;

@@ -10,6 +10,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use crate::base::parse::plain;
 use crate::base::redact::redact;
+use crate::base::variables::{UNEXPANDED, references};
 
 /// The secret that all servers of a cluster share. Anyone who has it can join the cluster, so treat it like a private key.
 ///
@@ -116,6 +117,9 @@ impl ClusterSecret {
             if is_comment { ' ' } else { c }
         };
         let text: String = text.chars().map(blank_comment).collect();
+        if references(&text).next().is_some() {
+            return Err(SecretError::Unusable { origin: format!("{origin} has {UNEXPANDED}") });
+        }
         let is_wrong = |c: char| !c.is_ascii_hexdigit() && !is_separator(c) && !matches!(c, ',' | ';');
         if let Some(before) = text.replace("0x", "00").replace("0X", "00").chars().position(is_wrong) {
             let (position, length) = (before + 1, text.chars().count());
