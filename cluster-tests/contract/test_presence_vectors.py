@@ -188,3 +188,16 @@ def test_python_and_node_js_list_each_others_clients(cluster):
     controls = sorted(server.control.sid for server in cluster.servers)
     assert sorted(it["sid"] for it in python.control.call("patiently", "clients", "controls")) == controls
     assert sorted(it["sid"] for it in nodejs.control.call("fetchSockets", "controls")) == controls
+
+
+@pytest.mark.parametrize("cluster", MIXED, indirect=True)
+def test_data_that_is_too_deep_ends_no_watch_and_no_list(cluster):
+    python, nodejs, *_ = cluster.servers
+    room = "controls"
+    client = connect(cluster, nodejs, {"user": "odd", "deep": json.loads("[" * 300 + "]" * 300)}, [room])
+    pruned = {"user": "odd", "deep": json.loads("[" * 255 + "null" + "]" * 255)}
+    for server in [python, nodejs]:
+        becomes(lambda server=server: [it["data"] for it in watched(server, "list", room).get("odd", [])], [pruned], server.language)
+    assert pruned in [it["data"] for it in python.control.call("patiently", "clients", room)]
+    client.leave()
+    becomes(lambda: "odd" in watched(python, "list", room), False, "its entry")

@@ -9,6 +9,7 @@ pub(crate) mod hash;
 pub(crate) mod ids;
 #[cfg(feature = "socketioxide")]
 pub(crate) mod inline;
+pub(crate) mod json;
 pub mod parse;
 pub(crate) mod redact;
 pub(crate) mod scope;

@@ -67,20 +67,32 @@ pub use self::rpc::missing::{Missing, MissingReason, TooManyRequests};
 pub(crate) use self::rpc::responses::ResponseStream;
 pub(crate) use self::rpc::{CLOSE, OutgoingRequest, Reply, Request, Targets, everyone, servers};
 use crate::base::ids::{NodeId, PeerSlot};
+use crate::base::json;
 use crate::peers::config::LinkConfig;
 use crate::peers::liveness::{EndSignal, Evidence};
 use crate::peers::peer::{Peer, count};
 use crate::quic::wire::BroadcastHeader;
 
-/// The data for a client is too large. The previous data is unchanged.
+/// The data for a client is too large, or is JSON with more than 256 levels of arrays and objects. The previous data is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-#[error("the client data is {got} bytes: the limit is {limit}")]
+#[error("the client data {}", self.problem())]
 pub struct DataError {
     /// The length of the data, in bytes.
     pub got: usize,
     /// [`RequestsConfig::max_data_bytes`].
     pub limit: usize,
+}
+
+impl DataError {
+    fn problem(&self) -> String {
+        let Self { got, limit } = self;
+        if got > limit {
+            format!("is {got} bytes: the limit is {limit}")
+        } else {
+            format!("has more than {} levels of arrays and objects", json::MAX_DEPTH)
+        }
+    }
 }
 
 /// The parts of a server, held by its adapters and its links.
@@ -214,7 +226,10 @@ impl Engine {
     /// Checks and copies the data that a user sets for a client. The copy keeps no larger buffer in memory.
     pub(crate) fn client_data(&self, data: &[u8]) -> Result<Bytes, DataError> {
         let (got, limit) = (data.len(), self.rpc.config.max_data_bytes);
-        if got > limit { Err(DataError { got, limit }) } else { Ok(Bytes::copy_from_slice(data)) }
+        if got > limit || json::is_deeper_json(data, json::MAX_DEPTH) {
+            return Err(DataError { got, limit });
+        }
+        Ok(Bytes::copy_from_slice(data))
     }
 
     /// The number of clients whose disconnect handlers are running, and began within this time.

@@ -74,7 +74,8 @@ impl Client {
     /// copied and replaces the previous one.
     ///
     /// # Errors
-    /// [`DataError`] if it is longer than [`max_data_bytes`](crate::config::RequestsConfig::max_data_bytes). The previous value is kept.
+    /// [`DataError`] if it is longer than [`max_data_bytes`](crate::config::RequestsConfig::max_data_bytes), or is JSON with more than
+    /// 256 levels. The previous value is kept.
     pub fn set_data(&self, data: impl Into<Bytes>) -> Result<(), DataError> {
         self.inner.set_data(&self.entry, &data.into())
     }

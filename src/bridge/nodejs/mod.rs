@@ -338,7 +338,7 @@ impl Namespace {
                     id,
                     server,
                     rooms,
-                    data: String::into_bytes(data),
+                    data: SocketRecord::limited(String::as_bytes(&data)),
                 };
                 let sockets = from_slice::<Vec<Socket>>(payload)?.into_iter().map(record).collect();
                 reply.respond_with_list(parts(sockets));

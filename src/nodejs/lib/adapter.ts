@@ -676,9 +676,13 @@ export function incomplete(got: number, expected: number, missing: string[], fai
 
 /** A socket of another server, as `RemoteSocket` takes it. */
 function readSocket({ id, rooms, data }: { id: string; rooms: string[]; data: string }) {
-  if (data.startsWith(HANDSHAKE)) {
-    const socket = JSON.parse(data.slice(1));
-    return { id, rooms: socket.rooms ?? rooms, data: socket.data, handshake: socket.handshake };
+  if (data.startsWith(`${HANDSHAKE}{`)) {
+    try {
+      const socket = JSON.parse(data.slice(1));
+      return { id, rooms: socket.rooms ?? rooms, data: socket.data, handshake: socket.handshake };
+    } catch {
+      // The bytes of a Rust server can begin the same way.
+    }
   }
   // Of a Rust server: what it has set is text or bytes.
   return { id, rooms, data: data || {}, handshake: {} };

@@ -1,7 +1,6 @@
 """What a manager knows and asks about the cluster: clients, presence, members and server events."""
 
 import functools
-import json
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, TypeVar
 
@@ -9,7 +8,7 @@ from . import _native, _options
 from ._adapter import Adapter
 from ._emitters import Emitter
 from ._errors import Error, IncompleteError, warn_of_emit
-from ._events import Member, ServerHandler, members_of, to_json
+from ._events import Member, ServerHandler, from_json, members_of, to_json
 from ._presence import ClientInfo, PresenceChange, PresenceCount, PresenceList, Watches, clients_of
 from ._rooms import Rooms, name_of, names_of
 
@@ -163,7 +162,7 @@ class Cluster:
                     cluster = running.namespaces.open(path or "/").cluster
                     request = running.node.request(functools.partial(send, cluster))
                     break
-        value = read(json.loads(await request.result()))
+        value = read(from_json(await request.result()))
         if request.missing:
             error = IncompleteError(request.missing, value)
             error._failures = request.failures

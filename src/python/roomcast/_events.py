@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Literal
 
 from . import _messages, _native
-from ._errors import logger
+from ._errors import Error, logger
 from ._messages import MemberState
 from ._node import LEFT, Node
 from ._runtime import Task, call
@@ -94,7 +94,25 @@ class Handlers:
 
 
 def to_json(data: object) -> str:
-    return json.dumps(data, separators=(",", ":"), allow_nan=False, ensure_ascii=False)
+    try:
+        return json.dumps(data, separators=(",", ":"), allow_nan=False, ensure_ascii=False)
+    except RecursionError:
+        raise Error("the data has too many levels of lists and dicts") from None
+
+
+def from_json(text: bytes) -> Any:
+    """Reads the values of other servers. An integer beyond Python's digit limit becomes a float."""
+    try:
+        return json.loads(text)
+    except ValueError:
+        return json.loads(text, parse_int=_integer)
+
+
+def _integer(digits: str) -> int | float:
+    try:
+        return int(digits)
+    except ValueError:
+        return float(digits)
 
 
 def members_of(node: Node) -> list[Member]:
@@ -176,7 +194,7 @@ class Dispatcher:
                     await call(
                         self._handlers.server[header["handler"]].function,
                         header["server"],
-                        json.loads(data),
+                        from_json(data),
                     )
                 )
             finally:

@@ -264,7 +264,7 @@ class _Base:
             KeyError: If the client is not connected to this worker.
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity.
-            Error: If `data` is too large.
+            Error: If `data` is too large, or has more than 256 levels of lists and dicts.
 
         Example:
             ```python

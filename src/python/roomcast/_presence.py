@@ -1,7 +1,6 @@
 """The clients of a room on all servers: their lists, and watches that keep them up to date."""
 
 import dataclasses
-import json
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
@@ -9,6 +8,7 @@ from typing import Any, Generic, Literal, TypeVar
 
 from . import _native
 from ._errors import Error, logger
+from ._events import from_json
 from ._node import Node
 from ._runtime import call
 from ._sessions.namespace import Namespaces
@@ -96,7 +96,7 @@ class _Watch(ABC, Generic[T]):
     async def _start(self) -> None:
         try:
             request = self._node.request(self._native.next)
-            self._apply(json.loads(await request.result()))
+            self._apply(from_json(await request.result()))
         except BaseException:
             self.close()
             raise
@@ -113,7 +113,7 @@ class _Watch(ABC, Generic[T]):
         native = self._native
         while native is self._native:
             try:
-                response = json.loads(await self._node.request(native.next).result())
+                response = from_json(await self._node.request(native.next).result())
             except Error:
                 return
             if self._is_closed:

@@ -9,6 +9,7 @@ import roomcast
 import socketio
 from features import Cluster
 from harness import APPS, WebServer, free_port, js_clients, until
+from roomcast._events import from_json
 
 
 @pytest.fixture(
@@ -295,6 +296,10 @@ def test_large_integers_and_deep_data_arrive_unchanged(cluster):
     assert one.do("watch", "exact", "user") == [{str(value["user"]): [client.sid]}, 1]
     assert f"data={value!r}" in one.do("show", "watches['list'].entries")
     one.do("unwatch")
+
+
+def test_an_integer_beyond_the_digit_limit_does_not_fail_a_list():
+    assert from_json(b'[1, "a", %b]' % (b"9" * 5000))[:2] == [1, "a"]
 
 
 def test_the_argument_rebalance_takes_a_name_or_false():

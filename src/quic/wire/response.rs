@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{FrameError, encoded_len};
+use crate::base::json::{self, MAX_DEPTH};
 
 /// Lists are split into responses of about this size.
 pub(crate) const RESPONSE_BYTES: usize = 32 * 1024;
@@ -18,8 +19,22 @@ pub(crate) struct SocketRecord {
     /// The client's rooms. Empty if the requester is a Socket.IO server.
     pub(crate) rooms: Vec<String>,
     /// The application data attached to the client. Empty if the requester is a Socket.IO server.
-    #[serde(serialize_with = "write_bytes", deserialize_with = "read_bytes")]
+    #[serde(serialize_with = "write_bytes", deserialize_with = "read_data")]
     pub(crate) data: Vec<u8>,
+}
+
+impl SocketRecord {
+    /// Replaces the levels of JSON data beyond [`MAX_DEPTH`] with `null`, so that one client cannot make a list unreadable.
+    pub(crate) fn limited(data: &[u8]) -> Vec<u8> {
+        // After a zero byte, Node.js sends an object with the data and the handshake.
+        let (prefix, text) = data.split_at(usize::from(data.starts_with(b"\0")));
+        let limit = MAX_DEPTH + prefix.len();
+        if json::is_deeper_json(text, limit) {
+            [prefix, &json::pruned(text, limit)].concat()
+        } else {
+            data.to_vec()
+        }
+    }
 }
 
 /// The same encoding as that of a list, which serde would pass on byte by byte.
@@ -28,8 +43,8 @@ fn write_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::E
 }
 
 /// Borrows first, so that only bytes that have arrived are allocated.
-fn read_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
+fn read_data<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    <&[u8]>::deserialize(deserializer).map(SocketRecord::limited)
 }
 
 /// A room. Responses to [`Op::RoomSizes`](super::Op::RoomSizes) are lists of these.
@@ -138,6 +153,21 @@ pub(crate) fn parts<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_receiver_prunes_data_that_is_too_deep_if_it_is_json() {
+        let nested = |depth, inner| ["[".repeat(depth), "]".repeat(depth)].join(inner);
+        for (sent, received) in [
+            (nested(MAX_DEPTH, "1"), nested(MAX_DEPTH, "1")),
+            (nested(1500, "1"), nested(MAX_DEPTH, "null")),
+            (format!("\0{}", nested(1500, "1")), format!("\0{}", nested(MAX_DEPTH + 1, "null"))),
+            (nested(1500, "no JSON"), nested(1500, "no JSON")),
+        ] {
+            let record = SocketRecord { id: "id".into(), server: None, rooms: Vec::new(), data: sent.into() };
+            let body = super::super::encode_body(&record).unwrap();
+            assert_eq!(super::super::decode_body::<SocketRecord>(&body).unwrap().data, received.as_bytes());
+        }
+    }
 
     #[test]
     fn acknowledgements_round_trip() {

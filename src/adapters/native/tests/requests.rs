@@ -133,6 +133,8 @@ async fn data_has_a_limit() {
     let (a, _) = client(&ns, &[]);
     a.set_data(vec![1; 16_384]).unwrap();
     assert_eq!(a.set_data(vec![2; 16_385]), Err(DataError { got: 16_385, limit: 16_384 }));
+    let too_deep = a.set_data("[".repeat(257) + &"]".repeat(257)).unwrap_err();
+    assert_eq!(too_deep.to_string(), "the client data has more than 256 levels of arrays and objects");
     assert_eq!(a.data(), vec![1; 16_384]);
     a.set_data("").unwrap();
     assert!(a.data().is_empty());

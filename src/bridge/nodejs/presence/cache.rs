@@ -142,7 +142,7 @@ impl Namespace {
             id: id.into(),
             server: Some(self.server.clone()),
             rooms: Vec::new(),
-            data: data.into(),
+            data: SocketRecord::limited(data.as_bytes()),
         }
     }
 
