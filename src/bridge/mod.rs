@@ -51,8 +51,8 @@ pub use self::python::{Clients, Command, Event, JoinWindow, Room, SessionBacklog
 pub use self::queue::{Queue, records};
 pub use self::rebalance::SessionTable;
 pub use self::reports::{
-    backlog_ceiling, check_event, count_deliveries, count_unreadable, report_backlog, report_slow_path,
-    set_listening, upload_warning,
+    backlog_ceiling, check_event, check_server_event, count_deliveries, count_unreadable, report_backlog,
+    report_slow_path, set_listening, upload_warning,
 };
 pub use self::system::runtime;
 #[cfg(target_os = "linux")]

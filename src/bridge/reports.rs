@@ -16,6 +16,11 @@ pub fn check_event(name: &str) -> super::Result<()> {
     Ok(crate::quic::wire::events::check_name(name.as_bytes())?)
 }
 
+/// Fails for a server event with a reserved name, or beyond the limits of its arguments. With `is_list`, the JSON is their array.
+pub fn check_server_event(name: &str, is_list: bool, json: &[u8]) -> Result<(), String> {
+    crate::quic::wire::server_events::check(name, is_list, json)
+}
+
 /// Reports whether any of the application's HTTP servers accepts clients.
 pub fn set_listening(node: &Node, is_listening: bool) {
     node.inner.application.set_listening(is_listening);

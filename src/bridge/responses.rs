@@ -15,7 +15,7 @@ use crate::engine::{Engine, Missing, MissingReason};
 use crate::peers::peer::Peer;
 use crate::quic::wire::acks::decode_ack;
 use crate::quic::wire::events::{Payload, encode_value};
-use crate::quic::wire::{Op, SocketRecord, decode_body};
+use crate::quic::wire::{Op, SocketRecord, decode_body, server_events};
 
 /// A socket in a response, with its data as text.
 #[derive(Serialize, Deserialize)]
@@ -106,11 +106,19 @@ impl<C: Collector> Drop for QueueSink<C> {
 }
 
 /// The binding gets each response as an answer: a list or count in JSON, anything else as it was sent.
-impl Collector for Op {
+pub(super) struct Answers {
+    pub(super) op: Op,
+    pub(super) is_application_event: bool,
+}
+
+impl Collector for Answers {
     fn take(&mut self, _: &NodeId, body: &Bytes) -> Result<Option<Option<Payload>>> {
-        let json = match self {
-            Self::Deliver => return Ok(Some(decode_ack(body)?.1.ok().map(encode_value))),
-            Self::Sockets => {
+        if self.is_application_event {
+            server_events::check_response(body)?;
+        }
+        let json = match self.op {
+            Op::Deliver => return Ok(Some(decode_ack(body)?.1.ok().map(encode_value))),
+            Op::Sockets => {
                 let socket = |SocketRecord { id, server, rooms, data }| Socket {
                     id,
                     server,
@@ -121,8 +129,8 @@ impl Collector for Op {
                     decode_body::<Vec<SocketRecord>>(body)?.into_iter().map(socket).collect();
                 serde_json::to_vec(&sockets)?.into()
             }
-            Self::Rooms => serde_json::to_vec(&decode_body::<Vec<String>>(body)?)?.into(),
-            Self::Count => decode_body::<u64>(body)?.to_string().into(),
+            Op::Rooms => serde_json::to_vec(&decode_body::<Vec<String>>(body)?)?.into(),
+            Op::Count => decode_body::<u64>(body)?.to_string().into(),
             _ => body.clone(),
         };
         Ok(Some(Some((json, SmallVec::new()))))

@@ -56,6 +56,12 @@ pub fn read_text(text: String) -> String {
     parse::plain(&text).to_owned()
 }
 
+/// The reason why servers would drop a server event, if any.
+#[napi]
+pub fn server_event_fault(name: String, is_list: bool, json: &[u8]) -> Option<String> {
+    bridge::check_server_event(&name, is_list, json).err()
+}
+
 /// Hides the secrets in a text for an error message.
 #[napi]
 pub fn redact(text: String) -> String {

@@ -276,6 +276,15 @@ async fn post_emit_sends_server_events() {
         assert_eq!(post(&node, "open sesame", command).await.0, 200);
         assert_eq!(receiver.recv().await, Some(expected), "{args}");
     }
+    for (name, args, reason) in [
+        ("connection", "[]".into(), "reserved"),
+        ("reload", format!("{:?}", vec![0; 5000]), "4096 arguments"),
+        ("reload", "[".repeat(300) + &"]".repeat(300), "256 levels"),
+    ] {
+        let command = format!(r#"{{"serverEvent": "{name}", "args": {args}}}"#);
+        let (status, text) = post(&node, "open sesame", command).await;
+        assert!(status == 400 && text.contains(reason), "{status} {text}");
+    }
 }
 
 #[cfg(feature = "socketioxide")]

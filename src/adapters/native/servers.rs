@@ -15,7 +15,7 @@ use super::{AskError, EmitError, Gathered, Inner, Namespace, ServerEventHandler}
 use crate::base::ids::{IdError, NodeId};
 use crate::engine::router::Receipt;
 use crate::engine::{OutgoingRequest, Targets, everyone};
-use crate::quic::wire::{Op, PayloadKind};
+use crate::quic::wire::{Op, PayloadKind, server_events};
 
 /// An event from another server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +46,9 @@ impl<'a> Servers<'a> {
     /// Emits an event without acknowledgements. Never waits. The receipt lists the servers whose queue did not accept it.
     ///
     /// A server receives the events and messages of another server once, in the order in which they were sent.
+    ///
+    /// # Errors
+    /// [`EmitError::Data`] if the name is reserved, such as `connection`, or the data has more than 256 levels of arrays and objects.
     pub fn emit<T: Serialize + ?Sized>(self, name: &str, data: &T) -> Result<Receipt, EmitError> {
         let payload = self.payload(name, data)?;
         let (engine, event) = (self.inner.engine(), self.event(name));
@@ -58,7 +61,7 @@ impl<'a> Servers<'a> {
     /// the bare value for one, and an array for several.
     #[cfg(all(feature = "events", feature = "status"))]
     pub(crate) fn emit_args(self, name: &str, count: usize, json: &Bytes) -> Result<Receipt, EmitError> {
-        self.check_name(name)?;
+        self.check(name, count != 1, json)?;
         let digits = count.to_string();
         let mut event = OutgoingRequest { here: true, ..self.event(name) };
         if count != 1 {
@@ -95,19 +98,14 @@ impl<'a> Servers<'a> {
     }
 
     pub(crate) fn payload<T: Serialize + ?Sized>(&self, name: &str, data: &T) -> Result<Bytes, EmitError> {
-        self.check_name(name)?;
         let payload = serde_json::to_vec(data).map_err(|error| EmitError::Data(error.to_string()))?;
+        self.check(name, false, &payload)?;
         Ok(payload.into())
     }
 
-    fn check_name(&self, name: &str) -> Result<(), EmitError> {
+    fn check(&self, name: &str, is_list: bool, json: &[u8]) -> Result<(), EmitError> {
         self.inner.engine().rpc.check_event(name)?;
-        if Op::ServerEvent.is_application_event(&[name]) {
-            return Ok(());
-        }
-        Err(EmitError::Data(
-            "server event names that begin with U+0000 or U+0001 are reserved for roomcast".into(),
-        ))
+        server_events::check(name, is_list, json).map_err(EmitError::Data)
     }
 }
 

@@ -21,6 +21,7 @@ use crate::bridge::{Launch, Queue, Result};
 use crate::engine::Engine;
 use crate::engine::rpc::server_events::Answer;
 use crate::quic::wire::events::Payload;
+use crate::quic::wire::server_events::check_response;
 
 /// A handler that runs for longer is slow. Its further joins, and those of the events that wait behind it, count from the join.
 const SLOW_HANDLER: Duration = Duration::from_secs(1);
@@ -161,6 +162,7 @@ struct ServerAcks(Vec<(String, Box<RawValue>)>);
 
 impl Collector for ServerAcks {
     fn take(&mut self, server: &NodeId, body: &Bytes) -> Result<Option<Option<Payload>>> {
+        check_response(body)?;
         self.0.push((server.as_str().to_owned(), serde_json::from_slice(body)?));
         Ok(None)
     }

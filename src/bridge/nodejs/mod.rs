@@ -21,7 +21,7 @@ use self::leaves::PendingLeaves;
 use self::presence::cache::PresenceCache;
 use self::requests::OpenRequests;
 use super::queue::{PendingEvent, PendingJoin};
-use super::responses::{QueueSink, Socket};
+use super::responses::{Answers, QueueSink, Socket};
 use super::{Queue, Result};
 use crate::adapters::native::EmitError;
 use crate::base::hash::{HashMap, HashSet};
@@ -275,7 +275,9 @@ impl Namespace {
                     engine.rpc.command_at(at_us.unwrap_or_else(|| self.now_us()), request, payload);
                     Ok(())
                 } else {
-                    let sink = || QueueSink::new(engine, &self.queue, id, op);
+                    let answers =
+                        Answers { op, is_application_event: op.is_application_event(&request.names) };
+                    let sink = || QueueSink::new(engine, &self.queue, id, answers);
                     let time = Duration::from_millis(timeout_ms);
                     let timeout = if is_patient { Timeout::of_list(time) } else { time.into() };
                     engine.rpc.request_into(sink, || (), request, timeout, payload)
@@ -455,6 +457,24 @@ mod tests {
         receiver.execute(br#"{"handled":1}"#, &Bytes::new()).unwrap();
         assert!(receiver.state.lock().joins.is_empty());
         assert!(receiver.state.lock().open.get(1).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_server_event_beyond_the_limits_does_not_reach_the_binding() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let sender = Namespace::open(&node, "/", "a", 1, false, false, queue()).unwrap();
+        let receiver = Namespace::open(&node, "/", "b", 2, false, false, queue()).unwrap();
+        let all = r#"{"kind":"SocketIoText","flags":2,"rooms":[],"except":[],"attachments":[]}"#;
+        for (names, payload, arrived) in [
+            (r#""connection""#, "1".into(), 0),
+            (r#""many","2""#, format!("{:?}", vec![0; 400_000]), 0),
+            (r#""deep""#, "[".repeat(5000) + &"]".repeat(5000), 0),
+            (r#""few","2""#, "[1,2]".into(), 1),
+        ] {
+            let event = format!(r#"{{"ask":[0,0,"ServerEvent",[{names}],{all}]}}"#);
+            sender.execute(event.as_bytes(), &Bytes::from(payload)).unwrap();
+            assert_eq!(receiver.state.lock().last, arrived, "{names}");
+        }
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use super::{Clients, Room};
 use crate::adapters::native::EmitError;
 use crate::bridge::Result;
 use crate::bridge::messages::Ack;
-use crate::bridge::responses::QueueSink;
+use crate::bridge::responses::{Answers, QueueSink};
 use crate::engine::fan_out::FanOut;
 use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
@@ -95,7 +95,8 @@ impl Clients {
             here: false,
         };
         engine.rpc.check(&request, event.payload.len()).map_err(EmitError::from)?;
-        let sink = || QueueSink::new(engine, &self.writer.queue, id, Op::Deliver);
+        let answers = Answers { op: Op::Deliver, is_application_event: false };
+        let sink = || QueueSink::new(engine, &self.writer.queue, id, answers);
         engine.rpc.request_into(sink, || _ = write(), request, timeout.into(), &event.payload)?;
         Ok(())
     }

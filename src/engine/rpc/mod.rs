@@ -149,6 +149,7 @@ pub(crate) struct Rpc {
     evictions: Warning,
     rejections: Warning,
     omissions: Warning,
+    invalid_events: Warning,
 }
 
 impl Rpc {
@@ -166,6 +167,7 @@ impl Rpc {
             evictions: Warning::default(),
             rejections: Warning::default(),
             omissions: Warning::default(),
+            invalid_events: Warning::default(),
             list_parts: Arc::new(Semaphore::new(MAX_PARTS as usize)),
             config,
         })
@@ -418,6 +420,9 @@ impl Rpc {
     /// Executes a request on this server.
     fn serve(&self, request: &Request<'_, '_>, reply: &Reply) {
         if request.header.op == Op::ServerEvent {
+            if self.drops_event(request) {
+                return reply.end_as(EndStatus::Failed);
+            }
             // Only Node.js handles server events in its adapter, and it registers no handlers here.
             reply.lend(|| self.handle(request, reply));
         }

@@ -23,7 +23,7 @@ use crate::base::tasks;
 use crate::engine::router::SILENT_US;
 use crate::engine::rpc::{Reply, Request, Rpc};
 use crate::peers::peer::count;
-use crate::quic::wire::EndStatus;
+use crate::quic::wire::{EndStatus, server_events};
 
 /// The memory for the events whose handlers have not finished, unless a binding sets it.
 const MEMORY_BYTES: usize = 64 << 20;
@@ -262,6 +262,21 @@ impl Rpc {
     pub(crate) fn check_event(&self, name: &str) -> Result<(), IdError> {
         let (len, limit) = (name.len(), self.router.config.limits.max_room_bytes);
         if len > limit { Err(IdError::Event { len, limit }) } else { Ok(()) }
+    }
+
+    /// Whether an event of the application is beyond the limits that its sender should have checked. Then it is counted and logged.
+    pub(super) fn drops_event(&self, request: &Request<'_, '_>) -> bool {
+        let Request { header, from: peer, payload, .. } = request;
+        if !header.is_application_event() {
+            return false;
+        }
+        let name = header.names.first().copied().unwrap_or_default();
+        let Err(reason) = server_events::check(name, header.names.len() > 1, payload) else { return false };
+        count(&self.router.counters.requests_rejected, 1);
+        if self.invalid_events.is_due() {
+            tracing::warn!(node = %self.router.id, %peer, ns = header.to.ns, event = name, reason, "dropped a server event");
+        }
+        true
     }
 
     /// Runs the handlers for an event from another server. Only the first handler responds.

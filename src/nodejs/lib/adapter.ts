@@ -12,13 +12,14 @@ import { type Node, type Question, callUser } from "./node";
 import type { Payload } from "./packets";
 import type { Watch } from "./presence/watch";
 import { closeRecovery, restoreSession, startRecovery } from "./recovery/adapter-host";
-import { dropsEvent, dropsServerEvent, guardSocket, guardSockets } from "./reserved-events";
+import { dropsEvent, guardSocket, guardSockets } from "./reserved-events";
 import { Replay } from "./replay";
 import type { LocalEvent } from "./replay/forms";
 import { hostOf as replayHostOf } from "./replay/adapter-host";
 import { TYPED, fromTyped, hintsFor, valueOf } from "./room-types";
 import { hasTwin, isShared, nameOf, typesOf } from "./rooms";
-import { fromJson, toJson } from "./values";
+import { MAX_ARGUMENTS, type ServerEvent, acceptServerEvent } from "./server-events";
+import { fromJson } from "./values";
 import { BROADCAST, GRACE_MS, HANDSHAKE, RECOVERY, ServingAdapter, UNCOMPRESSED, VOLATILE } from "./serving";
 import { PresenceReporter } from "./presence/reporter";
 import { clearTimeout, performance, setTimeout } from "./timers";
@@ -361,7 +362,7 @@ export class RoomcastAdapter extends ServingAdapter {
       answer: ({ failed, attachments }, body) => {
         clients += 1;
         if (!failed) {
-          const args = this.packets.decodeAck({ body, attachments });
+          const args = this.packets.decodeAck({ body, attachments }).slice(0, MAX_ARGUMENTS);
           callUser(() => ack(...args));
           if (isOne) {
             end(clients);
@@ -503,19 +504,15 @@ export class RoomcastAdapter extends ServingAdapter {
   }
 
   override serverSideEmit(packet: any[]): void {
-    if (!dropsServerEvent(packet)) {
-      this.emitToServers(packet);
+    const event = acceptServerEvent(this.node, packet);
+    if (event) {
+      this.emitToServers(event, typeof packet.at(-1) === "function" ? packet.at(-1) : undefined);
     }
   }
 
   /** Sends a server event of the application, or one of roomcast's own. */
-  protected emitToServers(packet: any[], except?: Set<string>): void {
-    const [event, ...args] = packet;
-    const ack = typeof args.at(-1) === "function" ? args.pop() : undefined;
-    // Handlers of Rust servers take one value.
-    const names = args.length === 1 ? [String(event)] : [String(event), String(args.length)];
-    const data = args.length === 1 ? args[0] : args.length ? args : null;
-    const payload = { body: Buffer.from(toJson(data)), attachments: [] };
+  protected emitToServers({ names, body }: ServerEvent, ack?: (error: any, responses: unknown[]) => void, except?: Set<string>): void {
+    const payload = { body, attachments: [] };
     const opts = { rooms: new Set<string>(), except };
     if (!ack) {
       return this.command("ServerEvent", opts, names, payload)();

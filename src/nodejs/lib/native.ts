@@ -188,6 +188,7 @@ interface Native {
   redact(text: string): string;
   readBytes(text: string): number | null;
   readText(text: string): string;
+  serverEventFault(name: string, isList: boolean, json: Buffer): string | null;
   closestName(name: string, known: string[]): string | null;
   runCommand(args: string[]): number;
 }

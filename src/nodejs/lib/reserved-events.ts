@@ -30,21 +30,6 @@ export function dropsEvent(event: unknown): boolean {
   return isReserved;
 }
 
-/** The same for a server event, whose acknowledgement then fails. Servers take a name that begins with U+0000 or U+0001 for a request of roomcast. */
-export function dropsServerEvent(packet: unknown[]): boolean {
-  const event = String(packet[0]);
-  if (!(event.charCodeAt(0) <= 1)) {
-    return false;
-  }
-  const reason = "server event names that begin with U+0000 or U+0001 are reserved for roomcast";
-  warnings.warn("reserved", `dropped the event ${JSON.stringify(event.slice(0, 80))}: ${reason}`);
-  const ack = packet.at(-1);
-  if (typeof ack === "function") {
-    nextTick(() => ack(new Error(reason), []));
-  }
-  return true;
-}
-
 /** Guards the sockets of a namespace from their first middleware on. */
 export function guardSockets(nsp: Namespace): void {
   wrap(nsp, "run", (run) => (socket, done) => {

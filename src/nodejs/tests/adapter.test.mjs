@@ -298,6 +298,19 @@ for (const [name, options] of Object.entries(parsers)) {
       assert.deepEqual(got.filter(([index]) => index === 2).map(([, ...args]) => args), [[], [[1]], [1, "2", null]]);
     });
 
+    test("a server event or a response beyond the limits fails its call", async () => {
+      const nested = (depth) => JSON.parse("[".repeat(depth) + "]".repeat(depth));
+      const call = (...args) => servers[0].io.serverSideEmitWithAck(...args);
+      servers[1].io.on("nest", (depth, ...rest) => rest.at(-1)(nested(depth)));
+      assert.deepEqual(await call("nest", 256, nested(256), ...Array(4094)), [nested(256)]);
+      await assert.rejects(call("nest", 257), /its response is unreadable/);
+      await assert.rejects(call("nest", 1, ...Array(4096)), /more than 4096 arguments/);
+      await assert.rejects(call("nest", 1, nested(257)), /more than 256 levels/);
+      await assert.rejects(call("nest", 1, nested(100_000)), /too deep/);
+      await assert.rejects(call("newListener"), /reserved/);
+      assert.deepEqual(await call("error", "without a listener"), []);
+    });
+
     test("serverSideEmit with answers", async () => {
       servers.forEach(({ io }, index) => io.on("question", (data, ack) => ack([index, data])));
       const answers = await servers[1].io.serverSideEmitWithAck("question", "?");

@@ -184,6 +184,7 @@ describe("a cluster", { timeout }, () => {
     // Its namespaces take no place, however many there are.
     const emitter = new Emitter({ seeds: [servers[0].node.address], secret: SECRET, maxNamespaces: 1 });
     assert.throws(() => emitter.to("room").emit("disconnect"), /"disconnect" is a reserved event name/);
+    assert.throws(() => emitter.serverSideEmit("connection"), /"connection" is a reserved event name/);
     emitter.emit("news", 1);
     emitter.to("room").emit("news", 2);
     emitter.to("elsewhere").emit("news", "nobody");

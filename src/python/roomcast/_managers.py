@@ -824,7 +824,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
         Raises:
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity.
-            Error: If the message exceeds `max_frame_bytes`.
+            Error: If `event` is a reserved name, such as `connection`, `data` has more than 256
+                levels of lists and dicts, or the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -854,7 +855,8 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
                 a value that JSON cannot represent.
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
-            Error: If the message exceeds `max_frame_bytes`.
+            Error: If `event` is a reserved name, such as `connection`, `data` has more than 256
+                levels of lists and dicts, or the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -1340,7 +1342,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
         Raises:
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity.
-            Error: If the message exceeds `max_frame_bytes`.
+            Error: If `event` is a reserved name, such as `connection`, `data` has more than 256
+                levels of lists and dicts, or the message exceeds `max_frame_bytes`.
 
         Example:
             ```python
@@ -1370,7 +1373,8 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
                 a value that JSON cannot represent.
             TypeError: If JSON cannot represent `data`.
             ValueError: If `data` contains NaN or infinity, or `timeout` is not a positive number.
-            Error: If the message exceeds `max_frame_bytes`.
+            Error: If `event` is a reserved name, such as `connection`, `data` has more than 256
+                levels of lists and dicts, or the message exceeds `max_frame_bytes`.
 
         Example:
             ```python

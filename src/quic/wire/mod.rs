@@ -42,6 +42,7 @@ mod presence;
 #[cfg(test)]
 pub(crate) mod recorded;
 mod response;
+pub(crate) mod server_events;
 pub(crate) mod trunk;
 
 use bincode::config::Configuration;

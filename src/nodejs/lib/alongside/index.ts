@@ -2,7 +2,8 @@
 // called a dual server. It sends each message through both, and every receiver handles exactly one copy (`cutover.ts`).
 
 import type { BroadcastOptions } from "socket.io-adapter";
-import { dropsEvent, dropsServerEvent, isOwnEvent } from "../reserved-events";
+import { dropsEvent, isOwnEvent } from "../reserved-events";
+import { acceptServerEvent, encodeServerEvent } from "../server-events";
 import { LONGEST_MS, RoomcastAdapter } from "../adapter";
 import { type Selected, callUser } from "../node";
 import { waitPatiently } from "../patience";
@@ -224,7 +225,7 @@ export class AlongsideAdapter extends RoomcastAdapter {
   private probeIfLinked(): void {
     if (!this.isClosed && !this.node.hasLeft && this.others() > 0) {
       const opts = this.stamped({ rooms: new Set([PROBE]), flags: {} }, 0);
-      this.emitToServers([PROBE, { name: this.node.id }], opts.except);
+      this.emitToServers(encodeServerEvent(PROBE, [{ name: this.node.id }]), undefined, opts.except);
       this.legacy.send("delSockets", opts, []);
     }
   }
@@ -472,21 +473,22 @@ export class AlongsideAdapter extends RoomcastAdapter {
   }
 
   override serverSideEmit(packet: any[]): void {
-    if (dropsServerEvent(packet)) {
+    const event = acceptServerEvent(this.node, packet);
+    if (!event) {
       return;
     }
     const stamp = this.cutovers.nextStamp(this.legacy.requestLane);
     const except = new Set([stamp]);
     const ack = packet.at(-1);
     if (typeof ack !== "function") {
-      this.emitToServers(packet, except);
+      this.emitToServers(event, undefined, except);
       return this.legacy.emit(packet, stamp);
     }
     const args = packet.slice(0, -1);
     const others = this.others();
     type Outcome = [error: RoomcastResult["error"], responses: unknown[]];
     const { promise: roomcast, resolve } = Promise.withResolvers<Outcome>();
-    this.emitToServers([...args, (...response: Outcome) => resolve(response)], except);
+    this.emitToServers(event, (...response: Outcome) => resolve(response), except);
     void Promise.all([roomcast, this.legacy.emitWithAck(args, stamp)]).then(
       ([[error, responses], legacy]) => {
         callUser(() =>
