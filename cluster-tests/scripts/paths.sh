@@ -42,6 +42,11 @@ repeating() {
     echo "$1"
 }
 
+# `timed COMMAND...` runs `cargo test`, and prints the slowest tests of each test program.
+timed() {
+    env "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=$SCRIPTS/time-tests.sh" "$@"
+}
+
 # `run_suite NAME COMMAND...` runs tests, and keeps their output. Their servers use Ethernet's packet sizes, unless the variable is
 # set to the empty string.
 run_suite() {

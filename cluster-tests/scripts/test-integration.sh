@@ -28,9 +28,9 @@ set -e
 [ "${statuses[1]}" -eq 0 ] || failed+=(Python)
 # This test starts a process, which would hold the sockets of the other tests for a moment.
 spawns=a_socket_that_another_process_has
-run_suite unit cargo test --workspace --lib -- --ignored --skip $spawns || failed+=("unit tests")
-run_suite unit-spawning cargo test --workspace --lib -- --ignored $spawns || failed+=("$spawns")
-run_suite real_time cargo test --workspace --test real_time || failed+=(real_time)
+run_suite unit timed cargo test --workspace --lib -- --ignored --skip $spawns || failed+=("unit tests")
+run_suite unit-spawning timed cargo test --workspace --lib -- --ignored $spawns || failed+=("$spawns")
+run_suite real_time timed cargo test --workspace --test real_time || failed+=(real_time)
 
 printf '\nThe logs are in %s.\n' "$TEST_LOGS"
 grep -hE '^SKIPPED |: skipped: needs ' "$TEST_LOGS"/*.log || true

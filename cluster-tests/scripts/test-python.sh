@@ -6,7 +6,7 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
-options=(-q -rfEs --tb=short -p no:cacheprovider -p report "--rootdir=$TEST_TREE")
+options=(-q -rfEs --tb=short -p no:cacheprovider -p report "--durations=${TEST_SLOWEST:-10}" "--rootdir=$TEST_TREE")
 # A test that hangs fails, and shows where it is. If native code or another thread blocks that, the fault handler ends the process.
 timeout=240
 [ "${ROOMCAST_SLOW:-}" != 1 ] || timeout=540

@@ -11,7 +11,7 @@ if ! cargo test --quiet --workspace --test real_time -- --ignored --list newest_
     echo "no test of the suite real_time has newest_release in its name" >&2
     status=1
 fi
-run_suite real_time-released cargo test --workspace --test real_time -- --ignored newest_release || status=1
+run_suite real_time-released timed cargo test --workspace --test real_time -- --ignored newest_release || status=1
 # These need only the packages of the quick tests.
 TEST_PYTHON=$VENV/bin/python ROOMCAST_SLOW=1 "$SCRIPTS/test-python.sh" test_mixed_{releases,release_scenes}.py || status=1
 exit "$status"

@@ -12,7 +12,7 @@ for language; do
     case $language in
     rust)
         "$SCRIPTS/prepare.sh" integration
-        run_suite rust cargo test --workspace --no-fail-fast --test real_time --test sources -- --ignored --skip newest_release || status=1
+        run_suite rust timed cargo test --workspace --no-fail-fast --test real_time --test sources -- --ignored --skip newest_release || status=1
         ;;
     nodejs) "$SCRIPTS/test-node.sh" --only-slow || status=1 ;;
     python | web)

@@ -76,10 +76,11 @@ pub fn script(name: &str) -> Command {
 pub fn without_package_variables(program: &str) -> Command {
     let mut command = Command::new(program);
     command.current_dir(ROOT).stdin(Stdio::null());
-    // Cargo passes these variables to a test. Some packages would be rebuilt whenever their values change.
+    // Cargo and `time-tests.sh` pass these variables to a test. Some packages would be rebuilt whenever their values change.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();
-        if ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"].iter().any(|start| text.starts_with(start)) {
+        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "RUSTC_BOOTSTRAP"];
+        if starts.iter().any(|start| text.starts_with(start)) {
             command.env_remove(variable);
         }
     }

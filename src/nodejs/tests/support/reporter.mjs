@@ -1,11 +1,11 @@
-// A reporter for `node --test`: one line for each file, then the failures and the totals. If a file times out, it names the tests that were
-// still running. With `ROOMCAST_REQUIRE_ALL=1`, a skipped test fails the run.
+// A reporter for `node --test`: one line for each file, then the slowest tests, the failures and the totals. If a file times out, it
+// names the tests that were still running. With `ROOMCAST_REQUIRE_ALL=1`, a skipped test fails the run.
 
 import { writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
 import { inspect } from "node:util";
 
-const { TEST_COMMAND = "just test node", TEST_LOGS } = process.env;
+const { TEST_COMMAND = "just test node", TEST_LOGS, TEST_SLOWEST = 10 } = process.env;
 /** How many of a file's last output lines a failure shows. */
 const SHOWN_LINES = 40;
 /** How long the runner may take to exit after the report. */
@@ -14,6 +14,7 @@ const EXIT_MS = 5000;
 export default async function* report(events) {
   const files = new Map();
   const totals = [];
+  const times = [];
   for await (const { type, data } of events) {
     if (!data.file) {
       if (type === "test:diagnostic") totals.push(`# ${data.message}\n`);
@@ -34,6 +35,7 @@ export default async function* report(events) {
     } else if (type === "test:complete") {
       file.running.delete(data.name);
       file.last = data.name;
+      if (data.details.type !== "suite") times.push([data.details.duration_ms, `${path} > ${data.name}`]);
     } else if (type === "test:pass" && data.skip) {
       yield `SKIPPED ${path} > ${data.name}: ${data.skip}\n`;
       if (process.env.ROOMCAST_REQUIRE_ALL === "1") {
@@ -45,6 +47,9 @@ export default async function* report(events) {
       const name = isFile ? position(file) : data.name;
       file.failures.push(`${name}: ${error.cause instanceof Object ? inspect(error.cause) : error.message}`);
     }
+  }
+  for (const [ms, name] of times.sort(([a], [b]) => b - a).slice(0, TEST_SLOWEST)) {
+    yield `${(ms / 1000).toFixed(1).padStart(7)} s  ${name}\n`;
   }
   for (const [path, { failures, output }] of files) {
     if (failures.length === 0) continue;
