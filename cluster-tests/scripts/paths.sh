@@ -4,7 +4,7 @@
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 SCRIPTS=$ROOT/cluster-tests/scripts
 
-# The tree whose Node.js and Python tests run. `test-released-suites.sh` passes one that has the tests of a release.
+# The tree whose Node.js tests run. `test-newest-node.sh` passes a copy with other packages.
 TEST_TREE=${TEST_TREE:-$ROOT}
 
 # Cargo's output folder. A Rust test passes its own.

@@ -6,7 +6,7 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
 
-options=(-q -rfEs --tb=short -p no:cacheprovider -p report "--durations=${TEST_SLOWEST:-10}" "--rootdir=$TEST_TREE")
+options=(-q -rfEs --tb=short -p no:cacheprovider -p report "--durations=${TEST_SLOWEST:-10}" "--rootdir=$ROOT")
 # A test that hangs fails, and shows where it is. If native code or another thread blocks that, the fault handler ends the process.
 timeout=240
 [ "${ROOMCAST_SLOW:-}" != 1 ] || timeout=540
@@ -14,7 +14,7 @@ options+=("--timeout=$timeout" -o "faulthandler_timeout=$((timeout + 30))" -o fa
 # Most tests wait, so two files run at a time.
 [ $# -gt 0 ] || options+=(--numprocesses=2 --dist=loadfile)
 [ $# -gt 0 ] || [ "${ROOMCAST_SLOW:-}" = 1 ] || options+=(-m "not slow")
-folders=("$TEST_TREE"/{src/python/tests,cluster-tests/contract})
+folders=("$ROOT"/{src/python/tests,cluster-tests/contract})
 files=()
 for argument; do
     if [[ $argument =~ ^(--ignore=)?([^-:][^:]*/|/)?(test_[a-z0-9_]+\.py)(::.*)?$ ]]; then
@@ -22,7 +22,7 @@ for argument; do
         [ -e "$file" ] || file=${folders[1]}/${BASH_REMATCH[3]}
         if [ -n "${BASH_REMATCH[1]}" ]; then options+=("--ignore=$file"); else files+=("$file${BASH_REMATCH[4]}"); fi
     elif [[ $argument =~ (src/python/tests|cluster-tests/contract)/?$ ]]; then
-        files+=("$TEST_TREE/${BASH_REMATCH[1]}")
+        files+=("$ROOT/${BASH_REMATCH[1]}")
     else
         options+=("$argument")
     fi
