@@ -1,4 +1,4 @@
-# Runs the gate and the parts `update` and `features` on pushes and pull requests, and all parts every night, each as a job of its own.
+# Runs the gate and the parts `update` and `builds` on pushes and pull requests, and all parts every night, each as a job of its own.
 # `docs/CONTRIBUTING.md` describes them.
 name: ci
 
@@ -36,8 +36,11 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      # Hosted runners have cgroup v2, and cannot run Kubernetes. The variable KUBERNETES_RUNNER names a runner with cgroup v1.
       - id: list
-        run: echo "all=$(.ci/full --list | jq --null-input --raw-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
+        env:
+          WITHOUT: ${{ vars.KUBERNETES_RUNNER && '^$' || 'kubernetes' }}
+        run: echo "all=$(.ci/full --list | grep -v "$WITHOUT" | jq --null-input --raw-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
 
   linux:
     name: ${{ matrix.part }}
@@ -45,8 +48,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["gate", "update", "features"]' || needs.parts.outputs.all) }}
-    runs-on: ubuntu-24.04
+        part: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["gate", "update", "builds"]' || needs.parts.outputs.all) }}
+    runs-on: ${{ contains(matrix.part, 'kubernetes') && vars.KUBERNETES_RUNNER || 'ubuntu-24.04' }}
     timeout-minutes: ${{ startsWith(matrix.part, 'nightly') && 345 || 75 }}
     steps:
       - uses: actions/checkout@v7
@@ -66,8 +69,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       # Tests start programs from the checkout in a user namespace, where root has no special access to the files of the runner's user.
       - run: chmod o+x "$HOME"
-      # As root, which installs packages and creates network namespaces. Hosted runners have cgroup v2, so they leave out the scenes on
-      # Kubernetes, and say so. A self-hosted runner with cgroup v1 runs them.
+      # As root, which installs packages and creates network namespaces.
       - name: Run the checks
         env:
           PART: ${{ matrix.part }}
@@ -101,7 +103,6 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Build both packages, and run the README's first examples
         run: |
-          # shellcheck disable=SC1091
-          source .ci/steps.sh
-          build_packages
-          cluster-tests/scripts/try-packages.sh target/tried/files
+          .ci/release/build-binaries.sh target/tried/binaries
+          .ci/release/assemble-release.sh target/tried/binaries target/tried
+          .ci/release/try-packages.sh target/tried/files

@@ -41,7 +41,7 @@ jobs:
         with:
           persist-credentials: false
       - if: github.event_name == 'push'
-        run: cluster-tests/scripts/check-tag.sh "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+        run: .ci/release/check-tag.sh "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
 
   build-linux:
     needs: check-tag
@@ -67,7 +67,7 @@ jobs:
           python-version: "3.13"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target ${{ matrix.target }}
       - run: pip install cargo-zigbuild==0.25.1 ziglang==0.17.1
-      - run: cluster-tests/scripts/build-binaries.sh target/binaries ${{ matrix.platform }}
+      - run: .ci/release/build-binaries.sh target/binaries ${{ matrix.platform }}
       - uses: actions/upload-artifact@v7
         with:
           name: binaries-${{ matrix.platform }}
@@ -94,9 +94,9 @@ jobs:
         with:
           python-version: "3.13"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: cluster-tests/scripts/build-binaries.sh target/binaries
-      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
-      - run: cluster-tests/scripts/try-packages.sh target/packages/files
+      - run: .ci/release/build-binaries.sh target/binaries
+      - run: .ci/release/assemble-release.sh target/binaries target/packages
+      - run: .ci/release/try-packages.sh target/packages/files
       - if: github.event_name != 'push'
         run: PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
       # Last, so that only a platform that has passed is in the release.
@@ -135,7 +135,7 @@ jobs:
               echo "- **$platform is left out.** See its job in \`others\`, and docs/releasing.md." >>"$GITHUB_STEP_SUMMARY"
             fi
           done
-      - run: cluster-tests/scripts/assemble-release.sh target/binaries target/packages
+      - run: .ci/release/assemble-release.sh target/binaries target/packages
       - uses: actions/upload-artifact@v7
         with:
           name: packages
@@ -155,7 +155,7 @@ jobs:
     timeout-minutes: 20
     env:
       TRY: |
-        cluster-tests/scripts/try-packages.sh target/packages/files
+        .ci/release/try-packages.sh target/packages/files
         if [ "$GITHUB_EVENT_NAME" != push ]; then
           (cd src/nodejs && npm ci && npm run build)
           PACKAGES=target/packages/npm node --test src/nodejs/tests/pack.test.mjs
@@ -196,7 +196,7 @@ jobs:
         with:
           name: packages
           path: target/packages
-      - run: cluster-tests/scripts/attach-release.sh target/packages/files
+      - run: .ci/release/attach-release.sh target/packages/files
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
@@ -266,4 +266,4 @@ jobs:
         with:
           name: packages
           path: packages
-      - run: cluster-tests/scripts/publish-npm.sh packages/npm
+      - run: .ci/release/publish-npm.sh packages/npm

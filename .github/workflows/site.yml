@@ -24,7 +24,7 @@ env:
 
 jobs:
   build:
-    # Until Pages is set up, a push would fail here. The gate builds the site in any case.
+    # Until Pages is set up, a push would fail here. The part `builds` of `ci` builds the site in any case.
     if: github.event_name == 'workflow_dispatch' || github.event.repository.has_pages
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -42,16 +42,14 @@ jobs:
         with:
           python-version: "3.11"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: sudo apt-get update && sudo apt-get install --yes just
       - uses: actions/configure-pages@v6
         id: pages
       - name: Build the site
         env:
           REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
           SITE_URL: ${{ steps.pages.outputs.base_url }}
-        run: |
-          # shellcheck disable=SC1091
-          source .ci/steps.sh
-          recipe docs
+        run: just docs
       - uses: actions/upload-pages-artifact@v5
         with:
           path: target/site

@@ -97,7 +97,7 @@ if [ "$WORKER_NODES" != 0 ]; then
     released=(-released "$examples" "$BUILT/release-$RELEASE")
     if runs rust; then load_rust "${released[@]}" "$BUILT/examples/chat_$RELEASE"; fi
     if runs nodejs; then load_nodejs "${released[@]}" "$BUILT/examples/libnodejs_$RELEASE.so"; fi
-    if runs python; then load_python "${released[@]}" "$BUILT/examples/libpython_$release.so"; fi
+    if runs python; then load_python "${released[@]}" "$BUILT/examples/libpython_$RELEASE.so"; fi
 fi
 
 "$cluster" exec env CLI="$scratch/app/node_modules/roomcast/dist/cli.js" node cluster-tests/js/kubernetes/main.mjs "$@"

@@ -16,7 +16,7 @@ function openWithCreateAdapter(app) {
 
 export default {
   plugin: [
-    "../../cluster-tests/js/node_modules/typedoc-plugin-markdown/dist/index.js",
+    "../../.ci/lint/node_modules/typedoc-plugin-markdown/dist/index.js",
     openWithCreateAdapter,
   ],
   tsconfig: "../../src/nodejs/tsconfig.json",

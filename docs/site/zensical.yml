@@ -1,4 +1,4 @@
-# The configuration of the site. `cluster-tests/scripts/site.sh` copies this file to `target`, so paths start there.
+# The configuration of the site. `.ci/release/site.sh` copies this file to `target`, so paths start there.
 site_name: roomcast
 site_description: A brokerless Socket.IO adapter for Node.js, Python and Rust
 # Only the page for "not found" and the sitemap need it; all other links are relative.

@@ -48,27 +48,29 @@ fn packages_from_npm_are_installed_once() {
 fn the_full_run_resumes_after_a_failure_or_an_interruption() {
     let Some(checkout) = checkout("resumes") else { return };
     let run = |script| played(&checkout, script);
-    assert_eq!(run("! GRID='kill -9 $$ $BASHPID' .ci/full slow-rust grid"), "slow-rust grid");
-    assert_eq!(run("! GRID=false .ci/full slow-rust grid slow-web"), "grid slow-web");
-    assert_eq!(run(".ci/full slow-rust grid slow-web"), "grid");
-    assert_eq!(run(".ci/full slow-rust grid slow-web"), "");
-    assert_eq!(run("! GRID=false .ci/full --again grid && .ci/full grid"), "grid grid");
+    assert_eq!(run("! GRID='kill -9 $$ $BASHPID' .ci/full simulation"), "simulation grid");
+    assert_eq!(run("! GRID=false .ci/full simulation update"), "grid node released");
+    assert_eq!(run("! .ci/full --verify simulation && .ci/full simulation update"), "grid");
+    assert_eq!(run(".ci/full simulation update && .ci/full --verify simulation update"), "");
+    assert_eq!(run("! GRID=false .ci/full --again simulation && .ci/full simulation"), "simulation grid grid");
     fs::remove_dir_all(checkout).unwrap();
 }
 
 #[test]
-fn the_full_run_records_only_whole_parts_of_an_unchanged_checkout() {
+fn the_full_run_records_only_whole_checks_of_an_unchanged_checkout() {
     let Some(checkout) = checkout("records") else { return };
     let run = |script: &str| played(&checkout, script);
     for change in ["true", "echo 1 >new", "echo 2 >new", "git add new && commit", "echo 3 >new"] {
-        assert_eq!(run(&format!("{change} && .ci/full grid && .ci/full grid")), "grid", "{change}");
+        let script = format!("{change} && .ci/full simulation && .ci/full simulation");
+        assert_eq!(run(&script), "simulation grid", "{change}");
     }
-    assert_eq!(run("GRID='touch edit' .ci/full --again grid && rm edit && .ci/full grid"), "grid grid");
-    assert_eq!(run("GRID='touch edit' .ci/full --again grid slow-web"), "grid slow-web");
-    assert_eq!(run(".ci/full slow-web"), "slow-web");
-    assert_eq!(run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full grid"), "grid");
-    // Without Kubernetes, this part leaves its last step out.
-    assert_eq!(run(".ci/full kubernetes && .ci/full kubernetes"), "packages packages");
+    assert_eq!(run("! .ci/full --verify simulation"), "");
+    let edits = "GRID='touch edit' .ci/full --again simulation && rm edit && .ci/full simulation";
+    assert_eq!(run(edits), "simulation grid grid");
+    assert_eq!(run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full --again simulation"), "simulation grid");
+    // This machine cannot have Kubernetes.
+    run("git checkout new; .ci/full kubernetes >target/out; [ $? = 77 ] && grep -q 'LEFT OUT  kubernetes' target/out");
+    run("! .ci/full --verify kubernetes");
     fs::remove_dir_all(checkout).unwrap();
 }
 
@@ -76,12 +78,12 @@ fn the_full_run_records_only_whole_parts_of_an_unchanged_checkout() {
 fn checkout(name: &str) -> Option<PathBuf> {
     tool("git")?;
     let checkout = folder(name);
-    let script = r#"mkdir -p cluster-tests/{scripts,kubernetes} && echo /target >.gitignore
-        cp -R "$ROOT/.ci" . && cp "$ROOT/cluster-tests/scripts/tree-id.sh" cluster-tests/scripts
+    let script = r#"mkdir -p .ci cluster-tests/{scripts,kubernetes} && echo /target >.gitignore
+        cp "$ROOT"/.ci/{full,steps.sh,tree-id.sh} .ci
+        cp "$ROOT"/cluster-tests/scripts/{paths.sh,releases.txt} cluster-tests/scripts
         echo 'exit 77' >cluster-tests/kubernetes/cluster.sh && chmod +x cluster-tests/kubernetes/cluster.sh
         echo 'install_system_tools() { :; }; install_packages() { :; }
-            build_packages() { echo played packages; }
-            recipe() { echo "played ${2:-$1}${3:+-$3}"; [ "$1" != grid ] || eval "${GRID:-}"; }' >>.ci/steps.sh
+            just() { echo "played ${2:-$1}"; [ "$1" != grid ] || eval "${GRID:-}"; }' >.ci/tools.sh
         git init --quiet && git add --all && commit"#;
     played(&checkout, script);
     Some(checkout)

@@ -2,7 +2,7 @@
 //!
 //! The caller's file name gives the purpose. A release of socketioxide can rename these files, so an unknown one counts as a join and as a
 //! disconnect. That costs traffic and a warning, but no message. It also fails `rooms_are_advertised_while_a_socket_is_in_them`, which
-//! `.ci/full platforms` runs with the newest release.
+//! `.ci/full newest` runs with the newest release.
 
 use std::any::Any;
 use std::cell::Cell;

@@ -122,7 +122,7 @@ def test_the_wheel_of_a_release_matches_that_of_maturin(wheel, tmp_path):
     binaries.mkdir()
     (binaries / "_native.abi3.so").write_bytes(b"GLIBC_2.3 GLIBC_2.28")
     (binaries / "THIRD-PARTY-LICENSES").touch()
-    output_of(sys.executable, REPOSITORY / "cluster-tests/scripts/make-wheel.py", binaries, tmp_path, cwd=tmp_path)
+    output_of(sys.executable, REPOSITORY / ".ci/release/make-wheel.py", binaries, tmp_path, cwd=tmp_path)
     assert description_of(tmp_path / f"roomcast-{roomcast.__version__}-cp310-abi3-manylinux_2_28_x86_64.whl") == description_of(wheel)
 
 

@@ -1,6 +1,6 @@
 //! Workarounds for faults of socketioxide 0.19.2 and engineioxide 0.18.2.
 //!
-//! Each test is in `cluster-tests/tests/real_time/upstream.rs`, and shows the fault without roomcast. `.ci/full platforms` runs the tests with
+//! Each test is in `cluster-tests/tests/real_time/upstream.rs`, and shows the fault without roomcast. `.ci/full newest` runs the tests with
 //! the newest versions. When one fails there, require that version, and remove the workaround once none of its tests is left.
 //!
 //! | test | workaround |

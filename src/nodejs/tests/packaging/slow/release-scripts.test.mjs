@@ -20,7 +20,9 @@ import { PACKAGE, REPOSITORY, end, readJson, run } from "../../support/project.m
 
 /** In two parts, so that `just set-repository` leaves it alone. */
 const PLACEHOLDER = "<URL of " + "this repository>";
-const SCRIPTS = "cluster-tests/scripts";
+const SCRIPTS = ".ci/release";
+/** The scripts, and the folder of the file that they source. */
+const SOURCES = [SCRIPTS, "cluster-tests/scripts"];
 const MANIFESTS = ["Cargo.toml", "package.json", "src/nodejs/package.json", "src/python/pyproject.toml"];
 /** Fails the upload of the file named in `BREAK`. */
 const GH = `#!/bin/sh
@@ -213,7 +215,7 @@ test("a failed clean-up does not change the result of a script", () => {
 function makeClone() {
   const clone = makeFolder();
   for (const path of [
-    SCRIPTS,
+    ...SOURCES,
     ...MANIFESTS,
     "README.md",
     "docs/install.md",
@@ -250,7 +252,7 @@ function publish(
 ) {
   const cwd = makeFolder();
   const folder = join(cwd, "target/packages/npm");
-  cpSync(join(REPOSITORY, SCRIPTS), join(cwd, SCRIPTS), { recursive: true });
+  for (const path of SOURCES) cpSync(join(REPOSITORY, path), join(cwd, path), { recursive: true });
   cpSync(join(REPOSITORY, "Cargo.toml"), join(cwd, "Cargo.toml"));
   const optionalDependencies = { "roomcast-linux-x64": version, "roomcast-win32-x64": version };
   for (const name of ["roomcast", ...Object.keys(optionalDependencies)]) {

@@ -11,7 +11,7 @@ export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error PI
 
 main() {
     scratch=$(mktemp -d)
-    node "$ROOT/cluster-tests/js/serve-release.mjs" "$files" "v$VERSION" >"$scratch/url" &
+    node "$ROOT/.ci/release/serve-release.mjs" "$files" "v$VERSION" >"$scratch/url" &
     server=$!
     trap 'clean_up kill "$server"; cd /; clean_up rm -rf "$scratch"' EXIT
     until [ -s "$scratch/url" ]; do

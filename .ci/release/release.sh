@@ -3,16 +3,9 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release-files.sh"
 cd "$ROOT"
-# A test that lacks a tool fails.
-export ROOMCAST_REQUIRE_ALL=1
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
-# Versions, links, the code of the pages, and servers and programs of the newest release.
-"$SCRIPTS/test-released.sh"
-cargo test --workspace --test sources -- --include-ignored
-cargo test --workspace --test real_time -- --include-ignored docs:: rolling_update --skip newest_release
-actionlint
 sed 's#^ExecStart=.*#ExecStart=/bin/true#' examples/machines/chat.service >"$folder/chat.service"
 systemd-analyze verify "$folder/chat.service"
 

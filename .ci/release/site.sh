@@ -3,16 +3,14 @@
 #
 # With REPOSITORY_URL, links to source files lead to this commit on GitHub. Without it, they lead to copies in the site.
 set -euo pipefail
-source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../cluster-tests/scripts/paths.sh"
 cd "$ROOT"
 pages=target/site-pages
-modules=cluster-tests/js/node_modules
+modules=.ci/lint/node_modules
 
-"$SCRIPTS/prepare.sh" packages cluster-tests/js
+"$SCRIPTS/prepare.sh" packages .ci/lint
 "$SCRIPTS/prepare.sh" packages src/nodejs
 "$SCRIPTS/prepare.sh" site-tools
-
-python3 docs/figures/tables.py --check
 
 rm -rf "$pages" target/site
 mkdir -p "$pages"/{assets,docs/api/python}

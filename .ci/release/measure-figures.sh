@@ -56,13 +56,13 @@ for part; do
 done
 
 # The pages are left out, because a run changes them.
-records=target/figures/$("$SCRIPTS/tree-id.sh" ':!docs' ':!README.md')
+records=target/figures/$(.ci/tree-id.sh ':!docs' ':!README.md')
 mkdir -p "$records"
 
 redis=$(redis-server --version | sed 's/.* v=\([^ ]*\).*/\1/')
 
-"$SCRIPTS/build-binaries.sh" target/tried/binaries
-"$SCRIPTS/assemble-release.sh" target/tried/binaries target/tried
+.ci/release/build-binaries.sh target/tried/binaries
+.ci/release/assemble-release.sh target/tried/binaries target/tried
 worker=$("$SCRIPTS/prepare-bench.sh" worker clients)
 nodejs=$(ADDON=target/tried/binaries/$(host_platform)/roomcast.node "$SCRIPTS/prepare-bench.sh" nodejs)
 python=$(WHEEL=$(echo target/tried/files/*.whl) "$SCRIPTS/prepare-bench.sh" python)

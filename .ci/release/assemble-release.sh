@@ -22,7 +22,7 @@ node "$ROOT/src/nodejs/pack-release.mjs" "$out/npm" "$scratch/npm"
 npm pack --loglevel=error "$scratch"/npm/* >/dev/null
 
 for folder in "$binaries"/*; do
-    "$PYTHON" "$SCRIPTS/make-wheel.py" "$folder" .
+    "$PYTHON" "$ROOT/.ci/release/make-wheel.py" "$folder" .
 
     name=roomcast-cli-$VERSION-${folder##*/} program=roomcast
     [[ $name != *-win32-* ]] || program=roomcast.exe

@@ -2,7 +2,7 @@
 # `tree-id.sh [PATHSPEC]...` prints the name under which long runs record their results: the commit, and a hash of the uncommitted changes
 # to these paths, including new files.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 commit=$(git rev-parse --short=12 HEAD)
 # A second index leaves the user's staged changes alone.

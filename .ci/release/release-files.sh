@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 # What the scripts that make, try and attach a release's files share. They source this file. It also works on macOS, and in Git Bash.
 
-source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../cluster-tests/scripts/paths.sh"
 
 VERSION=$(sed -n 's/^version = "\(.*\)".*/\1/p' "$ROOT/Cargo.toml")
 

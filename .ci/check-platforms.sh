@@ -2,7 +2,7 @@
 # Checks that the crate, its test kit and both bindings compile for macOS and Windows, and that the macOS addon links.
 # Zig compiles the C code of ring and zstd for them.
 set -euo pipefail
-source "$(dirname "${BASH_SOURCE[0]}")/paths.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../cluster-tests/scripts/paths.sh"
 cd "$ROOT"
 "$SCRIPTS/prepare.sh" venv zig cargo-zigbuild==0.25.1 ziglang==0.17.1
 export PATH=$ROOT/target/zig/bin:$PATH
