@@ -182,6 +182,16 @@ mod tests {
 
     use super::*;
 
+    /// The table of a healthy cluster whose report has these fields.
+    fn table_of(fields: serde_json::Value) -> String {
+        let mut report = json!({
+            "cluster": "chat", "node": "a", "time_unix_ms": 0, "healthy": true, "problems": [], "servers": [], "missing": [], "incidents": [],
+            "incomplete_causes": [], "outcomes": {}, "domains": [], "notes": [],
+        });
+        report.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        cluster_table(&serde_json::from_value(report).unwrap())
+    }
+
     #[test]
     fn text_from_the_server_is_escaped() {
         let mut report: Report = serde_json::from_str(include_str!("../tests/status.json")).unwrap();
@@ -197,10 +207,7 @@ mod tests {
         let table = |domains: [Option<&str>; 3]| {
             let server = |(id, domain)| json!({ "id": id, "failure_domain": domain, "address": "", "state": "ready", "clients": 0, "rooms": 0, "links": [] });
             let servers: Vec<_> = ["a", "b", "c"].into_iter().zip(domains).map(server).collect();
-            let report = json!({
-                "cluster": "chat", "node": "a", "time_unix_ms": 0, "healthy": true, "problems": [], "servers": servers, "notes": ["a risk"],
-            });
-            cluster_table(&serde_json::from_value(report).unwrap())
+            table_of(json!({ "servers": servers, "notes": ["a risk"] }))
         };
         let named = table([Some("one"), Some("two\x1b"), Some("one")]);
         let rows = named.lines().skip(3).take(4);
@@ -213,11 +220,9 @@ mod tests {
 
     #[test]
     fn the_three_answers_precede_the_last_line() {
-        let report = json!({
-            "cluster": "chat", "node": "a", "time_unix_ms": 0, "healthy": true, "problems": [], "servers": [],
+        let text = table_of(json!({
             "assessment": { "headline": "A", "failures": ["B."], "clients": ["C."], "actions": ["D\x1b"] },
-        });
-        let text = cluster_table(&serde_json::from_value(report).unwrap());
+        }));
         let answers = "what has failed?\n  * A.\n  * B.\nare clients affected?\n  * C.\nwhat is there to do?\n  * D\\u001b\n";
         assert!(text.ends_with(&format!("{answers}\nthe cluster is healthy\n")), "{text}");
     }
@@ -227,10 +232,7 @@ mod tests {
         let cause = json!({
             "kind": "silent", "servers": ["b"], "reported_by": ["a"], "message": "b is silent", "time_unix_ms": 2000, "until_unix_ms": 0,
         });
-        let report = json!({
-            "cluster": "chat", "node": "a", "time_unix_ms": 9000, "healthy": true, "problems": [], "servers": [], "incomplete_causes": [cause],
-        });
-        let text = cluster_table(&serde_json::from_value(report).unwrap());
+        let text = table_of(json!({ "time_unix_ms": 9000, "incomplete_causes": [cause] }));
         assert!(text.contains("replays can be incomplete because:\n    7 s ago: b is silent\n"), "{text}");
     }
 
@@ -240,12 +242,14 @@ mod tests {
             let text = own_table(&serde_json::from_str(status).unwrap(), None);
             text.lines().skip(3).map(|line| line.split("  ").last().unwrap().to_owned()).collect::<Vec<_>>()
         };
-        // A recorded response from a server of the first release.
         let released = include_str!("../tests/status.json");
-        assert_eq!(versions(released), ["0.1.0", "-"]);
+        assert_eq!(versions(released), ["0.11.0", "0.11.0"]);
         let newer = released
-            .replace(r#""peer": "b""#, r#""peer": "b", "version": "0.3.0", "mood": {"good": [1]}"#)
-            .replace(r#""node": "a", "version": "0.1.0""#, r#""node": "a", "version": "0.2.0", "moods": 7"#);
-        assert_eq!(versions(&newer), ["0.2.0", "0.3.0"]);
+            .replace(
+                r#""peer": "b", "version": "0.11.0""#,
+                r#""peer": "b", "version": "9.3.0", "mood": {"good": [1]}"#,
+            )
+            .replace(r#""node": "a", "version": "0.11.0""#, r#""node": "a", "version": "9.2.0", "moods": 7"#);
+        assert_eq!(versions(&newer), ["9.2.0", "9.3.0"]);
     }
 }

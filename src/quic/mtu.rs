@@ -64,8 +64,8 @@ impl MtuDiscovery {
     /// machine that listen on all addresses use the network's sizes.
     pub(crate) fn new(own: IpAddr, mtu: Option<u16>) -> Self {
         if own.is_loopback() {
-            // The first response may be three times the size of the 1,200-byte initial packet. From there, one step reaches the 6,500 bytes
-            // that older versions accept, and `NETWORK_BYTES`.
+            // The first response may be three times the size of the 1,200-byte initial packet. From there, one step reaches
+            // `NETWORK_BYTES`.
             return Self { first: 3_600, largest: LOOPBACK_BYTES, step: 2_800, accepted: LOOPBACK_BYTES };
         }
         Self::up_to(mtu)
@@ -160,15 +160,6 @@ mod tests {
         let mtus = [None, Some(1500), Some(1400), Some(1300), Some(9001), Some(576)];
         let limits = mtus.map(MtuDiscovery::up_to).map(|discovery| (discovery.largest, discovery.step));
         assert_eq!(limits, [(1452, 127), (1452, 127), (1352, 77), (1252, 27), (8953, 20), (1200, 1)]);
-    }
-
-    #[test]
-    fn older_servers_get_the_largest_packets_that_they_accept() {
-        let discovery = MtuDiscovery::new([127, 0, 0, 1].into(), None);
-        assert!(
-            6500 - discovery.first >= discovery.step,
-            "quinn tries no limit that is less than a step away"
-        );
     }
 
     #[tokio::test]

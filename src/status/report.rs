@@ -40,19 +40,14 @@ pub struct Report {
     /// Whether a newer process uses this server's id, so that the cluster accepts only that process.
     pub conflict: bool,
     /// Whether this server's failure domain is cut off from all others, so that its flushes fail and its replays are incomplete.
-    #[serde(default)]
     pub fenced: bool,
     /// The number of failure domains among this server and its linked peers.
-    #[serde(default)]
     pub failure_domains: u64,
     /// The number of named failure domains with a reachable member, of which replay needs three. 0 without replay.
-    #[serde(default)]
     pub replay_domains: u64,
     /// The members that are not dead, by failure domain.
-    #[serde(default)]
     pub domains: Vec<DomainReport>,
     /// Sentences about risks, such as all of these members sharing one failure domain.
-    #[serde(default)]
     pub notes: Vec<String>,
     /// The cluster members, including this server, sorted by id.
     pub members: Vec<MemberReport>,
@@ -61,10 +56,8 @@ pub struct Report {
     /// The number of emitters linked to this server.
     pub emitters: u64,
     /// The clients whose WebSocket this server forwards to the owner of their session.
-    #[serde(default)]
     pub forwarded_clients: u64,
     /// The keys that this server holds.
-    #[serde(default)]
     pub keys: u64,
     /// The state of each seed.
     pub seeds: Vec<SeedReport>,
@@ -115,7 +108,6 @@ pub struct LinkReport {
     /// The peer's incarnation. All counters reset to 0 with a new incarnation.
     pub incarnation: u64,
     /// The peer's roomcast version. `None` before the first link.
-    #[serde(default)]
     pub version: Option<String>,
     /// `down`, `syncing` (its rooms are not known yet, so it gets every broadcast) or `up`.
     pub state: String,
@@ -145,7 +137,6 @@ pub struct LinkReport {
     pub duplicates: u64,
     /// How often the reorder buffer stopped waiting for the peer's older messages to a room that a client had just joined. The client may
     /// have received them out of order.
-    #[serde(default)]
     pub unordered: u64,
     /// Frames for the peer that were lost.
     pub lost_sent: u64,
@@ -189,13 +180,10 @@ pub struct MemoryReport {
     pub recent: u64,
     /// The replay log: see [`Config::missed`](crate::Config::missed). Not included in `used`.
     #[doc(alias = "replay")]
-    #[serde(default)]
     pub missed: u64,
     /// The backlog of messages queued for slow clients. Not included in `used`.
-    #[serde(default)]
     pub clients: u64,
     /// The upper limit of `clients`: [`Config::client_memory_bytes`](crate::Config::client_memory_bytes).
-    #[serde(default)]
     pub clients_limit: u64,
 }
 

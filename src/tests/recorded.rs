@@ -244,16 +244,10 @@ fn presence_matches_the_released_bytes() {
 fn extensions_match_the_released_bytes() {
     let mut recording = Recording::of("extension");
     let own = extensions::decode(&extensions::encode(false, None)).unwrap();
-    let release = recording.check_bytes("list of 0.10.0", extensions::tests::of_release("0.10.0", 25));
+    let release = recording.check_bytes("list of 0.11.0", extensions::tests::of_release("0.11.0", 26));
     let release = extensions::decode(&release).unwrap();
-    assert!(own.has_required() && release.has_required() && !release.has(Extension::Rights));
-    let numbers = [
-        Extension::Version,
-        Extension::Forwarding,
-        Extension::Survey,
-        Extension::FailureDomain,
-        Extension::Rights,
-    ];
+    assert!(own.has_required() && release.has_required());
+    let numbers = [Extension::Version, Extension::Forwarding, Extension::Survey, Extension::FailureDomain];
     recording.check_bytes("numbers", numbers.map(|extension| extension as u8));
     for (name, header) in [
         ("frame queued before", Header::QueuedBefore { before_us: 1 << 33 }),

@@ -52,7 +52,10 @@ fn the_full_run_resumes_after_a_failure_or_an_interruption() {
     assert_eq!(run("! GRID=false .ci/full simulation update"), "grid node released");
     assert_eq!(run("! .ci/full --verify simulation && .ci/full simulation update"), "grid");
     assert_eq!(run(".ci/full simulation update && .ci/full --verify simulation update"), "");
-    assert_eq!(run("! GRID=false .ci/full --again simulation && .ci/full simulation"), "simulation grid grid");
+    assert_eq!(
+        run("! GRID=false .ci/full --again simulation && .ci/full simulation"),
+        "simulation grid grid"
+    );
     fs::remove_dir_all(checkout).unwrap();
 }
 
@@ -67,9 +70,14 @@ fn the_full_run_records_only_whole_checks_of_an_unchanged_checkout() {
     assert_eq!(run("! .ci/full --verify simulation"), "");
     let edits = "GRID='touch edit' .ci/full --again simulation && rm edit && .ci/full simulation";
     assert_eq!(run(edits), "simulation grid grid");
-    assert_eq!(run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full --again simulation"), "simulation grid");
+    assert_eq!(
+        run("ROOMCAST_SEED=7 GRID='! printenv ROOMCAST_SEED' .ci/full --again simulation"),
+        "simulation grid"
+    );
     // This machine cannot have Kubernetes.
-    run("git checkout new; .ci/full kubernetes >target/out; [ $? = 77 ] && grep -q 'LEFT OUT  kubernetes' target/out");
+    run(
+        "git checkout new; .ci/full kubernetes >target/out; [ $? = 77 ] && grep -q 'LEFT OUT  kubernetes' target/out",
+    );
     run("! .ci/full --verify kubernetes");
     fs::remove_dir_all(checkout).unwrap();
 }

@@ -34,17 +34,18 @@ pub(crate) struct Admission {
 
 #[derive(Debug)]
 enum Target {
-    /// A server of 0.10.0 does not name the session.
-    Session(Option<SessionDigest>, Arc<SessionIds>),
+    Session(SessionDigest, Arc<SessionIds>),
     Key(Arc<str>),
     /// The stream carries no HTTP.
     Visit,
+    /// Neither does this one, which is a flush, or lacks its session.
+    Nothing,
 }
 
 impl Admission {
     pub(crate) fn of_session(session: Option<SessionDigest>, is_upgrade: bool, ids: Arc<SessionIds>) -> Self {
         Self {
-            target: Target::Session(session, ids),
+            target: session.map_or(Target::Nothing, |session| Target::Session(session, ids)),
             is_single: is_upgrade,
             is_spent: false.into(),
             forwarder: None,
@@ -75,10 +76,9 @@ impl Admission {
             return false;
         }
         match &self.target {
-            Target::Session(Some(session), ids) => SessionDigest::of(&ids.respell(name)) == *session,
-            Target::Session(None, ids) => ids.read(&ids.respell(name)).is_some(),
+            Target::Session(session, ids) => SessionDigest::of(&ids.respell(name)) == *session,
             Target::Key(key) => **key == *name,
-            Target::Visit => false,
+            Target::Visit | Target::Nothing => false,
         }
     }
 }
@@ -106,11 +106,10 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_0_10_0_serves_no_request_without_a_session_id() {
+    fn a_stream_that_names_no_session_serves_no_request() {
         let (ids, [own, _]) = sessions();
         let stream = Admission::of_session(None, false, ids);
-        assert!(stream.admit(&own, false));
-        assert!(!stream.admit("", false) && !stream.admit("made up", false));
+        assert!(!stream.admit(&own, false) && !stream.admit("", false));
     }
 
     #[test]
@@ -118,7 +117,7 @@ mod tests {
         let (ids, [own, _]) = sessions();
         // Either server may be the only one that sees an upgrade.
         for (is_announced, is_seen) in [(true, false), (false, true)] {
-            let stream = Admission::of_session(None, is_announced, Arc::clone(&ids));
+            let stream = Admission::of_session(Some(SessionDigest::of(&own)), is_announced, Arc::clone(&ids));
             assert!(stream.admit(&own, is_seen));
             assert!(!stream.admit(&own, false));
         }

@@ -10,7 +10,7 @@ use crate::base::domain::ReplicationMode;
 use crate::base::ids::{InstanceId, NodeId, RoomKey};
 use crate::peers::liveness::Liveness;
 use crate::peers::peer::LinkState;
-use crate::quic::wire::extensions::{Extension, Extensions};
+use crate::quic::wire::extensions::Extensions;
 
 #[derive(Default)]
 pub(crate) struct Settings {
@@ -77,9 +77,5 @@ pub(crate) enum Output {
 impl PeerView<'_> {
     pub(crate) fn is_linked(&self) -> bool {
         self.link_ms.is_some()
-    }
-
-    pub(crate) fn knows(&self, extension: Extension) -> bool {
-        self.extensions.is_some_and(|extensions| extensions.has(extension))
     }
 }

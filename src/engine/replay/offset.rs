@@ -6,8 +6,7 @@
 //! | `[event, ...args, {"~": OFFSET}]` | other servers |
 //! | `["~rc", OFFSET, event, ...args]` | clients with replay |
 //!
-//! User data can imitate the second form, so only a flag in the frame tells it from the first. A server of 0.10.0 also sends that flag with an
-//! empty offset, if the last argument looks like one.
+//! User data can imitate the second form, so only a flag in the frame tells it from the first.
 
 use std::fmt::{self, Write};
 
@@ -80,9 +79,9 @@ pub(crate) struct Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    /// The event with an offset as its last argument. Without `offset`, that argument is empty.
-    pub(crate) fn with_trailer(self, offset: Option<Offset>) -> Option<Bytes> {
-        let ((event, attached), text) = (self.split()?, offset.map(|it| it.to_string()).unwrap_or_default());
+    /// The event with an offset as its last argument.
+    pub(crate) fn with_trailer(self, offset: Offset) -> Option<Bytes> {
+        let ((event, attached), text) = (self.split()?, offset.to_string());
         let parts: &[&[u8]] = if self.kind == PayloadKind::SocketIoText {
             let body = event.strip_suffix(b"]").filter(|body| body.len() > 1)?;
             &[body, TEXT_START, text.as_bytes(), TEXT_END, attached]
@@ -114,8 +113,8 @@ impl<'a> Encoded<'a> {
         Some(parts.concat().into())
     }
 
-    /// Removes the last argument, if it looks like an offset. Returns the offset, unless it is empty, and a copy of the rest.
-    pub(crate) fn without_trailer(self) -> Option<(Option<Offset>, Bytes)> {
+    /// Removes the last argument, if it looks like an offset. Returns the offset, and a copy of the rest.
+    pub(crate) fn without_trailer(self) -> Option<(Offset, Bytes)> {
         let ((offset, before), (_, attached)) = (self.trailer()?, self.split()?);
         let parts: &[&[u8]] = if self.kind == PayloadKind::SocketIoText {
             &[before, b"]", attached]
@@ -132,7 +131,7 @@ impl<'a> Encoded<'a> {
     }
 
     /// The offset in the last argument, and the bytes before that argument.
-    fn trailer(self) -> Option<(Option<Offset>, &'a [u8])> {
+    fn trailer(self) -> Option<(Offset, &'a [u8])> {
         let (event, _) = self.split()?;
         let (before, text) = if self.kind == PayloadKind::SocketIoText {
             let event = event.strip_suffix(TEXT_END)?;
@@ -140,13 +139,12 @@ impl<'a> Encoded<'a> {
             let (before, text) = event.split_at(event.len() - len);
             (before.strip_suffix(TEXT_START)?, text)
         } else {
-            [0].into_iter().chain(ORIGIN_CHARS + 2..=MAX_CHARS).find_map(|len| {
+            (ORIGIN_CHARS + 2..=MAX_CHARS).find_map(|len| {
                 let (before, text) = event.split_at(event.len().checked_sub(len)?);
                 Some((before.strip_suffix(&[0xa0 | len as u8])?.strip_suffix(&BYTES_START)?, text))
             })?
         };
-        let offset = if text.is_empty() { None } else { Some(Offset::parse(str::from_utf8(text).ok()?)?) };
-        Some((offset, before))
+        Some((Offset::parse(str::from_utf8(text).ok()?)?, before))
     }
 
     /// The event and its attachments.
@@ -182,6 +180,7 @@ mod tests {
 
     use super::*;
 
+    const OFFSET: Offset = Offset { origin: InstanceId([0; 6]), number: 2 };
     const KINDS: [PayloadKind; 2] = [PayloadKind::SocketIoText, PayloadKind::SocketIoBytes];
 
     fn encode(kind: PayloadKind, event: &[Json]) -> Bytes {
@@ -205,13 +204,13 @@ mod tests {
             for kind in KINDS {
                 let plain = encode(kind, &event);
                 assert_eq!(encoded(kind, &plain).without_trailer(), None);
-                let trailing = encoded(kind, &plain).with_trailer(Some(offset)).unwrap();
+                let trailing = encoded(kind, &plain).with_trailer(offset).unwrap();
                 assert_eq!(
                     trailing,
                     encode(kind, &[&event[..], &[json!({ "~": offset.to_string() })]].concat())
                 );
                 assert!(trailing.len() <= plain.len() + OFFSET_BYTES);
-                assert_eq!(encoded(kind, &trailing).without_trailer(), Some((Some(offset), plain.clone())));
+                assert_eq!(encoded(kind, &trailing).without_trailer(), Some((offset, plain.clone())));
                 let wrapped = [&[json!("~rc"), json!(offset.to_string())], &event[..]].concat();
                 assert_eq!(encoded(kind, &plain).wrapped(offset).unwrap(), encode(kind, &wrapped));
             }
@@ -221,23 +220,23 @@ mod tests {
     #[test]
     fn attachments_stay_behind_the_event() {
         let event = Encoded { kind: PayloadKind::SocketIoText, attachments: &[1, 2], payload: b"[\"a\"]]xy" };
-        let trailing = event.with_trailer(None).unwrap();
-        assert_eq!(&trailing[..], b"[\"a\",{\"~\":\"\"}]]xy");
+        let trailing = event.with_trailer(OFFSET).unwrap();
+        assert_eq!(&trailing[..], b"[\"a\",{\"~\":\"AAAAAAAA.2\"}]]xy");
         assert_eq!(Encoded { payload: &trailing, ..event }.without_trailer().unwrap().1, event.payload);
     }
 
     #[test]
-    fn an_empty_offset_shields_data_that_looks_like_an_offset() {
+    fn a_trailer_shields_data_that_looks_like_an_offset() {
         for kind in KINDS {
             for text in ["", "AAAAAAAA.1"] {
                 let plain = encode(kind, &[json!("event"), json!({ "~": text })]);
-                let escaped = encoded(kind, &plain).with_trailer(None).unwrap();
-                assert_eq!(encoded(kind, &escaped).without_trailer(), Some((None, plain)));
+                let escaped = encoded(kind, &plain).with_trailer(OFFSET).unwrap();
+                assert_eq!(encoded(kind, &escaped).without_trailer(), Some((OFFSET, plain)));
             }
-            for last in [json!({ "~": "text" }), json!("AAAAAAAA.1")] {
+            for last in [json!({ "~": "text" }), json!({ "~": "" }), json!("AAAAAAAA.1")] {
                 assert_eq!(encoded(kind, &encode(kind, &[json!("event"), last])).without_trailer(), None);
             }
-            assert_eq!(encoded(kind, &encode(kind, &[])).with_trailer(None), None);
+            assert_eq!(encoded(kind, &encode(kind, &[])).with_trailer(OFFSET), None);
         }
     }
 }

@@ -75,7 +75,7 @@ impl Replay {
     ) -> (T, Receipt) {
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
         let offset = state.next_offset(source, self.router.config.is_emitter);
-        let Some(wire) = encoded.with_trailer(Some(offset)) else {
+        let Some(wire) = encoded.with_trailer(offset) else {
             self.add_own_unkept(state, ns, &header.rooms);
             return fan_out.run(|| deliver(None), || self.router.emit(ns, route, header.clone(), payload));
         };
@@ -112,8 +112,8 @@ impl Replay {
         }
         let has_trailer = header.flags & HAS_TRAILER != 0;
         let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
-        let (offset, plain) =
-            has_trailer.then(|| encoded.without_trailer()).flatten().unwrap_or((None, payload.clone()));
+        let (offset, plain) = has_trailer.then(|| encoded.without_trailer()).flatten().unzip();
+        let plain = plain.unwrap_or_else(|| payload.clone());
         let is_loggable = has_replay && is_replayable(header);
         let Some(ns) = is_loggable.then(|| NamespaceId::new(header.ns).ok()).flatten() else {
             return deliver(&plain, None);

@@ -22,7 +22,7 @@ use super::removals::Removal;
 use super::room_id::{Digest, RoomId};
 use super::session::needs::Query;
 use super::session::protocol::{Control, ResumeRequest};
-use super::session::ticket::{Body, MARKED, Membership, Past, Standing, Ticket};
+use super::session::ticket::{Body, MARKED, Membership, Past, Standing};
 use super::verdict::{Incomplete, Loss};
 use crate::base::domain::{Domain, Place};
 use crate::base::ids::{Incarnation, InstanceId, NamespaceId, NodeId};
@@ -291,15 +291,8 @@ fn covered_servers_and_room_lists_match_the_released_bytes() {
 }
 
 #[test]
-fn tickets_match_the_released_bytes() {
+fn the_mark_of_a_ticket_matches_the_released_bytes() {
     let mut recording = Recording::of("replay ticket");
-    let keys = [ClusterSecret::parse(&"5e".repeat(32)).unwrap().session_key().unwrap()];
-    for (scope, room) in [("room", Some("grün")), ("namespace", None)] {
-        let ticket = Ticket { issuer: B, since: Stamp(STAMP) };
-        let recorded =
-            recording.check_bytes(&format!("{scope} with stamp"), ticket.sign(&keys, "/chat", room));
-        assert_eq!(Ticket::read(&keys, str::from_utf8(&recorded).unwrap(), "/chat", room), Some(ticket));
-    }
     recording.check_body("issuer with an unreported gap", &MARKED);
 }
 
@@ -307,12 +300,10 @@ fn tickets_match_the_released_bytes() {
 fn trailers_and_wrapped_events_match_the_released_bytes() {
     let mut recording = Recording::of("replay event");
     for (name, event) in EVENTS {
-        for (trailer, offset) in [("trailer", Some(OFFSET)), ("empty trailer", None)] {
-            let recorded =
-                recording.check_bytes(&format!("{name} with {trailer}"), event.with_trailer(offset).unwrap());
-            let read = Encoded { payload: &recorded, ..event }.without_trailer();
-            assert_eq!(read, Some((offset, Bytes::from_static(event.payload))));
-        }
+        let recorded =
+            recording.check_bytes(&format!("{name} with trailer"), event.with_trailer(OFFSET).unwrap());
+        let read = Encoded { payload: &recorded, ..event }.without_trailer();
+        assert_eq!(read, Some((OFFSET, Bytes::from_static(event.payload))));
         recording.check_bytes(&format!("{name} wrapped"), event.wrapped(OFFSET).unwrap());
     }
 }

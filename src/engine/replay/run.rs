@@ -59,7 +59,7 @@ impl Replay {
             let encoded = Encoded { kind: header.kind, attachments: &header.attachments, payload };
             let (offset, plain) = encoded.without_trailer()?;
             check_encoded(header.kind, &plain).ok()?;
-            Some(message(&ns, offset?, offset?.stamp()?, header, plain))
+            Some(message(&ns, offset, offset.stamp()?, header, plain))
         };
         let messages = run.iter().map(read).collect::<Option<Vec<_>>>()?;
         if !messages.is_sorted_by(|a, b| a.offset.origin == b.offset.origin && a.stamp < b.stamp) {

@@ -274,11 +274,8 @@ fn seeds(
 }
 
 fn key_conflicts(responders: &[(&str, &Summary)], found: &mut Found) {
-    let recent_age_ms = |summary: &Summary| {
-        // A server of 0.10.0 does not say when, but it was after its start.
-        let age_ms = summary.key_conflict_age_ms.unwrap_or(summary.metrics.uptime_ms);
-        (summary.metrics.key_conflicts > Some(0) && age_ms < REMEMBERED_MS).then_some(age_ms)
-    };
+    let recent_age_ms =
+        |summary: &Summary| summary.key_conflict_age_ms.filter(|age_ms| *age_ms < REMEMBERED_MS);
     let (ids, ages): (Vec<&str>, Vec<u64>) =
         responders.iter().filter_map(|(id, summary)| Some((*id, recent_age_ms(summary)?))).unzip();
     if let Some(age_ms) = ages.into_iter().max() {

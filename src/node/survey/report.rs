@@ -23,26 +23,19 @@ pub struct ClusterReport {
     /// Every server known to any responding server, sorted by name.
     pub servers: Vec<ServerReport>,
     /// The servers that have crashed in the last 10 minutes, and that no other one has replaced, sorted. `servers` may no longer list them.
-    #[serde(default)]
     pub missing: Vec<String>,
     /// What happened to servers in the last 10 minutes, the newest first.
-    #[serde(default)]
     pub incidents: Vec<Incident>,
     /// Why replays could be incomplete in the last 10 minutes, the newest first.
-    #[serde(default)]
     pub incomplete_causes: Vec<IncompleteCause>,
     /// The sum over the responding servers. A lost message counts once, also if its sender and its receiver both report it. A server's
     /// share leaves the sum when the server ends.
-    #[serde(default)]
     pub outcomes: Outcomes,
     /// The servers that have not ended, by failure domain.
-    #[serde(default)]
     pub domains: Vec<DomainReport>,
     /// Sentences about risks that are not problems, such as all servers sharing one failure domain, and about rebalancing.
-    #[serde(default)]
     pub notes: Vec<String>,
     /// The report in a few sentences.
-    #[serde(default)]
     pub assessment: Option<Assessment>,
 }
 
@@ -176,7 +169,6 @@ pub struct ServerReport {
     /// `None` if it did not respond.
     pub metrics: Option<ServerMetrics>,
     /// `None` if it has nothing to report, or did not respond.
-    #[serde(default)]
     pub outcomes: Option<Outcomes>,
     /// Its links that are not up. Empty if it did not respond: see the other servers' entries instead.
     pub links: Vec<BrokenLink>,

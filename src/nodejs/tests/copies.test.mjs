@@ -1,4 +1,4 @@
-// What servers tell each other about sessions, without a network: after a crash, and with servers of 0.10.0.
+// What servers tell each other about sessions, without a network, also after a crash.
 
 import assert from "node:assert/strict";
 import { after, before, beforeEach, mock, test } from "node:test";
@@ -65,19 +65,6 @@ function connect(server) {
 }
 
 const missed = (restored) => restored && restored.missed().map(([text]) => text);
-
-test("the replica of a 0.10.0 server is not restored, and such a server gets no help with one", async () => {
-  const asked = [];
-  const found = { server: "old", names: session.rooms, returns: 0, copyOf: "crashed", age: 1, startAge: 1 };
-  start("old", (_, name) => asked.push(name) && name === "find" && found);
-  const server = start("new");
-  const last = emit(server, "last");
-  assert.equal(await server.recovery.restore(pid, last), null);
-  assert.deepEqual(asked, ["find"]);
-  const changed = [[pid, JSON.stringify({ session, start: 0, returns: 0 })]];
-  assert.equal(server.serve("copy", { from: "old", now: Date.now(), isFirst: true, changed, gone: [] }), undefined);
-  assert.equal(server.serve("take", { pid, offset: last, names: session.rooms, age: 1, servers: ["old", "new"] }), undefined);
-});
 
 test("a server that stood still gives a session away when it has what others sent meanwhile", async () => {
   const [a, b] = [start("a"), start("b")];

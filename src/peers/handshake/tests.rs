@@ -9,7 +9,7 @@ use crate::quic::wire::extensions::tests::of_release;
 
 const LIMITS: FrameLimits = FrameLimits { max_frame_bytes: 1 << 20, max_room_bytes: 512 };
 const REMEDY: &str =
-    "this peer runs roomcast 0.9.0, but 0.10.0 or newer is required: update it to 0.10.0 first";
+    "this peer runs roomcast 0.10.0, but 0.11.0 or newer is required: update it to 0.11.0 first";
 
 fn own() -> ServerIdentity {
     ServerIdentity {
@@ -45,7 +45,7 @@ async fn an_older_server_or_emitter_that_dials_is_told_the_remedy() {
         let dial = async {
             let connecting = old.quinn().connect(conns[0].remote_address(), &own().cluster.server_name());
             let (mut send, recv) = connecting.unwrap().await.unwrap().open_bi().await.unwrap();
-            send.write_all(&hello(&of_release("0.9.0", 23), is_emitter)).await.unwrap();
+            send.write_all(&hello(&of_release("0.10.0", 25), is_emitter)).await.unwrap();
             read_hello(&mut FrameReader::new(recv, LIMITS), &own(), conns[0].remote_address()).await
         };
         let refuse = async {
@@ -66,7 +66,7 @@ async fn an_older_server_that_is_dialled_is_told_the_remedy() {
     let welcome = async {
         let conn = old.quinn().accept().await.unwrap().await.unwrap();
         let (mut send, _recv) = conn.accept_bi().await.unwrap();
-        send.write_all(&hello(&of_release("0.9.0", 23), false)).await.unwrap();
+        send.write_all(&hello(&of_release("0.10.0", 25), false)).await.unwrap();
         connection_error(&conn.closed().await)
     };
     let (dialled, told) = tokio::join!(initiate(connecting, &own, LIMITS, false), welcome);
@@ -75,11 +75,11 @@ async fn an_older_server_that_is_dialled_is_told_the_remedy() {
 }
 
 #[test]
-fn the_oldest_accepted_release_has_extension_25() {
+fn the_oldest_accepted_release_has_extension_26() {
     let decode = |list: &[u8]| {
         let frame = hello(list, false);
         decode_hello(&frame[crate::quic::wire::LENGTH_BYTES..], &own(), own().advertise).map(drop)
     };
-    assert_eq!(decode(&of_release("0.10.0", 25)), Ok(()));
+    assert_eq!(decode(&of_release("0.11.0", 26)), Ok(()));
     assert_eq!(decode(&[]), Err(LinkError::TooOld { version: "0.1.0".into() }));
 }

@@ -19,15 +19,15 @@ pub(crate) enum Extension {
     Survey = 10,
     /// The value is the name of the server's failure domain, or empty.
     FailureDomain = 17,
-    /// The server reads the digests of a fetched message's rooms, removals, and tickets with a standing. 0.10.0 lacks it.
-    Rights = 26,
 }
 
 /// The oldest release that can be a peer.
-pub(crate) const OLDEST_PEER: &str = "0.10.0";
-/// The extensions of that release, as a bit set: 1 to 25, except for the optional one. This server requires them all, and has to advertise
-/// them, because that release falls back to older formats otherwise.
-const REQUIRED: u64 = ((1 << 26) - 2) & !(1 << Extension::Survey as u8);
+pub(crate) const OLDEST_PEER: &str = "0.11.0";
+/// The highest extension of that release.
+const LAST: u64 = 26;
+/// Its extensions as a bit set, except for the optional one. This server requires them all, and has to advertise them, because that release
+/// refuses it or falls back to older formats otherwise.
+const REQUIRED: u64 = ((2 << LAST) - 2) & !(1 << Extension::Survey as u8);
 
 /// The value of [`Extension::Forwarding`] on a forwarding connection.
 const FOR_FORWARDING: &[u8] = &[1];
@@ -65,8 +65,7 @@ impl Extensions {
 /// Encodes the extensions of this server.
 pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8> {
     let mut out = Vec::new();
-    let last = Extension::Rights as u64;
-    for number in (1..=last).filter(|number| cfg!(feature = "status") || *number != Extension::Survey as u64)
+    for number in (1..=LAST).filter(|number| cfg!(feature = "status") || *number != Extension::Survey as u64)
     {
         let value = match number {
             _ if number == Extension::Version as u64 => env!("CARGO_PKG_VERSION").as_bytes(),
@@ -128,8 +127,8 @@ pub(crate) mod tests {
 
     #[test]
     fn each_extension_of_the_oldest_peer_is_required_except_for_surveys() {
-        for missing in 2..=25 {
-            let mut list = of_release("", 25);
+        for missing in 2..=26 {
+            let mut list = of_release("", 26);
             list.drain(2 * (missing - 1)..2 * missing);
             assert_eq!(
                 decode(&list).unwrap().has_required(),
@@ -147,7 +146,7 @@ pub(crate) mod tests {
             assert_eq!(extensions.is_for_forwarding, is_for_forwarding);
         }
         let extensions = decode(&encode(false, None)).unwrap();
-        assert!(extensions.has_required() && extensions.has(Extension::Rights));
+        assert!(extensions.has_required());
         assert_eq!(extensions.version, env!("CARGO_PKG_VERSION"));
         for domain in [None, Domain::new("node-1").ok()] {
             assert_eq!(decode(&encode(false, domain.as_ref())).unwrap().domain, domain);

@@ -638,8 +638,9 @@ mod tests {
                 (named, get(&valid, ""), 2),
                 (named, get(&format!("EIO=4&sid={other}"), ""), 1),
                 (named, get(&format!("sid={own}"), ""), 1),
-                (unnamed, get("EIO=4&transport=polling", ""), 1),
-                (unnamed, get(&valid, "Upgrade: websocket\r\n"), 1),
+                (named, get("EIO=4&transport=polling", ""), 1),
+                (unnamed, get(&valid, ""), 0),
+                (named, get(&valid, "Upgrade: websocket\r\n"), 1),
                 (Preamble { is_upgrade: true, ..named }, get(&valid, ""), 1),
             ] {
                 let mut stream = b.forwarder().open(a.forwarder().owner(), preamble).await.unwrap();

@@ -56,7 +56,7 @@ function rolloutSummary(servers) {
   );
   const mix = versions.map(([version, servers]) => `${version} on ${count(servers, "server")}`).join(", ");
   const changes = states
-    .map(([state, servers]) => `${servers} ${state === "too_old" ? "too old to report" : state}`)
+    .map(([state, servers]) => `${servers} ${state === "too_old" ? "unable to report" : state}`)
     .join(", ");
   return [versions.length > 1 ? `Mixed versions: ${mix}.` : "", changes && `Servers: ${changes}.`]
     .join(" ")

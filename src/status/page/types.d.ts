@@ -7,8 +7,7 @@ interface ClusterReport {
   healthy: boolean;
   problems: Problem[];
   servers: ServerReport[];
-  /** Absent in 0.10.0, which can answer behind a load balancer. */
-  missing?: string[];
+  missing: string[];
   incidents: Incident[];
   incomplete_causes: IncompleteCause[];
   outcomes: Outcomes;

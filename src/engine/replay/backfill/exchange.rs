@@ -88,8 +88,7 @@ pub(crate) enum Kind {
     Rooms {
         after: Option<Stamp>,
     },
-    /// Announces removals of the sender's clients. It has no response. This variant and the next one need
-    /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
+    /// Announces removals of the sender's clients. It has no response.
     Removals(Vec<Removal>),
     /// Requests a [`Part::Removal`] for each removal that the receiver knows, and a [`Part::Forgotten`] for each of its traces.
     FetchRemovals,
@@ -126,8 +125,7 @@ pub(crate) enum Part {
     Covered(Vec<InstanceId>),
     /// When the preceding [`Server`](Self::Server) was met late.
     LateMeeting(Stamp),
-    /// The digests of the preceding [`Message`](Self::Message). This variant and the later ones need
-    /// [`Extension::Rights`](crate::quic::wire::extensions::Extension::Rights).
+    /// The digests of the preceding [`Message`](Self::Message).
     Digests(Digests),
     Removal(Removal),
     /// A bucket of removals, and the newest stamp that the sender has forgotten there.

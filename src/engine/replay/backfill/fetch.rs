@@ -212,7 +212,7 @@ impl Replay {
         let mut request = self.request(peer, kind)?;
         let mut response = Response::default();
         while let Some((_, parts)) = request.next(|body| decode_body::<Vec<Part>>(body)).await {
-            parts.into_iter().for_each(|part| response.add(part));
+            response.add_batch(parts);
         }
         request.missing.is_empty().then_some(response)
     }

@@ -12,7 +12,6 @@ use crate::engine::replay::room_id::Digest;
 use crate::engine::replay::timers::Timer;
 use crate::engine::replay::{Replay, instance_of};
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::flags::BROADCAST;
 use crate::quic::wire::{Op, RESERVED, RequestHeader};
 
@@ -56,7 +55,7 @@ impl Replay {
                 batch.push(removal);
             }
             // A peer without a link gets them when it copies the table.
-            for peer in self.router.peers().iter().filter(|peer| peer.knows(Extension::Rights)) {
+            for peer in self.router.peers().iter().filter(|peer| peer.has_linked()) {
                 self.notify(peer, Kind::Removals(batch.clone()));
             }
         }
@@ -66,7 +65,7 @@ impl Replay {
     pub(in crate::engine::replay) async fn fetch_removals(&self, peer: &Arc<Peer>) -> Option<()> {
         let (id, link_ms) = (instance_of(peer), peer.link().map(|link| link.since_ms));
         let copied_on = self.state.read(|state| state.contacts.get(&id).and_then(|it| it.removals_link_ms));
-        if copied_on == link_ms || !peer.knows(Extension::Rights) {
+        if copied_on == link_ms || !peer.has_linked() {
             return Some(());
         }
         let response = self.response_to(peer, Kind::FetchRemovals).await?;

@@ -13,7 +13,7 @@ use crate::engine::replay::log::emitters::Summary;
 use crate::engine::replay::offset::Offset;
 use crate::engine::replay::removals::Removal;
 use crate::engine::replay::session::needs::Query;
-use crate::engine::replay::verdict::Loss;
+use crate::engine::replay::verdict::{Incomplete, Loss};
 use crate::engine::replay::{Contact, ReplayState};
 
 /// The parts of a complete response.
@@ -35,7 +35,16 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    pub(super) fn add(&mut self, part: Part) {
+    /// A message without digests would select no client, so it counts as lost.
+    pub(super) fn add_batch(&mut self, parts: Vec<Part>) {
+        let earlier = self.messages.len();
+        parts.into_iter().for_each(|part| self.add(part));
+        for (message, _) in self.messages.extract_if(earlier.., |(it, _)| it.digests.rooms.is_empty()) {
+            self.losses.extend(message.rooms().map(|room| (room, message.loss(Incomplete::Evicted))));
+        }
+    }
+
+    fn add(&mut self, part: Part) {
         match part {
             Part::Status(status) => self.status = Some(status),
             Part::Server(record) => self.records.push(record),
@@ -155,5 +164,27 @@ impl ReplayState {
         {
             self.ledger.record(Cause::Disputed, &[from, running], now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::replay::log::Digests;
+    use crate::engine::replay::log::tests::message;
+    use crate::engine::replay::room_id::Digest;
+
+    #[test]
+    fn a_message_without_digests_is_a_loss() {
+        let [whole, bare] = [1, 2].map(|number| message(InstanceId([1; 6]), number, &[7]));
+        let digests = Digests { rooms: [Digest([7; 16])].into(), ..Digests::default() };
+        let mut response = Response::default();
+        response.add_batch(vec![
+            Part::Message(whole, 0),
+            Part::Digests(digests),
+            Part::Message(bare.clone(), 0),
+        ]);
+        assert_eq!(Vec::from_iter(response.messages.iter().map(|(it, _)| it.offset.number)), [1]);
+        assert_eq!(response.losses, [(RoomKey(7), bare.loss(Incomplete::Evicted))]);
     }
 }

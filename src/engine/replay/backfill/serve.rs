@@ -12,7 +12,6 @@ use crate::engine::replay::verdict::Incomplete;
 use crate::engine::replay::{Replay, instance_of, is_linked};
 use crate::engine::router::Replica;
 use crate::peers::peer::Peer;
-use crate::quic::wire::extensions::Extension;
 use crate::quic::wire::{EndStatus, RESPONSE_BYTES, decode_body};
 
 impl Replay {
@@ -172,9 +171,7 @@ impl Replay {
                 Outgoing::Entry(entry) => {
                     let age_ms = u32::try_from(now_ms - entry.at_ms).unwrap_or(0);
                     batch.push(Part::Message(entry.message.clone(), age_ms));
-                    if entry.message.has_digests() && to.knows(Extension::Rights) {
-                        batch.push(Part::Digests(entry.message.digests.clone()));
-                    }
+                    batch.push(Part::Digests(entry.message.digests.clone()));
                     if entry.message.offset.stamp().is_none() {
                         batch.push(Part::Arrival(entry.message.arrival));
                     }

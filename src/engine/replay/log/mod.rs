@@ -64,7 +64,7 @@ pub(crate) struct Message {
     pub(crate) digests: Digests,
 }
 
-/// The rooms and the sender of a [`Message`], without collisions. A message from the log of a 0.10.0 server has none, and its keys decide.
+/// The rooms and the sender of a [`Message`], without collisions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digests {
     #[serde(deserialize_with = "list::read")]
@@ -78,21 +78,17 @@ pub(crate) struct Digests {
 impl Message {
     /// The rooms whose members get it.
     pub(crate) fn named(&self) -> Named<'_> {
-        Named { keys: &self.rooms, digests: self.has_digests().then_some(&self.digests.rooms) }
+        Named { keys: &self.rooms, digests: Some(&self.digests.rooms) }
     }
 
     /// The rooms whose members do not get it.
     pub(crate) fn excepted(&self) -> Named<'_> {
-        Named { keys: &self.except, digests: self.has_digests().then_some(&self.digests.except) }
+        Named { keys: &self.except, digests: Some(&self.digests.except) }
     }
 
     /// See [`ReplayRange::may_read`].
     pub(crate) fn is_readable_in(&self, range: &ReplayRange) -> bool {
         range.may_read(self.offset.origin, self.stamp)
-    }
-
-    pub(crate) fn has_digests(&self) -> bool {
-        !self.digests.rooms.is_empty()
     }
 
     pub(crate) fn encoded(&self) -> Encoded<'_> {

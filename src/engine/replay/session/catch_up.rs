@@ -246,8 +246,7 @@ impl SessionState {
         let mut has_new_live_room = false;
         let renews = std::mem::take(&mut self.wants_checkpoint);
         // See `removals`.
-        let outdated_before =
-            if renews { cx.removals.newest.max(cx.ticket_format.changed) } else { Stamp::ZERO };
+        let outdated_before = if renews { cx.removals.newest } else { Stamp::ZERO };
         let standing = self.standing_now(cx);
         for (key, room) in &mut self.rooms {
             if !room.proof.is_whole() || awaits_local(room) || (!self.is_admitted && room.name.is_none()) {

@@ -23,7 +23,6 @@ const MAX_FAILURES: usize = 256;
 pub(super) struct Claim {
     pub(super) name: RoomName,
     pub(super) range: ReplayRange,
-    /// For a ticket of 0.10.0: generation 0, issued at the client's position.
     pub(super) standing: Standing,
     /// The server that gave the position, or else the ticket. A mark overrides both.
     issuer: InstanceId,
@@ -108,53 +107,46 @@ impl Presented {
             let claimed_issuer = Ticket::claimed_issuer(&text);
             let checked = claimed_issuer.filter(|_| self.failures < MAX_FAILURES);
             let keys = checked.map(|issuer| cx.keys_of(issuer)).unwrap_or_default();
-            let body = Body::read(keys, &text, room.digest);
-            let ticket = body.as_ref().map(Body::ticket);
-            let Some(ticket) = ticket.or_else(|| Ticket::read(keys, &text, ns.path(), name.as_deref()))
-            else {
+            let Some(body) = Body::read(keys, &text, room.digest) else {
                 self.failures += 1;
                 // Workers that all restart generate another secret. The ticket is then from a cluster whose log is gone.
                 let is_foreign = claimed_issuer.is_some_and(|issuer| !cx.is_member(issuer));
                 self.refused.insert(room, if is_foreign { Incomplete::Lost } else { Incomplete::Invalid });
                 continue;
             };
+            let (ticket, standing) = (body.ticket(), body.standing());
             let range = ReplayRange { since: ticket.since, joined_on: ticket.issuer, ..range.clone() };
-            let unsigned = Standing { issued: range.judged_from().min(cx.now), ..Standing::default() };
-            let standing = body.as_ref().map_or(unsigned, Body::standing);
-            if let Some(past) = body.and_then(|body| body.past) {
+            if let Some(past) = body.past {
                 self.past = past;
             }
             let position = group.position.filter(|_| ticket.issuer != MARKED);
             let issuer = position.map_or(ticket.issuer, |position| position.origin);
             let name = name.map(Arc::from);
-            let has_ended = standing.generation == 0 && cx.ends_tickets_of_0_10;
-            let claim = Claim { name, range, standing, issuer, is_recent, is_superseded: false, has_ended };
+            let claim =
+                Claim { name, range, standing, issuer, is_recent, is_superseded: false, has_ended: false };
             self.claims.insert(room, claim);
         }
     }
 
     /// Continues the client of the newest ticket. Tickets of another one are refused, because no removal of this client would end them.
     fn identify(&mut self, ns: &NamespaceId, id: Digest, cx: &Context<'_>) {
-        let signed = || self.claims.values().map(|claim| claim.standing).filter(|it| it.generation > 0);
-        let newest = signed().max_by_key(|it| (it.issued, it.client));
+        let standings = || self.claims.values().map(|claim| claim.standing);
+        let newest = standings().max_by_key(|it| (it.issued, it.client));
         let Digest([own @ .., _, _, _, _, _, _, _, _, _, _]) = id;
         let client = newest.map_or(own, |it| it.client);
-        let last = signed().filter(|it| it.client == client).map(|it| it.generation).max().unwrap_or(0);
+        let last = standings().filter(|it| it.client == client).map(|it| it.generation).max().unwrap_or(0);
         self.standing = Standing { client, generation: last.saturating_add(1), issued: cx.now };
 
-        let is_foreign = |claim: &Claim| claim.standing.generation > 0 && claim.standing.client != client;
-        let foreign = self.claims.extract_if(|_, claim| is_foreign(claim));
+        let foreign = self.claims.extract_if(|_, claim| claim.standing.client != client);
         self.refused.extend(foreign.map(|(room, _)| (room, Incomplete::Invalid)));
         for claim in self.claims.values_mut() {
-            claim.standing.client = client;
-            claim.is_superseded = (1..last).contains(&claim.standing.generation);
+            claim.is_superseded = claim.standing.generation < last;
         }
         let everyone = RoomId::of(ns, None);
         if !self.claims.is_empty() && !self.claims.contains_key(&everyone) {
             // The last connection has ended before the client's admission, or the client has left this ticket out.
             self.refused.entry(everyone).or_insert(Incomplete::Expired);
-            self.past =
-                Past { ids_from: if newest.is_some() { cx.now } else { Stamp::ZERO }, ..Past::default() };
+            self.past = Past { ids_from: cx.now, ..Past::default() };
         }
         let ids = &mut self.past.ids;
         self.previous_id = ids.last().copied();

@@ -6,7 +6,7 @@ use ring::hmac;
 
 use super::budget::Budget;
 use super::protocol::{Control, RoomName};
-use super::ticket::{Body, Past, Ticket};
+use super::ticket::{Body, Past};
 use super::{Room, ticket};
 use crate::base::ids::{InstanceId, NamespaceId};
 use crate::engine::replay::clock::Stamp;
@@ -33,22 +33,11 @@ pub(crate) struct Context<'a> {
     /// See [`Emitters::covered`].
     pub(crate) covered: Option<Stamp>,
     pub(crate) emitters: &'a Emitters,
-    pub(crate) ticket_format: TicketFormat,
-    /// Whether tickets in the format of 0.10.0 count as ended. No removal of a single client finds them, so they must not stay valid.
-    pub(crate) ends_tickets_of_0_10: bool,
     pub(crate) removals: &'a Removals,
     pub(crate) keys: &'a [hmac::Key],
     pub(crate) mark_keys: &'a [hmac::Key],
     pub(crate) verdicts: &'a [AtomicU64],
     pub(crate) budget: &'a Budget,
-}
-
-/// The format of new tickets. A server of 0.10.0 reads only its own.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct TicketFormat {
-    pub(crate) is_of_0_10: bool,
-    /// Earlier tickets have the other format.
-    pub(crate) changed: Stamp,
 }
 
 impl Context<'_> {
@@ -75,9 +64,6 @@ impl Context<'_> {
             Some(_) => room.range.joined_on,
             None => self.own,
         };
-        if self.ticket_format.is_of_0_10 {
-            return Ticket { issuer, since }.sign(self.keys_of(issuer), ns.path(), name);
-        }
         let past = name.is_none().then(|| past.clone());
         Body::new(issuer, since, room.standing, past).sign(self.keys_of(issuer), Digest::of(ns, name))
     }

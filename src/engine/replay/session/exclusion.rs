@@ -7,7 +7,7 @@ use super::ticket::{Membership, Past};
 use super::{Room, SessionState, Stage};
 use crate::engine::replay::Context;
 use crate::engine::replay::clock::Stamp;
-use crate::engine::replay::log::Message;
+use crate::engine::replay::log::{Digests, Message};
 use crate::engine::replay::room_id::RoomId;
 use crate::engine::replay::verdict::Incomplete;
 
@@ -29,16 +29,8 @@ impl SessionState {
             return Exclusion::None;
         }
         let (stamp, except) = (message.stamp, message.excepted());
-        let is_own = match except.digests {
-            Some(digests) => {
-                self.ids.iter().any(|id| *id == message.digests.sender || digests.binary_search(id).is_ok())
-            }
-            None => self
-                .own_keys
-                .iter()
-                .any(|key| *key == message.sender || except.keys.binary_search(key).is_ok()),
-        };
-        if is_own {
+        let Digests { sender, except: excepted, .. } = &message.digests;
+        if self.ids.iter().any(|id| id == sender || excepted.binary_search(id).is_ok()) {
             return Exclusion::Certain;
         }
         // The application may have put the client into a room while it was away, which no server knows.
@@ -59,7 +51,7 @@ impl SessionState {
         let may_have_been_in = |room| self.possibly_left.get(room).is_some_and(|until| stamp <= *until);
         let is_unproven = stamp < self.past.ids_from
             || (stamp < self.past.left_from && !message.except.is_empty())
-            || except.digests.is_some_and(|rooms| rooms.iter().any(may_have_been_in));
+            || excepted.iter().any(may_have_been_in);
         let known = joined.chain(claimed).chain(left.map(|it| as_member(it.since <= stamp)));
         known.fold(if is_unproven { Exclusion::Possible } else { Exclusion::None }, Exclusion::max)
     }

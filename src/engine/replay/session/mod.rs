@@ -38,6 +38,7 @@ use self::needs::{Need, RoundId};
 use self::proof::Proof;
 use self::protocol::{Control, ResumeRequest, RoomName};
 use self::ticket::{Past, Standing};
+use super::Context;
 use super::clock::Stamp;
 use super::ledger::Cause;
 use super::log::{Entry, ReplayLog};
@@ -46,7 +47,6 @@ use super::range::ReplayRange;
 use super::removals::Removal;
 use super::room_id::{ByRoom, Digest, RoomId};
 use super::verdict::{Finding, Incomplete, Missing, Review, Verdict};
-use super::{Context, client_hash};
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{InstanceId, NamespaceId, RoomKey};
 use crate::quic::wire::PayloadKind;
@@ -315,7 +315,7 @@ impl SessionState {
             standing,
             past,
             ids: ids.into(),
-            own_keys: named().flat_map(|id| [client_hash(id), ns.room(id).0]).collect(),
+            own_keys: named().map(|id| ns.room(id).0).collect(),
             previous_id,
             is_admitted: false,
             is_rejected: false,

@@ -4,7 +4,7 @@
 //! [removal](crate::engine::replay::removals) finds them by their [`Standing`].
 //!
 //! A ticket is base64url of a body and a tag (10 bytes). The tag is HMAC-SHA256 with a key of the cluster, and also covers the namespace and
-//! the room. The body begins with the issuing server (6 bytes). In the format of 0.10.0, only the time (8 bytes) follows.
+//! the room. The body begins with the issuing server (6 bytes).
 //!
 //! Clusters with one secret have the same key, so only the issuer ties a ticket to its cluster: see [`rights`](super::rights).
 
@@ -20,7 +20,8 @@ use crate::engine::replay::room_id::{Digest, RoomId};
 use crate::quic::wire::{decode_body, encode_body};
 
 const TAG_BYTES: usize = 10;
-const SIGNED_BYTES: usize = InstanceId::BYTES + 8;
+/// No body is shorter.
+const MIN_BODY_BYTES: usize = InstanceId::BYTES + 8;
 /// The issuer of a ticket that is marked for an unreported gap. No server trusts it, so its replay has the verdict "lost".
 pub(crate) const MARKED: InstanceId = InstanceId([0; InstanceId::BYTES]);
 
@@ -123,43 +124,16 @@ impl Body {
     }
 
     fn tag(key: &hmac::Key, room: Digest, body: &[u8]) -> hmac::Tag {
+        // The same keys make the checksums of session ids, which have no zero bytes.
         hmac::sign(key, &[&b"\0rights\0"[..], &room.0, body].concat())
     }
 }
 
 impl Ticket {
-    /// Signs the ticket in the format of 0.10.0, like [`Body::sign`].
-    pub(crate) fn sign(self, keys: &[hmac::Key], ns: &str, room: Option<&str>) -> String {
-        let Some(key) = keys.first() else { return String::new() };
-        BASE64URL.encode([&self.signed()[..], &self.tag(key, ns, room).as_ref()[..TAG_BYTES]].concat())
-    }
-
-    /// `None` if no server with these keys has made the ticket for this room.
-    pub(crate) fn read(keys: &[hmac::Key], text: &str, ns: &str, room: Option<&str>) -> Option<Self> {
-        let bytes: [u8; SIGNED_BYTES + TAG_BYTES] = BASE64URL.decode(text).ok()?.try_into().ok()?;
-        let (issuer, rest) = bytes.split_first_chunk()?;
-        let (time, tag) = rest.split_first_chunk()?;
-        let ticket = Self { issuer: InstanceId(*issuer), since: Stamp(u64::from_be_bytes(*time)) };
-        keys.iter()
-            .any(|key| ticket.tag(key, ns, room).as_ref()[..TAG_BYTES].ct_eq(tag).into())
-            .then_some(ticket)
-    }
-
     /// The server that a well-formed ticket names. Nothing proves that it has made the ticket.
     pub(super) fn claimed_issuer(text: &str) -> Option<InstanceId> {
-        let bytes = BASE64URL.decode(text).ok().filter(|bytes| bytes.len() >= SIGNED_BYTES + TAG_BYTES)?;
+        let bytes = BASE64URL.decode(text).ok().filter(|bytes| bytes.len() >= MIN_BODY_BYTES + TAG_BYTES)?;
         bytes.first_chunk().copied().map(InstanceId)
-    }
-
-    fn signed(self) -> Vec<u8> {
-        [&self.issuer.0[..], &self.since.0.to_be_bytes()].concat()
-    }
-
-    fn tag(self, key: &hmac::Key, ns: &str, room: Option<&str>) -> hmac::Tag {
-        // The same keys make the checksums of session ids, which have no zero bytes.
-        let kind: &[u8] = b"\0member\0";
-        let name = room.unwrap_or_default().as_bytes();
-        hmac::sign(key, &[kind, &self.signed(), ns.as_bytes(), &[0, room.is_some().into()], name].concat())
     }
 }
 
@@ -169,7 +143,7 @@ mod tests {
     use crate::tests::cases;
 
     #[test]
-    fn a_ticket_with_a_standing_is_for_one_room_and_cannot_be_changed() {
+    fn a_ticket_is_for_one_room_and_cannot_be_changed() {
         let keys = ["new", "old"].map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
         let (room, other) = (Digest([1; 16]), Digest([2; 16]));
         for issued in [Stamp(3), Stamp(9)] {
@@ -180,6 +154,7 @@ mod tests {
             assert_eq!((Body::read(&keys, &text, room), body.standing()), (Some(body.clone()), standing));
             assert_eq!(Ticket::claimed_issuer(&text), Some(InstanceId([7; 6])));
             assert_eq!((Body::read(&keys[..1], &text, room), Body::read(&keys, &text, other)), (None, None));
+            assert_eq!(Body::read(&[], &body.sign(&[], room), room), None);
             cases(150, |u| {
                 let mut bytes = BASE64URL.decode(&text).unwrap();
                 let index = u.choose_index(bytes.len())?;
@@ -189,27 +164,5 @@ mod tests {
                 Ok(())
             });
         }
-    }
-
-    #[test]
-    fn a_ticket_is_for_one_room_and_cannot_be_changed() {
-        let keys = ["new", "old"].map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
-        let ticket = Ticket { issuer: InstanceId([7; 6]), since: Stamp(5) };
-        let text = ticket.sign(&keys, "/", Some("a"));
-        assert_eq!(Ticket::read(&keys, &text, "/", Some("a")), Some(ticket));
-        assert_eq!(Ticket::read(&keys[1..], &text, "/", Some("a")), None);
-        assert_eq!(Ticket::read(&keys, &ticket.sign(&keys[1..], "/", None), "/", None), Some(ticket));
-        for (ns, room) in [("/", Some("b")), ("/", None), ("/", Some("")), ("/a", Some("a"))] {
-            assert_eq!(Ticket::read(&keys, &text, ns, room), None);
-        }
-        cases(150, |u| {
-            let mut bytes = BASE64URL.decode(&text).unwrap();
-            let index = u.choose_index(bytes.len())?;
-            bytes[index] ^= u.int_in_range(1..=255)?;
-            assert_eq!(Ticket::read(&keys, &BASE64URL.encode(bytes), "/", Some("a")), None);
-            assert_eq!(Ticket::read(&keys, u.arbitrary()?, "/", Some("a")), None);
-            Ok(())
-        });
-        assert_eq!(Ticket::read(&[], &ticket.sign(&[], "/", None), "/", None), None);
     }
 }

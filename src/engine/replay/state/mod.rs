@@ -160,12 +160,9 @@ impl ReplayState {
     }
 
     pub(crate) fn sessions(&mut self) -> (&mut Sessions, Context<'_>) {
-        let (now, format) = (self.now(), self.ticket_format);
-        // A new server cannot know when the last one of 0.10.0 has left.
-        let update_age_us = now.us_since(format.changed.max(self.clock.epoch));
         let cx = Context {
             own: self.own,
-            now,
+            now: self.now(),
             now_ms: self.time.ms,
             epoch: self.clock.epoch,
             log: &self.log,
@@ -173,8 +170,6 @@ impl ReplayState {
             position: self.rounds.position(),
             covered: self.emitters.covered(),
             emitters: &self.emitters,
-            ticket_format: format,
-            ends_tickets_of_0_10: !format.is_of_0_10 && update_age_us > self.ticket_age_us(),
             removals: &self.removals,
             keys: self.settings.keys.as_deref().unwrap_or_default(),
             mark_keys: &self.settings.mark_keys,

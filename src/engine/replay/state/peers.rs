@@ -8,9 +8,7 @@ use crate::engine::replay::backfill::rounds::Input;
 use crate::engine::replay::boundary::PeerView;
 use crate::engine::replay::clock::Stamp;
 use crate::engine::replay::ledger::{Cause, LogFate, Record};
-use crate::engine::replay::session::context::TicketFormat;
 use crate::peers::peer::LinkState;
-use crate::quic::wire::extensions::Extension;
 
 impl ReplayState {
     /// Takes all peers. Call it regularly, and when a link has changed.
@@ -34,22 +32,10 @@ impl ReplayState {
         peers.iter().for_each(|peer| self.ledger.set_name(peer.id, peer.name));
         self.ledger.expire(now);
         self.contacts.retain(|id, _| self.ledger.is_alive(*id) || linked.contains_key(id));
-        self.choose_ticket_format(peers);
         let window_us = u64::try_from(self.settings.resume_window.as_micros()).unwrap_or(u64::MAX);
         self.ledger.check_unreachable(window_us, now);
         self.ledger.check_leaving(now);
         self.apply(Input::Linked(linked.len()));
-    }
-
-    /// Tickets have the format of 0.10.0 while such a server may run. A checkpoint renews those of the connected clients.
-    fn choose_ticket_format(&mut self, peers: &[PeerView<'_>]) {
-        let is_of_0_10 = peers.iter().any(|peer| {
-            peer.extensions.is_some() && !peer.knows(Extension::Rights) && self.ledger.is_alive(peer.id)
-        });
-        if is_of_0_10 != self.ticket_format.is_of_0_10 {
-            self.ticket_format = TicketFormat { is_of_0_10, changed: self.next_stamp() };
-            self.apply(Input::Checkpoint);
-        }
     }
 
     pub(crate) fn on_peer_ended(&mut self, peer: &PeerView<'_>) {

@@ -88,15 +88,10 @@ fn only_an_early_crash_suggests_a_rollback() {
 
 #[test]
 fn a_key_conflict_is_a_problem_for_ten_minutes() {
-    for (conflicts, age_ms, uptime_ms, is_problem) in [
-        (1, Some(599_000), 3_600_000, true),
-        (1, Some(600_000), 3_600_000, false),
-        (0, None, 1_000, false),
-        // A server of 0.10.0.
-        (1, None, 599_000, true),
-        (1, None, 600_000, false),
-    ] {
-        let metrics = json!({ "keys": 3, "key_conflicts": conflicts, "uptime_ms": uptime_ms });
+    for (conflicts, age_ms, is_problem) in
+        [(1, Some(599_000), true), (1, Some(600_000), false), (0, None, false)]
+    {
+        let metrics = json!({ "keys": 3, "key_conflicts": conflicts, "uptime_ms": 3_600_000 });
         let answers = assess(json!({ "metrics": metrics, "key_conflict_age_ms": age_ms }));
         assert_eq!(answers.headline == "Key state lost on 1 server", is_problem, "{answers:?}");
         assert_eq!(answers.clients.concat().contains("unsaved changes"), is_problem, "{answers:?}");

@@ -30,8 +30,6 @@ export interface Options {
 /** A server with `alongside`, as it describes itself in the legacy cluster. */
 export interface DualServer {
   address: string;
-  /** A 0.10.0 server counts only the servers that set this. */
-  hasCutover: true;
 }
 
 /** The services that the roles need from the roomcast adapter. */
@@ -100,7 +98,7 @@ export class LegacyRoles {
             id: responder.uid,
             handshake: {},
             rooms: [],
-            data: { address: host.address(), hasCutover: true } satisfies DualServer,
+            data: { address: host.address() } satisfies DualServer,
           });
         }
       },

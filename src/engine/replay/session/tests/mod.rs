@@ -12,7 +12,7 @@ use socketioxide_core::Value;
 
 use super::catch_up::Next;
 use super::needs::Progress;
-use super::ticket::{MARKED, Ticket};
+use super::ticket::{Body, MARKED, Past, Standing, Ticket};
 use super::*;
 use crate::engine::replay::ledger::Ledger;
 use crate::engine::replay::log::Message;
@@ -109,8 +109,6 @@ impl Server {
             position: now,
             covered: Some(now),
             emitters: &self.emitters,
-            ticket_format: Default::default(),
-            ends_tickets_of_0_10: self.second > 100,
             removals: &self.removals,
             keys,
             mark_keys: &self.mark_keys,
@@ -124,15 +122,16 @@ impl Server {
         let stamp = JOINED.plus_us(second * SECOND);
         let number = if origin == EMITTER { second } else { stamp.0 };
         let payload = format!("[{second}]").into();
-        let message =
+        let mut message =
             Message { stamp, arrival: stamp, payload, ..message(origin, number, &[self.ns.everyone().0]) };
+        message.digests.rooms.push(Digest::of(&self.ns, None));
         self.log.add(message.clone(), second.cast_signed());
         message
     }
 
     /// A client reconnects with a ticket for the namespace and a forged one for a room.
     fn reconnect(&self, seen: Json) -> SessionState {
-        let ticket = Ticket { issuer: OWN, since: JOINED }.sign(&self.keys, "/", None);
+        let ticket = ticket(OWN, JOINED, Some(Past::default())).sign(&self.keys, Digest::of(&self.ns, None));
         let group = json!({ "rooms": 2, "position": format!("{}.{}", origin_name(OWN), JOINED.0 + SECOND), "seen": seen });
         let request = ResumeRequest::read(
             &json!({ "v": 2, "tickets": [[null, ticket], ["forged", ticket]], "groups": [group] }),
@@ -304,12 +303,18 @@ fn the_namespace_is_replayed_at_the_connect_and_not_again() {
     assert_eq!(server.sent(), json!([2, "complete"]));
 }
 
+/// The ticket of a client's first connection.
+fn ticket(issuer: InstanceId, since: Stamp, past: Option<Past>) -> Body {
+    Body::new(issuer, since, Standing { client: [1; 6], generation: 1, issued: since }, past)
+}
+
 #[test]
 fn a_ticket_of_an_earlier_cluster_is_lost_and_gives_no_replay() {
     let server = Server::new();
-    let ticket = Ticket { issuer: InstanceId([9; 6]), since: Stamp(1) };
+    let ticket = ticket(InstanceId([9; 6]), JOINED, None);
     let old_key = hmac::Key::new(hmac::HMAC_SHA256, b"the secret before the restart");
-    let tickets = json!([["old", ticket.sign(&[old_key], "/", Some("old"))], ["malformed", "text"]]);
+    let tickets =
+        json!([["old", ticket.sign(&[old_key], Digest::of(&server.ns, Some("old")))], ["malformed", "text"]]);
     let request =
         ResumeRequest::read(&json!({ "v": 2, "tickets": tickets, "groups": [{ "rooms": 2, "seen": {} }] }))
             .unwrap();

@@ -475,16 +475,6 @@ fn a_new_room_at_a_reconnect_brings_no_forgotten_removal() {
 }
 
 #[test]
-fn a_ticket_of_0_10_0_ends_soon_after_the_update() {
-    for (second, expected) in [(20, json!(["said"])), (200, json!(["/ expired"]))] {
-        let mut server = Server { second, ..Server::new() };
-        let ticket = Ticket { issuer: OWN, since: JOINED }.sign(&server.keys, "/", None);
-        server.say("said", &[], &[], None);
-        assert_eq!(server.visit(&mut Client { tickets: [(None, ticket)].into() }, "id", &[]).1, expected);
-    }
-}
-
-#[test]
 fn after_many_unusable_tickets_the_others_are_refused() {
     for (count, expected) in [(255, json!([])), (256, json!(["team invalid"]))] {
         let (mut server, mut client, _) = member(&["team"]);
