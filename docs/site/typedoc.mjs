@@ -15,10 +15,7 @@ function openWithCreateAdapter(app) {
 }
 
 export default {
-  plugin: [
-    "../../.ci/lint/node_modules/typedoc-plugin-markdown/dist/index.js",
-    openWithCreateAdapter,
-  ],
+  plugin: ["../../.ci/lint/node_modules/typedoc-plugin-markdown/dist/index.js", openWithCreateAdapter],
   tsconfig: "../../src/nodejs/tsconfig.json",
   // The `exports` of the package.
   entryPoints: ["index.ts", "client.ts", "testing/index.ts"].map((file) => `../../src/nodejs/lib/${file}`),
