@@ -28,7 +28,7 @@ macro_rules! simulated {
         })*
 
         #[test]
-        fn every_scenario_is_played() {
+        fn each_scenario_of_the_table_has_a_test() {
             let names: Vec<&str> = ALL.iter().map(|scenario| scenario.name).collect();
             assert_eq!(names, [$(stringify!($name)),*]);
         }

@@ -123,11 +123,11 @@ impl Replay {
             parts.push(Outgoing::Part(Part::SingleHostUntil(state.ledger.single_host_until)));
         }
         drop(state);
-        reply.spawn(Arc::clone(self).send_parts(parts, Arc::clone(from), reply.clone()));
+        reply.spawn(Arc::clone(self).send_parts(parts, reply.clone()));
     }
 
     /// Sends the parts in batches, under the requester's flow control.
-    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, to: Arc<Peer>, reply: Reply) {
+    async fn send_parts(self: Arc<Self>, parts: Vec<Outgoing>, reply: Reply) {
         let (now_ms, largest) =
             (self.router.clock.now_ms().cast_signed(), self.router.config.limits.max_frame_bytes);
         let (mut batch, mut bytes) = (Vec::new(), 0);

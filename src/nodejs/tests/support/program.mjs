@@ -33,11 +33,11 @@ export function writeProgram(source) {
   return folder;
 }
 
-/** Starts a program. It is killed with its workers when the test ends. */
-export function startProgram(t, source, env = {}) {
+/** Starts a program, by default in Node.js. It is killed with its workers when the test ends. */
+export function startProgram(t, source, env = {}, [runtime, ...options] = [process.execPath]) {
   const folder = writeProgram(source);
   const { NODE_OPTIONS, TEST_ROOMCAST_MTU } = process.env;
-  const child = spawn(process.execPath, ["main.mjs"], {
+  const child = spawn(runtime, [...options, "main.mjs"], {
     cwd: folder,
     env: { TMPDIR: folder, NODE_OPTIONS, TEST_ROOMCAST_MTU, ...env },
     detached: true,
