@@ -117,14 +117,20 @@ impl Server {
         }
     }
 
+    /// The room `None` is the whole namespace.
+    fn message(&self, origin: InstanceId, number: u64, rooms: &[Option<&str>]) -> Message {
+        let rooms = Vec::from_iter(rooms.iter().map(|room| RoomId::of(&self.ns, *room)));
+        let mut message = message(origin, number, &Vec::from_iter(rooms.iter().map(|room| room.key.0)));
+        message.digests.rooms.extend(rooms.iter().map(|room| room.digest));
+        message.sorted()
+    }
+
     /// Logs a broadcast to the namespace. The event is its time, in seconds after the join.
     fn emit(&mut self, origin: InstanceId, second: u64) -> Message {
         let stamp = JOINED.plus_us(second * SECOND);
         let number = if origin == EMITTER { second } else { stamp.0 };
         let payload = format!("[{second}]").into();
-        let mut message =
-            Message { stamp, arrival: stamp, payload, ..message(origin, number, &[self.ns.everyone().0]) };
-        message.digests.rooms.push(Digest::of(&self.ns, None));
+        let message = Message { stamp, arrival: stamp, payload, ..self.message(origin, number, &[None]) };
         self.log.add(message.clone(), second.cast_signed());
         message
     }
@@ -173,7 +179,7 @@ fn a_fetched_message_is_repeated_only_for_a_join_command_that_it_has_overtaken()
     session.join(&Some("commanded".into()), JOINED.plus_us(5 * SECOND), &server.cx());
     session.join(&Some("plain".into()), server.cx().now, &server.cx());
     let is_repeated = |room: &str, second: u64| {
-        session.needs_repeat(&message(OTHER, JOINED.0 + second * SECOND, &[server.ns.room(room).0]))
+        session.needs_repeat(&server.message(OTHER, JOINED.0 + second * SECOND, &[Some(room)]))
     };
     assert_eq!([4, 6, 11].map(|second| is_repeated("commanded", second)), [false, true, false]);
     assert!(!is_repeated("plain", 10));
@@ -341,7 +347,7 @@ fn a_join_in_the_instant_after_a_message_does_not_hide_it_from_the_replay_of_its
     let mut server = Server::new();
     let mut session = server.reconnect(json!({}));
     let stamp = server.cx().now;
-    let to_both = message(OWN, stamp.0, &[server.ns.everyone().0, server.ns.room("new").0]);
+    let to_both = server.message(OWN, stamp.0, &[None, Some("new")]);
     server.log.add(Message { stamp, arrival: stamp, payload: "[10]".into(), ..to_both }, 10);
     session.join(&Some("new".into()), stamp, &server.cx());
     server.step(&mut session, &[]);
@@ -435,10 +441,9 @@ fn a_leave_freezes_the_other_rooms_and_leaves_them_their_messages() {
     let mut session = gated(&server);
     let left = Some("left".into());
     assert_eq!(session.rejoin(&left, Stamp::ZERO, true, &server.cx()), Ok(true));
-    let (own, shared) = (server.ns.room("left").0, server.ns.everyone().0);
-    for (second, rooms) in [(11, &[own][..]), (12, &[own, shared])] {
+    for (second, rooms) in [(11, &[Some("left")][..]), (12, &[Some("left"), None])] {
         let (stamp, payload) = (JOINED.plus_us(second * SECOND), format!("[{second}]").into());
-        server.log.add(Message { stamp, payload, ..message(OTHER, stamp.0, rooms) }.sorted(), 6);
+        server.log.add(Message { stamp, payload, ..server.message(OTHER, stamp.0, rooms) }, 6);
     }
     assert!(session.before_leave(&[left], &server.cx()));
     assert_eq!(server.buffer.lock().events[0][1]["progress"][0]["rooms"], json!([null, "left"]));
