@@ -49,7 +49,7 @@ lint-scripts:
 
 # Runs Clippy on all targets with all features; warnings are errors.
 clippy:
-    cargo clippy --workspace --locked --all-targets --test real_time --all-features -- -D warnings
+    cargo clippy --workspace --locked --all-targets --test gap_oracle --test real_time --all-features -- -D warnings
 
 # Runs Clippy on the crate without features, with each one alone, and with those of the packages; or with the given sets.
 features *SETS:
@@ -77,16 +77,16 @@ sim SEEDS="20" FIRST="1" NAME="":
 
 # Runs the slow simulated tests, except for the grid.
 simulation:
-    {{scripts}}/test-rust.sh --test simulated -- --ignored --skip no_pair_of_faults
+    {{scripts}}/test-rust.sh --test simulated --test gap_oracle -- --ignored --skip no_pair_of_faults
 
 # Plays every pair of a fault and an event during it, and judges what clients with replay get.
 grid:
-    cargo test --release -p roomcast-testing --test simulated -- --ignored no_pair_of_faults
+    cargo test --release -p roomcast-testing --test gap_oracle -- --ignored no_pair_of_faults
 
 # Plays random faults that overlap, with SEEDS seeds from FIRST on, and judges every replay verdict.
 oracle SEEDS="100" FIRST="1":
     ROOMCAST_SEED_COUNT={{SEEDS}} ROOMCAST_SEED={{FIRST}} \
-        cargo test --release -p roomcast-testing --test simulated every_verdict_is_right_when_faults_overlap
+        cargo test --release -p roomcast-testing --test gap_oracle every_verdict_is_right_when_faults_overlap
 
 # Plays random claims of keys during faults and deploys, with SEEDS seeds from FIRST on, and checks that no key has two holders.
 key-oracle SEEDS="200" FIRST="1":

@@ -9,6 +9,8 @@ set -euo pipefail
 export ROOMCAST_REQUIRE_ALL=1
 export CARGO_TERM_COLOR=never
 export RUST_BACKTRACE=0
+# Each crate is built once, which is faster without the state for a second build.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=4
 # A step that needs the slow tests says so itself.
 unset ROOMCAST_SLOW TEST_NIGHTLY
 # A variable that is left from debugging must not narrow a run.

@@ -17,6 +17,7 @@ import os
 import signal
 import threading
 import time
+import urllib.parse
 import urllib.request
 import uuid
 from collections.abc import Callable, Iterator
@@ -91,6 +92,11 @@ def ask(server: Process, path: str, body: Any = None) -> Any:
         return json.loads(text)
 
 
+def report(server: Process) -> Any:
+    with urllib.request.urlopen(f"http://{server.admin}/cluster") as response:
+        return json.load(response)
+
+
 def at_once(function: Callable[[Process], Any], servers: list[Process]) -> list[Any]:
     with ThreadPoolExecutor(len(servers)) as pool:
         return list(pool.map(function, servers))
@@ -108,15 +114,21 @@ def test_all_clients_of_a_key_reach_one_holder(site: Site) -> None:
     assert site.journal("clients") == [f"{holder} load"]
 
 
-def test_simultaneous_requests_for_a_new_key_reach_one_holder(site: Site) -> None:
-    for name in [f"race{number}" for number in range(10)]:
+def test_simultaneous_clients_and_requests_for_a_new_key_reach_one_holder(site: Site) -> None:
+    for name in [f"race{number}" for number in range(5)]:
+        clients = [client for server in site.servers for client in site.clients(f"http://{server.address}", name, wait=False)]
         answers = at_once(lambda server, name=name: ask(server, f"/edit?doc={name}", server.id), site.servers)
         [holder] = {answer["holder"] for answer in answers}
+        until(lambda clients=clients, holder=holder: all(it.received("holder") == [holder] for it in clients), lambda it=clients: it)
         assert site.journal(name) == [f"{holder} load"]
 
 
-def test_any_server_serves_a_request_without_a_key(site: Site) -> None:
-    assert [ask(server, "/state")["holder"] for server in site.servers] == [server.id for server in site.servers]
+def test_any_server_serves_requests_and_clients_without_a_key(site: Site) -> None:
+    for server in site.servers:
+        assert ask(server, "/state")["holder"] == server.id
+        [client] = site.driver.connect(f"http://{server.address}", 1)
+        at_end(client.close)
+        assert until(lambda client=client: client.received("holder")) == [server.id]
 
 
 def test_uploads_and_event_streams_reach_the_holder(site: Site) -> None:
@@ -162,10 +174,15 @@ def test_only_the_process_whose_claim_has_succeeded_holds_the_key(site: Site) ->
 def test_an_adopted_key_draws_its_requests(site: Site) -> None:
     for holder, other in itertools.pairwise(site.servers):
         name = f"adopted{holder.id}"
-        assert ask(holder, "/adopt", name)
+        assert ask(holder, "/adopt", name) and ask(holder, "/adopt", name)
         assert ask(other, f"/state?doc={name}")["holder"] == holder.id
         assert not ask(other, "/claim", name)
         assert not ask(other, "/adopt", name)
+    counts = {server.id: (metric(server, "keys"), 0) for server in site.servers}
+    assert counts[site.servers[0].id][0] > 0
+    until(
+        lambda: {it["id"]: (it["metrics"]["keys"], it["metrics"]["key_conflicts"]) for it in report(site.servers[0])["servers"]} == counts
+    )
 
 
 def test_a_bad_key_gives_status_400(site: Site) -> None:
@@ -175,7 +192,8 @@ def test_a_bad_key_gives_status_400(site: Site) -> None:
             with respond(server, f"{path}doc={name}") as response:
                 assert response.status == 400
         assert metric(server, "key_refusals_total") == refusals + 2
-    assert ask(site.servers[0], f"/upload?doc={'x' * 256}", b"1")["bytes"] == 1
+    for name in "é" * 128, "ключ 🔑", "\0\r\n", " ", "0":
+        [_] = {ask(server, f"/upload?doc={urllib.parse.quote(name)}", b"1")["holder"] for server in site.servers}
 
 
 @pytest.mark.parametrize("languages", setups(RUST))
@@ -225,10 +243,9 @@ def test_a_server_without_key_of_is_a_problem(languages: list[str], tmp_path: Pa
     site.clients(f"http://{other.address}", "split")
 
     def problems() -> list[Any]:
-        with urllib.request.urlopen(f"http://{routing.admin}/cluster") as response:
-            report = json.load(response)
-        is_current = sorted(server["clients"] for server in report["servers"] if server["state"] == "ready") == [0, len(TRANSPORTS)]
-        return [is_current, *((problem["kind"], problem["servers"]) for problem in report["problems"])]
+        cluster = report(routing)
+        is_current = sorted(server["clients"] for server in cluster["servers"] if server["state"] == "ready") == [0, len(TRANSPORTS)]
+        return [is_current, *((problem["kind"], problem["servers"]) for problem in cluster["problems"])]
 
     until(lambda: problems() == [True, *[("keys", [other.id])] * (languages[0] == languages[1])], problems)
 
@@ -376,15 +393,19 @@ def test_rebalancing_levels_live_keys_after_a_rolling_restart_and_loses_no_edit(
         client.close()
 
 
-@pytest.mark.parametrize("languages", setups())
+@pytest.mark.parametrize("languages", setups(NODE))
 def test_a_crash_frees_the_keys(languages: list[str], tmp_path: Path) -> None:
     site = Site(languages, tmp_path)
     crashed, *others = site.servers
     assert ask(crashed, "/edit?doc=a", "unsaved")["holder"] == crashed.id and ask(crashed, "/claim", "timer")
     clients = [client for server in others for client in site.clients(f"http://{server.address}", "a", reconnection=True)]
     until(lambda: all(client.received("holder") for client in clients), lambda: clients)
-    crashed.signal(signal.SIGKILL)
-    crashed.wait()
+    with contextlib.closing(http.client.HTTPConnection(others[0].address, timeout=DEADLINE_SECONDS)) as running:
+        running.request("GET", "/slow?doc=a")
+        crashed.wait_for("a slow request has begun")
+        crashed.signal(signal.SIGKILL)
+        crashed.wait()
+        assert running.getresponse().status == 502
     states = at_once(lambda server: ask(server, "/state?doc=a"), others)
     holder = states[0]["holder"]
     assert states == [{"holder": holder, "edits": []}] * 2

@@ -47,6 +47,33 @@ timed() {
     env "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=$SCRIPTS/time-tests.sh" "$@"
 }
 
+# `in_spare_time COMMAND...` starts a command that gets only the processor time that all others leave. `finish_spare_work` waits for it, prints
+# its output, and returns its status. A script has one such command at a time, and calls `end_spare_work` at its exit.
+in_spare_time() {
+    spare_output=$(mktemp)
+    # In its own process group.
+    set -m
+    (
+        renice -n 19 -p "$BASHPID" >/dev/null
+        "$@"
+    ) >"$spare_output" 2>&1 </dev/null &
+    spare_work=$!
+    set +m
+}
+
+finish_spare_work() {
+    local status=0
+    wait "$spare_work" || status=$?
+    spare_work=
+    cat "$spare_output"
+    rm "$spare_output"
+    return "$status"
+}
+
+end_spare_work() {
+    [ -z "${spare_work:-}" ] || kill -- "-$spare_work" 2>/dev/null || true
+}
+
 # `run_suite NAME COMMAND...` runs tests, and keeps their output. Their servers use Ethernet's packet sizes, unless the variable is
 # set to the empty string.
 run_suite() {

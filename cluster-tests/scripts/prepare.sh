@@ -65,7 +65,7 @@ part_integration() {
     part_programs
     part_node
     part_python
-    "${CARGO:-cargo}" test --quiet --workspace --no-run --lib --test real_time
+    "${CARGO:-cargo}" test --quiet --workspace --no-run --lib --test gap_oracle --test real_time
 }
 
 part_packages() {

@@ -4,7 +4,6 @@
 
 mod announcements;
 mod forwarded;
-mod gap_oracle;
 mod keys;
 mod logs;
 mod new_servers;

@@ -120,7 +120,8 @@ pub(crate) fn assert_passes(command: &mut Command, repeat: &str) -> Vec<u8> {
 /// The command that repeats the running test with one seed.
 fn repeat(seed: u64) -> String {
     format!(
-        "{SEED}={seed} cargo test --workspace --test simulated -- --include-ignored --exact {} --nocapture",
+        "{SEED}={seed} cargo test --workspace --test {} -- --include-ignored --exact {} --nocapture",
+        env!("CARGO_CRATE_NAME"),
         test_name()
     )
 }

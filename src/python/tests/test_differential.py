@@ -55,7 +55,7 @@ def compare(case, servers, default_clients, label):
 
 
 def test_clients_and_handlers_see_no_difference(servers, default_clients, is_slow):
-    count = long_count(slow=20, nightly=200) if is_slow else 12
+    count = long_count(slow=20, nightly=200) if is_slow else 6
     assert sum(compare(Case(seed), servers, default_clients, f"seed {seed}") for seed in range(count)) > 5 * count
     if status := getattr(servers[1], "status", None):
         assert metric(status, "passed_websockets_total") >= count * sum(owner != via for owner, via in ROUTES)

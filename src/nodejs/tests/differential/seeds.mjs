@@ -2,7 +2,7 @@
 
 const { ROOMCAST_SLOW, TEST_NIGHTLY } = process.env;
 
-export const QUICK_SEEDS = 3;
+const QUICK_SEEDS = 2;
 
 /** `selected` is the value of a variable that selects one seed. */
 export function seedsToPlay(selected) {

@@ -121,24 +121,6 @@ test("one process wins a claim until it closes, without keyOf or onRelease", asy
   assert.throws(() => all[winner].adopt("late"), /closing/);
 });
 
-test("an adopted key gets its requests, and the metrics and the cluster report count it", async (t) => {
-  const [a, b] = await startKeyedCluster(2);
-  t.after(() => closeAll([a, b]));
-  for (let game = 0; game < 20; game++) {
-    a.keys.adopt(`game ${game}`);
-    assert.equal(await holderVia(b, `game ${game}`), "a");
-  }
-  a.keys.adopt("game 0");
-  assert.throws(() => b.keys.adopt("game 0"), /held by another process/);
-  assert.equal(await b.keys.claim("game 0"), false);
-  assert.deepEqual([await a.metric("keys"), await b.metric("keys")], [20, 0]);
-  const { servers } = await reportOf(b);
-  assert.deepEqual(servers.map(({ id, metrics }) => [id, metrics.keys, metrics.key_conflicts]).sort(), [
-    ["a", 20, 0],
-    ["b", 0, 0],
-  ]);
-});
-
 test("in a conflict, a holder closes the key's clients, WebSockets and event streams, and aborts an endless request", async (t) => {
   process.env.ROOMCAST_DRAIN_TIMEOUT = "500ms";
   t.after(() => delete process.env.ROOMCAST_DRAIN_TIMEOUT);

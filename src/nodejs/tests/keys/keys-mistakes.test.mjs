@@ -51,12 +51,6 @@ describe("bad keys", () => {
     );
   });
 
-  test("a key of 256 bytes, or with any characters, is valid", async () => {
-    for (const key of ["é".repeat(128), "\0\r\n", " ", "0"]) {
-      assert.deepEqual([await holderVia(a, key), await holderVia(b, key)], ["a", "a"]);
-    }
-  });
-
   test("claim rejects, and adopt and holds throw", async () => {
     for (const key of ["", "x".repeat(257), "\ud800", 7, undefined, null, {}]) {
       await assert.rejects(a.keys.claim(key), /invalid key/);

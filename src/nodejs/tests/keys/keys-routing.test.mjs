@@ -38,28 +38,10 @@ describe("three servers", () => {
   before(async () => ([a, b, c] = servers = await startKeyedCluster(3, { destroyUpgrade: false })));
   after(() => closeAll(servers));
 
-  test("simultaneous first clients and requests of each key meet in one process", async (t) => {
-    const meet = async (key) => {
-      const visits = servers.flatMap((server) => [
-        holderVia(server, key),
-        ...Object.keys(CLIENTS).map(async (kind) => (await join(t, server, key, kind)).emitWithAck("where")),
-      ]);
-      assert.equal(new Set(await Promise.all(visits)).size, 1);
-    };
-    await Promise.all(["one", "two", "ключ 🔑"].map(meet));
-  });
-
   test("a default client's requests can each go to another server", async (t) => {
     const transportOptions = { websocket: { port: new URL(c.url).port } };
     const client = await join(t, b, await heldBy(a), "default", { transportOptions });
     assert.equal(await client.emitWithAck("where"), "a");
-  });
-
-  test("clients and requests without a key stay on their server", async (t) => {
-    for (const server of servers) {
-      assert.equal((await ask(server.url)).text, server.name);
-      assert.equal(await (await join(t, server, "")).emitWithAck("where"), server.name);
-    }
   });
 
   test("the first server's listeners and middleware see nothing of another process's key", async (t) => {
@@ -92,19 +74,16 @@ describe("three servers", () => {
     });
   });
 
-  test("a session id in the URL of a route does not evade the key", async (t) => {
+  test("neither a path like Socket.IO's nor an empty or repeated session id evades the key", async (t) => {
     const key = await heldBy(a);
-    const client = await join(t, b, "", "polling-only");
-    for (const path of ["/", "/socket.io", "/socket.iox/", "/x/socket.io/"]) {
-      for (const sid of ["unknown", client.io.engine.id]) {
-        const url = `${b.url}${path}?EIO=4&transport=polling&sid=${sid}&room=${key}`;
-        assert.equal((await ask(url)).text, "a", url);
-      }
+    const { id } = (await join(t, b, "", "polling-only")).io.engine;
+    for (const path of ["/socket.io", "/socket.iox/", "/x/socket.io/"]) {
+      assert.equal(
+        (await ask(`${b.url}${path}?EIO=4&transport=polling&sid=${id}&room=${key}`)).text,
+        "a",
+        path,
+      );
     }
-  });
-
-  test("an empty or repeated session id begins no session outside the holder", async () => {
-    const key = await heldBy(a);
     const begun = [];
     b.io.engine.on("connection", ({ request }) => request.url.includes(key) && begun.push(request.url));
     for (const sid of ["sid=", "sid", "sid=x&sid=", "sid=&sid=x", "xsid=x", "a=?sid=x", "#&sid=x"]) {

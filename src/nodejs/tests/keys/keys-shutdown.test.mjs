@@ -102,16 +102,6 @@ describe("a shutdown", { concurrency: true, ...NEEDS_SIGNALS }, () => {
     await endsWell();
   });
 
-  test("by SIGKILL fails the running request, and frees the key", async (t) => {
-    const { next, old } = await startDeploy(t);
-    assert.equal(await holderVia(old, "game"), "old");
-    const running = ask(`${next.url}/slow?room=game`);
-    await old.prints("request");
-    old.signal("SIGKILL");
-    await old.ended;
-    assert.deepEqual([await holderVia(next, "game"), (await running).status], ["next", 502]);
-  });
-
   test("frees a key whose save has failed, logs the error, and exits with code 1", async (t) => {
     const onRelease = `if (key === "lost") throw new Error("the disk is full");`;
     const { next, old, program, releases } = await startDeploy(t, { onRelease });

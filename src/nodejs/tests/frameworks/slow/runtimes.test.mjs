@@ -36,7 +36,12 @@ for (const [name, [pattern, ...options]] of Object.entries(RUNTIMES)) {
 
     const [runtime] = globSync(join(FRAMEWORKS, "node_modules", pattern));
     const PORT = await stablePort();
-    const env = { PORT, ROOMCAST_SECRET: SECRET, ROOMCAST_LISTEN: "127.0.0.1:0", ROOMCAST_SEEDS: other.node.address };
+    const env = {
+      PORT,
+      ROOMCAST_SECRET: SECRET,
+      ROOMCAST_LISTEN: "127.0.0.1:0",
+      ROOMCAST_SEEDS: other.node.address,
+    };
     const program = startProgram(t, SERVER, env, [runtime, ...options]);
     await program.prints("ready");
     const client = connect(`http://127.0.0.1:${PORT}`, { reconnection: false });

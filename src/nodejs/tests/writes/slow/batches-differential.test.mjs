@@ -12,7 +12,7 @@ import msgpack from "socket.io-msgpack-parser";
 import { REPLAY_AUTH, countPaths, deliverRemote, nextTick, readTogether, streamOf } from "../batches.mjs";
 import { startClient, startCluster, until } from "../../cluster.mjs";
 import { startDefaultClient, webSocketTo } from "../../differential/default-client.mjs";
-import { QUICK_SEEDS, seedsToPlay } from "../../differential/seeds.mjs";
+import { seedsToPlay } from "../../differential/seeds.mjs";
 import {
   SMALL_THRESHOLDS,
   THRESHOLDS,
@@ -205,8 +205,8 @@ async function play(t, seed, batchWrites, { perMessageDeflate, admin }) {
   polling.forEach(({ sockets }) => below(2) === 0 && sockets[0].join("a"));
   for (const [index, threshold] of THRESHOLDS.entries()) {
     const isSmall = SMALL_THRESHOLDS.includes(threshold);
-    // The quick seeds share the large ones, which go to one direct and one forwarded client.
-    if (!isSmall && index % QUICK_SEEDS !== seed % QUICK_SEEDS) continue;
+    // Three seeds in a row share the large ones, which go to one direct and one forwarded client.
+    if (!isSmall && index % 3 !== seed % 3) continue;
     const rooms = isSmall ? [] : [direct[0], peers[CLIENTS]].map(({ sockets }) => sockets[0].id);
     for (const payload of payloadsAround(threshold)) {
       io.to(rooms).emit(...event(0));

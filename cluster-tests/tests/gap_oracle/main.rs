@@ -1,7 +1,9 @@
 //! Replay in simulated clusters: servers and emitters end, stall and are partitioned, and an [`oracle`] judges every reconnect.
 //!
-//! `ROOMCAST_SEED_COUNT=1000 cargo test --release -p roomcast-testing --test simulated every_verdict` is the sweep of all random tests. Each
+//! `ROOMCAST_SEED_COUNT=1000 cargo test --release -p roomcast-testing --test gap_oracle every_verdict` is the sweep of all random tests. Each
 //! prints how often the oracle applied each [excuse](tally::Excuse). The [`grid`] has a stricter check of its own.
+
+#![expect(clippy::unwrap_used, reason = "these are tests, also the functions that help them")]
 
 mod backlogs;
 mod broken_links;
@@ -14,12 +16,17 @@ mod flushes;
 mod grid;
 mod guests;
 mod hosts;
+#[path = "../simulated/logs.rs"]
+mod logs;
 mod loops;
 mod narrowing;
 mod oracle;
 mod ordinary;
 mod overlaps;
 mod reports;
+#[path = "../simulated/seeded.rs"]
+#[expect(dead_code, reason = "every play here returns counts")]
+mod seeded;
 mod selection;
 mod server;
 mod tally;
@@ -30,7 +37,6 @@ use std::time::Duration;
 use self::oracle::BUSY;
 use self::server::Source;
 use self::world::{CLIENTS, KEPT, LATE, LOBBY, SERVERS, World};
-use crate::seeded;
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAULTS: usize = 9;
