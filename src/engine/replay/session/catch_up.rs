@@ -105,6 +105,17 @@ impl SessionState {
         Some(events)
     }
 
+    /// Whether the namespace's replay may have a broadcast from before the client connected.
+    pub(super) fn may_have_missed_broadcasts(&self, cx: &Context<'_>) -> bool {
+        let key = self.everyone;
+        let Some(room) = self.rooms.get(&key) else { return false };
+        let backlog = self.backlog(&[key], usize::MAX, |_, _| true, cx);
+        let is_missed =
+            |it: &Message| self.gap_end.is_none_or(|end| it.stamp < end) && self.wants(&[key], it, cx);
+        !room.proof.progress.as_ref().is_some_and(|progress| progress.is_complete)
+            || backlog.iter().any(|entry| is_missed(&entry.message))
+    }
+
     /// Returns the messages of the adapter's local origin that it has published since the gates of these rooms opened. It delivers all
     /// later ones itself.
     pub(super) fn take_local(&mut self, names: &[RoomName], cx: &Context<'_>) -> Vec<Value> {

@@ -18,7 +18,7 @@ use crate::engine::replay::removals::Removal;
 use crate::engine::replay::room_id::{ByRoom, Digest, RoomId};
 use crate::engine::replay::verdict::{Finding, Incomplete};
 
-/// A client counts as admitted this long after it has connected, even if a connection handler is still running.
+/// The namespace waits this long after the client has connected for a connection handler that is still running.
 const ADMISSION_MS: u64 = 5_000;
 
 impl SessionState {
@@ -30,7 +30,11 @@ impl SessionState {
 
     pub(super) fn run_deadlines(&mut self, cx: &Context<'_>) {
         let Some(connected_ms) = self.connected_ms else { return };
-        if cx.now_ms >= connected_ms + ADMISSION_MS {
+        if cx.now_ms >= connected_ms + ADMISSION_MS && !self.is_admitted {
+            // The handler may yet reject the client, which therefore gets only what it would have got live.
+            if self.may_have_missed_broadcasts(cx) {
+                self.end_ticket(self.everyone);
+            }
             self.admit_to_namespace(cx);
         }
         if cx.now_ms >= connected_ms + REDEEM_MS {

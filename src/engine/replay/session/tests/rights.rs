@@ -204,8 +204,23 @@ fn the_namespace_has_no_ticket_and_no_replay_before_the_admission() {
     assert!(session.resume_namespace(HashSet::default(), &server.cx()).is_none());
     server.rejoin(&mut session, &["room"], Stamp::ZERO);
     assert_eq!(server.settle(&mut session, &mut client), json!(["room"]));
-    server.second += 5;
-    assert_eq!(server.settle(&mut session, &mut client), json!(["everyone"]), "the handler never ends");
+    session.admit_to_namespace(&server.cx());
+    assert_eq!(server.settle(&mut session, &mut client), json!(["everyone"]));
+}
+
+#[test]
+fn a_handler_that_stays_undecided_lets_only_live_broadcasts_pass() {
+    for (missed, expected) in [(Some("missed"), json!(["/ expired", "live"])), (None, json!(["live"]))] {
+        let (mut server, mut client, _) = member(&[]);
+        if let Some(text) = missed {
+            server.say(text, &[], &[], None);
+        }
+        let mut session = server.connect(&client, "id2");
+        server.say("live", &[], &[], None);
+        assert_eq!(server.settle(&mut session, &mut client), json!([]));
+        server.second += 5;
+        assert_eq!(server.settle(&mut session, &mut client), expected);
+    }
 }
 
 #[test]
