@@ -589,6 +589,8 @@ mod tests {
                 assert!(!error.contains("sesame"), "{error}");
             }
         }
+        let bare = Node::builder().emit_token("$EMIT_TOKEN").listen("127.0.0.1:0").start().await;
+        assert!(bare.err().unwrap().to_string().contains("unexpanded"));
         ClusterSecret::parse(&format!("# from $(openssl rand -hex 32)\n{}", "5e".repeat(32))).unwrap();
     }
 

@@ -37,7 +37,7 @@ impl Variables {
 }
 
 /// Describes a reference in the error for a token or a secret, which must not quote it.
-pub(crate) const UNEXPANDED: &str = "an unexpanded reference to a variable, $(...) or ${...}";
+pub(crate) const UNEXPANDED: &str = "an unexpanded reference to a variable, such as $(...) or ${...}";
 
 /// The positions of the references `$(NAME)` and `${NAME}` in a text, with their brackets. Of nested ones, only the innermost counts.
 pub(crate) fn references(text: &str) -> impl Iterator<Item = Range<usize>> {

@@ -178,6 +178,27 @@ async fn a_client_that_leaves_during_prepare_gets_its_disconnect_handler_with_it
 }
 
 #[tokio::test]
+async fn a_client_that_leaves_during_prepare_gets_the_disconnect_handler_of_its_middleware_once() {
+    let (io, addr) = start().await;
+    let (step, mut steps) = mpsc::unbounded_channel();
+    let began = step.clone();
+    let on_connect = async move |socket: SocketRef| {
+        began.send("prepare").unwrap();
+        socket.closed().await;
+    };
+    let middleware = async move |socket: SocketRef| {
+        socket.on_disconnect(async move || step.send("disconnect").unwrap());
+        Ok::<_, std::convert::Infallible>(())
+    };
+    io.ns("/", prepare(on_connect).with(middleware)).await.unwrap();
+    let session = open_session(addr, "").await;
+    assert_eq!(steps.recv().await.unwrap(), "prepare");
+    drop(session);
+    assert_eq!(timeout(PATIENCE, steps.recv()).await.unwrap().unwrap(), "disconnect");
+    assert!(timeout(Duration::from_millis(100), steps.recv()).await.is_err());
+}
+
+#[tokio::test]
 async fn a_panic_in_prepare_refuses_the_client() {
     let (io, addr) = start().await;
     io.ns("/", prepare(async |Data::<Login>(login)| assert_eq!(login.name, "ann"))).await.unwrap();

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::preparing::{Deferred, LastRooms, Preparing};
+use super::preparing::{Deferred, LastRooms, Preparing, SetAgain};
 use super::socket::hold_key;
 use super::{Adapter, Socket, SocketRef};
 use crate::base::tasks;
@@ -43,7 +43,8 @@ type Refusal = Box<dyn Display + Send>;
 ///
 /// The client waits for the function's end, and gets no broadcast before. For a broadcast that includes this client, a snapshot of state that
 /// later broadcasts update, a question to the client, or a loop, use [`SocketRef::on_connect`]. To refuse clients, add a middleware with
-/// [`ConnectHandler::with`], which runs first. A panic refuses the client too. If the client leaves meanwhile, its disconnect handler still runs.
+/// [`ConnectHandler::with`], which runs first. A panic refuses the client too. If the client leaves meanwhile, the handler of
+/// [`SocketRef::on_disconnect`] still runs.
 #[doc(alias = "on_connect", alias = "middleware")]
 pub fn prepare<F, T>(function: F) -> impl ConnectHandler<Adapter, ()>
 where
@@ -115,6 +116,9 @@ async fn run(socket: Arc<Socket>, own: SocketRef, function: impl Future<Output =
         _waiting,
     };
     socket.extensions.insert::<Preparing<Adapter>>(Arc::new(Mutex::new(Some(deferred))));
+    if let Some(set_again) = socket.extensions.remove::<SetAgain<Adapter>>() {
+        set_again(&own);
+    }
     supervise(socket.ns(), function).await.inspect_err(|_| drop(take_deferred(&socket)))?;
     tasks::spawn(async move {
         tokio::select! {

@@ -40,7 +40,10 @@ impl NodeBuilder {
 
     /// Refuses a token that is only the template of one, because anybody who has seen the template knows it.
     pub(super) fn check_emit_token(&self) -> Result<(), StartError> {
-        if self.emit_token.as_deref().is_none_or(|token| references(token).next().is_none()) {
+        let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+        let is_template =
+            |it: &str| references(it).next().is_some() || it.strip_prefix('$').is_some_and(is_name);
+        if !self.emit_token.as_deref().is_some_and(is_template) {
             return Ok(());
         }
         Err(StartError::Config(format!(

@@ -35,7 +35,7 @@ export function acceptServerEvent(node: Node, packet: unknown[]): ServerEvent | 
   if (node.isEmitter) {
     throw new Error(result);
   }
-  const name = JSON.stringify(String(packet[0]).slice(0, 80));
+  const name = isObject(packet[0]) ? "without a name" : JSON.stringify(String(packet[0]).slice(0, 80));
   node.warnings.warn("server event", `dropped the event ${name}: ${result}`);
   if (typeof ack === "function") {
     nextTick(() => ack(new Error(result), []));
@@ -43,7 +43,14 @@ export function acceptServerEvent(node: Node, packet: unknown[]): ServerEvent | 
   return undefined;
 }
 
+function isObject(value: unknown): boolean {
+  return typeof value === "object" && value !== null;
+}
+
 function encodeOrRefuse(event: unknown, args: unknown[]): ServerEvent | string {
+  if (isObject(event)) {
+    return "the name of a server event is an object";
+  }
   try {
     const encoded = encodeServerEvent(event, args);
     const { names, body } = encoded;

@@ -304,6 +304,8 @@ for (const [name, options] of Object.entries(parsers)) {
       servers[1].io.on("nest", (depth, ...rest) => rest.at(-1)(nested(depth)));
       assert.deepEqual(await call("nest", 256, nested(256), ...Array(4094)), [nested(256)]);
       await assert.rejects(call("nest", 257), /its response is unreadable/);
+      await assert.rejects(call("nest", 100_000));
+      await assert.rejects(call({ toString: 1 }), /name of a server event is an object/);
       await assert.rejects(call("nest", 1, ...Array(4096)), /more than 4096 arguments/);
       await assert.rejects(call("nest", 1, nested(257)), /more than 256 levels/);
       await assert.rejects(call("nest", 1, nested(100_000)), /too deep/);

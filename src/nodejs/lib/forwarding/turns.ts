@@ -5,13 +5,15 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2Stream } from "node:http2";
 import type { Socket } from "node:net";
 import type { NodeSocket } from "../internals/types";
-import { nextTick } from "../timers";
+import { clearTimeout, nextTick, setTimeout } from "../timers";
 import { Warnings } from "../warnings";
 import { inThisContext } from "./context";
 import { PipeSocket } from "./pipes";
 
 /** While this many pipelined requests wait, their connection is not read. That also hides its end, so short pipelines stay below the limit. */
 const MAX_PIPELINED = 64;
+/** A connection that is not read for that reason is closed if no response ends for this long, because its client may have gone. */
+const MAX_UNREAD_MS = 20_000;
 /** The share of an HTTP/2 connection. It is large because a proxy carries the requests of many clients on one. */
 const MAX_STREAMS = 1024;
 
@@ -19,6 +21,7 @@ type Request = IncomingMessage & { stream?: Http2Stream };
 
 /** The number of pipelined requests that wait on each connection. */
 const pipelined = new WeakMap<Socket, number>();
+const unreadTimers = new WeakMap<Socket, NodeJS.Timeout>();
 /** The number of reasons for which each connection is not read. */
 const holds = new WeakMap<Socket, number>();
 /** By HTTP/2 session. */
@@ -77,6 +80,10 @@ function countPipelined(socket: Socket, change: 1 | -1): void {
   pipelined.set(socket, before + change);
   if (Math.max(before, before + change) === MAX_PIPELINED) {
     hold(socket, change);
+  }
+  clearTimeout(unreadTimers.get(socket));
+  if (before + change >= MAX_PIPELINED) {
+    unreadTimers.set(socket, setTimeout(() => socket.destroy(), MAX_UNREAD_MS).unref());
   }
 }
 

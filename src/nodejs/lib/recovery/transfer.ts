@@ -1,7 +1,8 @@
-// The JSON format in which servers transfer messages and sessions. (pure)
+// The JSON format in which servers transfer messages and sessions.
 //
 // The field names are part of the wire protocol, and must not change.
 
+import { getNative } from "../native";
 import type { Session } from "./host";
 import type { Log, Message, RoomChange } from "./log";
 
@@ -72,10 +73,11 @@ export function offsetOnly({ offset, at }: Pick<Message, "offset" | "at">): Mess
   return { offset, rooms: [], except: [], at };
 }
 
-/** The size of a value as JSON, in bytes; 0 if it cannot be serialized. */
+/** The size of a value as JSON, in bytes; 0 if it cannot be serialized, or is too deep for a server event and so could fail its whole batch. */
 export function jsonBytes(data: unknown): number {
   try {
-    return Buffer.byteLength(JSON.stringify(data) ?? "");
+    const json = Buffer.from(JSON.stringify(data) ?? "");
+    return getNative().serverEventFault("session", false, json) ? 0 : json.length;
   } catch {
     return 0;
   }

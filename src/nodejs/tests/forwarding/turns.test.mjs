@@ -101,6 +101,17 @@ describe("the requests of one connection", () => {
     assert.deepEqual(inherited, Array(200).fill(undefined));
   });
 
+  if (process.env.ROOMCAST_SLOW === "1") {
+    test("a long pipeline behind an endless response does not hide that its client has gone", async (t) => {
+      const first = gate();
+      const endless = head(`${route((_, res) => first.open(res))}?room=${await heldBy(owner)}`);
+      const client = pipeline(t, endless + head("/").repeat(70));
+      const res = await first;
+      client.destroy();
+      await once(res, "close");
+    });
+  }
+
   test("HTTP/2 streams wait beyond 1,024, and those that are served locally do not count", async (t) => {
     const session = connectHttp2(http2.url);
     t.after(() => session.destroy());

@@ -25,6 +25,20 @@ for (const [state, expected] of Object.entries({ live: 2, leaving: 2, dead: 1 })
   });
 }
 
+test("a session whose data is too deep costs no other session in a handover", async (t) => {
+  const [closing, staying] = await startCluster(2, { connectionStateRecovery: {} });
+  t.after(() => staying.io.close());
+  const [deep, { client }] = [await startClient(closing), await startClient(closing)];
+  t.after(() => [deep.client, client].forEach((it) => it.disconnect()));
+  deep.socket.data.user = JSON.parse(`${'{"a":'.repeat(50_000)}1${"}".repeat(50_000)}`);
+  closing.io.emit("n", 0);
+  await once(client, "n");
+  await Promise.all([once(client, "disconnect"), closing.io.close()]);
+  client.io.uri = staying.url;
+  await once(client.connect(), "connect");
+  assert.equal(client.recovered, true);
+});
+
 for (const step of ["find", "take"]) {
   test(`a session survives if its client returns to a server that closes during the request ${step}`, async (t) => {
     const [home, closing] = await startCluster(2, { connectionStateRecovery: {} });
