@@ -9,7 +9,7 @@ import { Server } from "socket.io";
 import { WebSocket } from "ws";
 import { createAdapter, serveByKey } from "../../dist/index.js";
 import { SECRET, startServer } from "../cluster.mjs";
-import { ask, closeAll, holderVia, roomOf, startKeyedCluster } from "./keyed-servers.mjs";
+import { ask, closeAll, roomOf, startKeyedCluster } from "./keyed-servers.mjs";
 
 const ROUTING = { keyOf: roomOf, onRelease() {} };
 

@@ -33,9 +33,13 @@ export function writeProgram(source) {
   return folder;
 }
 
-/** Starts a program, by default in Node.js. It is killed with its workers when the test ends. */
-export function startProgram(t, source, env = {}, [runtime, ...options] = [process.execPath]) {
-  const folder = writeProgram(source);
+/** Starts a program. It is killed with its workers when the test ends. */
+export function startProgram(t, source, env = {}) {
+  return startMain(t, writeProgram(source), env, [process.execPath]);
+}
+
+/** The same for a folder's `main.mjs` and any runtime. It removes the folder. */
+export function startMain(t, folder, env, [runtime, ...options]) {
   const { NODE_OPTIONS, TEST_ROOMCAST_MTU } = process.env;
   const child = spawn(runtime, [...options, "main.mjs"], {
     cwd: folder,

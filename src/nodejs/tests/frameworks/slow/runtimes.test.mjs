@@ -8,14 +8,17 @@ import { test } from "node:test";
 import { io as connect } from "socket.io-client";
 import { SECRET, listen, startClient, startServer, until } from "../../cluster.mjs";
 import { stablePort } from "../../ports.mjs";
-import { startProgram } from "../../support/program.mjs";
-import { FRAMEWORKS, needsFrameworks } from "../application.mjs";
+import { startMain } from "../../support/program.mjs";
+import { FRAMEWORKS, makeApplication, needsFrameworks } from "../application.mjs";
 
 const RUNTIMES = {
   Bun: ["@oven/bun-*/bin/bun"],
   Deno: ["@deno/*/deno", "run", "--allow-net", "--allow-read", "--allow-env", "--allow-ffi"],
 };
 const SERVER = `
+  import { createServer } from "node:http";
+  import { closeOnSignal, createAdapter } from "roomcast";
+  import { Server } from "socket.io";
   const http = createServer();
   const io = new Server(http, { adapter: createAdapter() });
   io.on("connection", (socket) => {
@@ -42,7 +45,8 @@ for (const [name, [pattern, ...options]] of Object.entries(RUNTIMES)) {
       ROOMCAST_LISTEN: "127.0.0.1:0",
       ROOMCAST_SEEDS: other.node.address,
     };
-    const program = startProgram(t, SERVER, env, [runtime, ...options]);
+    const folder = makeApplication(["socket.io"], { "package.json": "{}", "main.mjs": SERVER });
+    const program = startMain(t, folder, env, [runtime, ...options]);
     await program.prints("ready");
     const client = connect(`http://127.0.0.1:${PORT}`, { reconnection: false });
     t.after(() => client.close());
