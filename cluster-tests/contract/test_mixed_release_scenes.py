@@ -107,7 +107,7 @@ def test_a_rolling_update_loses_nothing_and_reloads_nobody() -> None:
 def test_a_key_has_one_holder_among_both_versions(languages: list[str], tmp_path: Path) -> None:
     site = keys.Site(languages, tmp_path)
     keys.test_all_clients_of_a_key_reach_one_holder(site)
-    keys.test_simultaneous_requests_for_a_new_key_reach_one_holder(site)
+    keys.test_simultaneous_clients_and_requests_for_a_new_key_reach_one_holder(site)
     keys.test_uploads_and_event_streams_reach_the_holder(site)
     keys.test_a_claim_succeeds_in_one_process(site)
     keys.test_an_adopted_key_draws_its_requests(site)
